@@ -182,3 +182,24 @@ fn the_papers_name_only_files_that_exist() {
         }
     }
 }
+
+/// Cargo does not find the tests of these packages by itself, so a file without a `mod` line would never run.
+#[test]
+fn every_file_of_tests_is_in_a_test_program() {
+    for package in ["", "proto", "harness", "crates/store"] {
+        let folder = root().join(package).join("tests");
+        let program = fs::read_to_string(folder.join("main.rs")).expect("the test program");
+        for entry in fs::read_dir(&folder).expect("the folder can be read") {
+            let path = entry.expect("the entry can be read").path();
+            let is_module = path.extension().is_some_and(|it| it == "rs")
+                || path.join("mod.rs").exists()
+                || path.join("main.rs").exists();
+            let name = path.file_stem().unwrap_or_default().to_string_lossy();
+            assert!(
+                !is_module || name == "main" || program.contains(&format!("mod {name};")),
+                "{} is no module of main.rs beside it",
+                path.display()
+            );
+        }
+    }
+}

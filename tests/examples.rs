@@ -9,19 +9,19 @@
 )]
 
 #[path = "../examples/five_mem_node/cluster.rs"]
-mod cluster;
+pub(crate) mod cluster;
 #[path = "../examples/five_mem_node/command.rs"]
-mod command;
+pub(crate) mod command;
 #[path = "../examples/five_mem_node/duties.rs"]
-mod duties;
+pub(crate) mod duties;
 #[path = "../examples/five_mem_node/machine.rs"]
-mod machine;
+pub(crate) mod machine;
 #[path = "../examples/five_mem_node/mail.rs"]
-mod mail;
+pub(crate) mod mail;
 #[path = "../examples/five_mem_node/node.rs"]
-mod node;
+pub(crate) mod node;
 #[path = "../examples/five_mem_node/tracer.rs"]
-mod tracer;
+pub(crate) mod tracer;
 #[path = "../examples/five_mem_node/verdict.rs"]
 mod verdict;
 
@@ -34,10 +34,10 @@ use std::process::{Command, Output, Stdio};
 use almadia::{LogIndex, NodeId, RoleKind, Term};
 use almadia_harness::{Trace, What};
 
-use crate::cluster::NODES;
-use crate::machine::StateMachine;
-use crate::mail::Report;
-use crate::verdict::differences;
+use self::cluster::NODES;
+use self::machine::StateMachine;
+use self::mail::Report;
+use self::verdict::differences;
 
 /// The built example of this name, in the profile of this test.
 fn example(name: &str) -> PathBuf {

@@ -5,18 +5,17 @@
 //! may cost hardly more than ten times as much. Whoever copies a log for each message of it, a window for each
 //! answer, or reads a log anew for each probe, fails here.
 
-#[path = "common/nodes.rs"]
-mod nodes;
-
 use std::cell::Cell;
 
+use crate::common::nodes::{accepted, entry, granted, id, message, settings};
 use allocation_counter::{AllocationInfo, measure};
 use almadia::{
     AppendEntries, Body, Bytes, ConfigBuilder, Entries, EntriesRequest, InitialState, LogId,
     LogIndex, MemStorage, Message, NodeId, RawNode, RoleKind, Snapshot, Storage, StorageError,
     Term,
 };
-use nodes::{accepted, entry, granted, id, message, settings};
+
+use crate::common::nodes;
 
 /// Both sizes.
 const FEW: u64 = 1000;

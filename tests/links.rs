@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-#[path = "common/pages.rs"]
-mod pages;
+use crate::common::pages;
 
 /// Returns the anchors of all headings of a page.
 fn anchors(text: &str) -> BTreeSet<String> {

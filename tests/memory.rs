@@ -2,10 +2,9 @@
 //!
 //! Owns the count of bytes. Holds no rule of the protocol.
 
-#[path = "common/nodes.rs"]
-mod nodes;
+use crate::common::nodes::{accepted, disk, elect, open, propose, settings, settle, tell};
 
-use nodes::{accepted, disk, elect, open, propose, settings, settle, tell};
+use crate::common::nodes;
 
 /// A burst of proposals, all of them acknowledged and applied, leaves nothing behind but what a
 /// node that never saw one has.

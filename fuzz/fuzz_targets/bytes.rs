@@ -2,6 +2,10 @@
 //! property, which `proto/tests/any_bytes/` checks with random bytes.
 #![no_main]
 
+#[path = "../../tests/common"]
+mod common {
+    pub(crate) mod draw;
+}
 #[path = "../../proto/tests/any_bytes/property.rs"]
 mod property;
 

@@ -2,6 +2,12 @@
 //! `tests/any_storage/` checks with random bytes.
 #![no_main]
 
+#[path = "../../tests/common"]
+mod common {
+    pub(crate) mod draw;
+    pub(crate) mod faults;
+    pub(crate) mod messages;
+}
 #[path = "../../tests/any_storage/property.rs"]
 mod property;
 

@@ -7,6 +7,8 @@ use almadia_harness::{
     ByKind, Calls, Cluster, Embedding, Kind, Machine, MachineAction, MixedStats, Profile, Request,
     Settings, Simulated, Stats, record,
 };
+use std::cell::Cell;
+use std::sync::Once;
 
 const RAFT_RS: Kind = Kind::RaftRs(Embedding::Careful);
 
@@ -321,12 +323,21 @@ fn a_run_with_raft_rs_can_be_repeated() {
 
 const STALE: &str = "was committed before it asked";
 
-/// Calls this without a word of the panics in it.
+/// Calls this without a word of the panics in it. Tests in other threads still report theirs.
 fn quietly<T>(run: impl FnOnce() -> T) -> T {
-    let told = std::panic::take_hook();
-    std::panic::set_hook(Box::new(|_| {}));
+    thread_local!(static IS_QUIET: Cell<bool> = const { Cell::new(false) });
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            if !IS_QUIET.get() {
+                report(panic);
+            }
+        }));
+    });
+    IS_QUIET.set(true);
     let result = run();
-    std::panic::set_hook(told);
+    IS_QUIET.set(false);
     result
 }
 

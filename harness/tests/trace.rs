@@ -496,3 +496,13 @@ fn the_faults_of_a_scenario_are_recorded() {
         assert_eq!(count(&trace, says), 1, "{said}:\n{}", written(&trace));
     }
 }
+
+#[test]
+fn a_released_trace_is_read() {
+    // One event of each kind from a run of `five_mem_node` of commit 2f2ccf8.
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/trace-format-1.jsonl");
+    let text = std::fs::read_to_string(path).expect("the file is in the repository");
+    let trace = Trace::read(text.as_bytes()).expect("a known format");
+    assert_eq!(trace.nodes().len(), 6);
+    assert_eq!(trace.events().len(), text.lines().count() - 1);
+}

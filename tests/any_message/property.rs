@@ -5,18 +5,13 @@
 //! without a panic, however it was lied to. The test beside it draws from random bytes, the fuzz
 //! target from those that reach new code.
 
-#[path = "../common/draw.rs"]
-mod draw;
-#[path = "../common/faults.rs"]
-mod faults;
-#[path = "../common/messages.rs"]
-mod messages;
-
+use crate::common::draw::{one_of, until_the_end};
+use crate::common::faults::{Network, Node, compact, id, without_tail, write};
+use crate::common::messages::{Lie, change, lie, message};
 use almadia::{LogId, LogIndex, MembershipChange, Ready, SnapshotStatus, StepError, Storage};
 use arbitrary::{Arbitrary, Result, Unstructured};
-use draw::{one_of, until_the_end};
-use faults::{Network, Node, compact, id, without_tail, write};
-use messages::{Lie, change, lie, message};
+
+use crate::common::faults;
 
 /// Position in a list, whatever its length.
 type Position = u8;

@@ -12,9 +12,9 @@ use almadia::{
 };
 use arbitrary::{Result, Unstructured};
 
-use super::draw::{at_most, once_in, one_of};
-use super::faults::{Disk, entry};
-use super::messages::{conf_state, huge, member, payload};
+use crate::common::draw::{at_most, once_in, one_of};
+use crate::common::faults::{Disk, entry};
+use crate::common::messages::{conf_state, huge, member, payload};
 
 /// A number instead of the true one.
 #[derive(Clone, Copy, Debug)]
@@ -197,7 +197,7 @@ enum Method {
 }
 
 pub(crate) fn lie(bytes: &mut Unstructured<'_>) -> Result<Lie> {
-    let choices: &[(u8, super::draw::Draw<Method>)] = &[
+    let choices: &[(u8, crate::common::draw::Draw<Method>)] = &[
         (6, |bytes| {
             wrong(bytes, |bytes| at_most(bytes, 3, edit)).map(Method::Entries)
         }),

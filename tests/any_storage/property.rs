@@ -6,14 +6,8 @@
 //! makes sense, whatever it has read. The test beside it draws from random bytes, the fuzz target
 //! from those that reach new code.
 
-#[path = "../common/draw.rs"]
-mod draw;
-#[path = "../common/faults.rs"]
-mod faults;
 #[path = "lying.rs"]
 mod lying;
-#[path = "../common/messages.rs"]
-mod messages;
 #[path = "start.rs"]
 mod start;
 #[path = "watched.rs"]
@@ -21,18 +15,20 @@ mod watched;
 
 use std::collections::VecDeque;
 
+use crate::common::draw::{at_most, one_of, until_the_end};
+use crate::common::faults::{Disk, id};
+use crate::common::messages::{change, message, payload};
 use almadia::{
     AppendEntries, AppendEntriesResponse, Body, Bytes, Entry, HeartbeatResponse, LogId, LogIndex,
     MembershipChange, Message, Payload, Purpose, RawNode, ReadIndexResponse, Ready, Snapshot,
     SnapshotStatus, Storage, VoteResponse, Window,
 };
 use arbitrary::{Arbitrary, Result, Unstructured};
-use draw::{at_most, one_of, until_the_end};
-use faults::{Disk, id};
 use lying::Lying;
-use messages::{change, message, payload};
 pub(crate) use start::Start;
 use watched::{Node, Watched};
+
+use crate::common::messages;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Step {

@@ -8,9 +8,9 @@ use almadia::{
 };
 use arbitrary::{Arbitrary, Result, Unstructured};
 
-use super::draw::{at_most, once_in, one_of};
-use super::faults::{id, voters};
-use super::messages::payload;
+use crate::common::draw::{at_most, once_in, one_of};
+use crate::common::faults::{id, voters};
+use crate::common::messages::payload;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Start {

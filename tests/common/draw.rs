@@ -23,6 +23,7 @@ pub(crate) fn one_of<T>(bytes: &mut Unstructured<'_>, choices: &[(u8, Draw<T>)])
 }
 
 /// Once in so many times.
+#[allow(dead_code, reason = "not every property needs it")]
 pub(crate) fn once_in(bytes: &mut Unstructured<'_>, times: u8) -> Result<bool> {
     Ok(bytes.int_in_range(1..=times)? == times)
 }

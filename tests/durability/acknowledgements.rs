@@ -2,8 +2,8 @@
 
 use almadia::{AcknowledgeError, Body, CampaignError, LogIndex, MessageKind};
 
-use crate::kinds;
-use crate::nodes::*;
+use crate::common::nodes::*;
+use crate::durability::kinds;
 
 /// An append acknowledgement does not leave before the entries are on the disk.
 #[test]

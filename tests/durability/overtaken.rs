@@ -2,7 +2,7 @@
 
 use almadia::{Body, CampaignError, LogId, Ready, Term};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// E3: an acknowledgement for entries that were overwritten meanwhile counts for nothing.
 #[test]

@@ -5,8 +5,8 @@ use almadia::{
     RoleKind, Term, VoteResponse,
 };
 
-use crate::kinds;
-use crate::nodes::*;
+use crate::common::nodes::*;
+use crate::durability::kinds;
 
 /// A candidate whose own vote is still on its way to the disk, while all others have granted
 /// theirs.

@@ -4,8 +4,8 @@ use almadia::{
     Config, MemStorage, MemberChange, MembershipChange, Payload, ProposeError, RoleKind, Transition,
 };
 
-use crate::nodes::{Node, id, index, open, settle, take, write};
-use crate::world::observed;
+use crate::common::nodes::{Node, id, index, open, settle, take, write};
+use crate::embedding::world::observed;
 
 fn alone() -> MemStorage {
     MemStorage::with_voters([id(1)])
@@ -162,7 +162,7 @@ fn a_missing_call_is_reported() {
 /// A snapshot contains the changes before it. They wait for no call any more.
 #[test]
 fn a_restored_snapshot_ends_the_wait_for_earlier_changes() {
-    use crate::nodes::{append, message, snapshot};
+    use crate::common::nodes::{append, message, snapshot};
     use almadia::{Body, Entry, LogId, Term};
 
     let mut node = open(

@@ -10,8 +10,10 @@ use almadia::{
     Snapshot, Storage, StorageError, TransferOutcome,
 };
 
-use crate::nodes::{Node, append, disk, id, index, leader, message, open, settings, settle};
-use crate::nodes::{snapshot, take};
+use crate::common::nodes::{
+    Node, append, disk, id, index, leader, message, open, settings, settle,
+};
+use crate::common::nodes::{snapshot, take};
 
 /// Records what it is asked to do, and does it.
 #[derive(Default)]
@@ -121,7 +123,7 @@ fn a_single_voter_writes_before_it_leads_and_before_it_applies() {
 #[test]
 fn acknowledgements_wait_for_the_write() {
     let mut leading = leader(1, 3, &[1]);
-    crate::nodes::tell(&mut leading, 2, 2, crate::nodes::accepted(2));
+    crate::common::nodes::tell(&mut leading, 2, 2, crate::common::nodes::accepted(2));
     leading.propose("", "x").unwrap();
     assert_eq!(driven(&mut leading).calls, ["send", "persist"]);
     let mut following = open(settings(2), disk(3, &[]));
@@ -195,7 +197,7 @@ fn a_read_is_answered_once_its_index_is_applied() {
     // The other run loop receives it with the next message, and waits for the index itself.
     let mut other = node.clone();
     other
-        .step(message(1, 2, 1, crate::nodes::heartbeat(1)))
+        .step(message(1, 2, 1, crate::common::nodes::heartbeat(1)))
         .unwrap();
     let read = take(&mut other).read_states.remove(0);
     assert_eq!(read.outcome, Ok(index(2)));
@@ -276,7 +278,7 @@ fn an_acknowledgement_from_before_the_last_ready_is_sent() {
     node.step(entry.clone()).unwrap();
     let ready = take(&mut node);
     node.step(entry).unwrap();
-    crate::nodes::write(&mut node, &ready);
+    crate::common::nodes::write(&mut node, &ready);
     node.advance(ready).unwrap();
     let recorder = driven(&mut node);
     assert_eq!(recorder.calls, ["send"]);
@@ -292,7 +294,7 @@ fn a_change_without_its_call_is_not_overtaken() {
     let change = MembershipChange::of([MemberChange::AddLearner(id(2))]);
     node.propose_conf_change("", change.clone()).unwrap();
     while let Some(ready) = node.ready().unwrap() {
-        crate::nodes::write(&mut node, &ready);
+        crate::common::nodes::write(&mut node, &ready);
         node.advance(ready).unwrap();
     }
     node.propose("", "x").unwrap();
@@ -409,7 +411,7 @@ fn an_outstanding_ready_is_not_overtaken() {
     let refused = node.drive(&mut Recorder::default());
     assert_eq!(refused, Err(DriveError::ReadyOutstanding));
     assert_eq!(node, before);
-    crate::nodes::write(&mut node, &ready);
+    crate::common::nodes::write(&mut node, &ready);
     node.advance(ready).unwrap();
     node.propose("", "x").unwrap();
     assert_eq!(driven(&mut node).applied.len(), 2);
@@ -418,7 +420,7 @@ fn an_outstanding_ready_is_not_overtaken() {
 #[test]
 fn the_run_loop_learns_that_a_snapshot_is_wanted_and_how_a_transfer_ends() {
     let mut node = leader(1, 3, &[1]);
-    crate::nodes::tell(&mut node, 2, 2, crate::nodes::accepted(2));
+    crate::common::nodes::tell(&mut node, 2, 2, crate::common::nodes::accepted(2));
     node.storage_mut()
         .save_snapshot(snapshot((2, 2), 3))
         .unwrap();
@@ -426,17 +428,17 @@ fn the_run_loop_learns_that_a_snapshot_is_wanted_and_how_a_transfer_ends() {
     let change = MembershipChange::of([MemberChange::AddLearner(id(4))]);
     node.propose_conf_change("", change).unwrap();
     driven(&mut node);
-    node.step(message(2, 1, 2, crate::nodes::accepted(3)))
+    node.step(message(2, 1, 2, crate::common::nodes::accepted(3)))
         .unwrap();
     driven(&mut node);
-    node.step(message(4, 1, 2, crate::nodes::rejected(3, (0, 0))))
+    node.step(message(4, 1, 2, crate::common::nodes::rejected(3, (0, 0))))
         .unwrap();
     let wanted = driven(&mut node).wanted.expect("there is no suitable one");
     assert_eq!(wanted.last_included, LogId::new(2, 3));
     assert_eq!(wanted.conf_state, node.membership().to_conf_state());
     node.transfer_leader(id(2)).unwrap();
     driven(&mut node);
-    node.step(message(3, 1, 9, crate::nodes::heartbeat(0)))
+    node.step(message(3, 1, 9, crate::common::nodes::heartbeat(0)))
         .unwrap();
     assert_eq!(driven(&mut node).transfers.len(), 1);
 }
@@ -566,7 +568,7 @@ fn a_snapshot_of_a_ready_must_be_restored_first() {
     let install = Body::InstallSnapshot(Box::new(snapshot((1, 5), 3)));
     node.step(message(1, 2, 1, install)).unwrap();
     let ready = take(&mut node);
-    crate::nodes::write(&mut node, &ready);
+    crate::common::nodes::write(&mut node, &ready);
     node.persisted(ready.number).unwrap();
     let mut recorder = Recorder::default();
     assert_eq!(node.drive(&mut recorder), Err(DriveError::ReadyOutstanding));

@@ -7,9 +7,11 @@ use almadia::{
     MemStorage, NodeId, ProposeError, RawNode, Snapshot, Storage, StorageError, Term,
 };
 
-use crate::nodes::{append, follower, heartbeat, id, index, leader, message, open, rejected};
-use crate::nodes::{settle, take, tell, ticks, write};
-use crate::world::observed;
+use crate::common::nodes::{
+    append, follower, heartbeat, id, index, leader, message, open, rejected,
+};
+use crate::common::nodes::{settle, take, tell, ticks, write};
+use crate::embedding::world::observed;
 
 /// On a host with many groups, the nodes of all groups have the same id.
 #[test]
@@ -77,7 +79,10 @@ fn a_dropped_ready_is_reported() {
 /// The next `Ready` after a lost one may contain only messages.
 #[test]
 fn a_dropped_ready_is_reported_by_one_without_work() {
-    let (mut node, records) = observed(crate::nodes::settings(2), crate::nodes::disk(3, &[]));
+    let (mut node, records) = observed(
+        crate::common::nodes::settings(2),
+        crate::common::nodes::disk(3, &[]),
+    );
     node.step(message(1, 2, 1, append((0, 0), &[1], 0)))
         .unwrap();
     drop(take(&mut node));
@@ -162,9 +167,12 @@ fn a_storage_can_detect_missing_writes() {
 /// A peer that denies what it has acknowledged has lost data, and perhaps its votes.
 #[test]
 fn a_log_that_contradicts_an_acknowledgement_is_reported() {
-    let (mut node, records) = observed(crate::nodes::settings(1), crate::nodes::disk(3, &[1, 1]));
-    crate::nodes::elect(&mut node);
-    tell(&mut node, 2, 2, crate::nodes::accepted(3));
+    let (mut node, records) = observed(
+        crate::common::nodes::settings(1),
+        crate::common::nodes::disk(3, &[1, 1]),
+    );
+    crate::common::nodes::elect(&mut node);
+    tell(&mut node, 2, 2, crate::common::nodes::accepted(3));
     node.propose("", "x").unwrap();
     settle(&mut node);
     // The wiped peer first denies what it was sent, and then what it had acknowledged.
@@ -180,7 +188,7 @@ fn a_log_that_contradicts_an_acknowledgement_is_reported() {
 #[test]
 fn errors_name_the_leader() {
     let mut node = follower(1, 3, &[1]);
-    let text = |node: &mut crate::nodes::Node| {
+    let text = |node: &mut crate::common::nodes::Node| {
         let error = node.propose("", "x").expect_err("a follower");
         assert!(matches!(error, ProposeError::NotLeader { .. }));
         error.to_string()

@@ -2,8 +2,8 @@
 
 use almadia::{Body, Config, MemStorage, Message, RoleKind};
 
-use crate::nodes::{Node, disk, id, open, settle, take};
-use crate::world::World;
+use crate::common::nodes::{Node, disk, id, open, settle, take};
+use crate::embedding::world::World;
 
 fn start(number: u64, voters: u64, check_quorum: bool) -> Node {
     let settings = Config::builder(id(number)).check_quorum(check_quorum);
@@ -131,7 +131,7 @@ fn a_restarted_leader_is_elected_again_at_once() {
 /// their lower priority: that leader may have lost its quorum.
 #[test]
 fn a_priority_does_not_protect_a_leader() {
-    use crate::nodes::{heartbeat, pre_vote, tell};
+    use crate::common::nodes::{heartbeat, pre_vote, tell};
     use almadia::VoteResponse;
 
     for hears in [true, false] {

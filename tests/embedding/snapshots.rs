@@ -5,8 +5,8 @@ use almadia::{
     ProgressState, Snapshot, SnapshotStatus,
 };
 
-use crate::nodes::{Node, id, open, settle};
-use crate::world::{World, observed};
+use crate::common::nodes::{Node, id, open, settle};
+use crate::embedding::world::{World, observed};
 
 /// Replaces the log up to the last applied entry by a snapshot.
 fn compact(node: &mut Node) {
@@ -56,7 +56,7 @@ fn a_voter_that_joins_an_idle_group_gets_a_snapshot() {
                 for node in &mut world.nodes {
                     while let Some(mut ready) = node.ready().unwrap() {
                         messages.append(&mut ready.messages);
-                        crate::nodes::write(node, &ready);
+                        crate::common::nodes::write(node, &ready);
                         messages.append(&mut ready.messages_after_persist);
                         wanted = wanted.max(ready.snapshot_wanted);
                         for entry in ready.committed_entries.iter().flatten() {
@@ -150,7 +150,7 @@ fn settle_one(world: &mut World) {
 /// snapshot is to contain, so entries must flow again.
 #[test]
 fn a_forgotten_request_for_a_snapshot_does_not_stop_the_entries() {
-    use crate::nodes::{heartbeat_response, leader, tell};
+    use crate::common::nodes::{heartbeat_response, leader, tell};
     use almadia::{AppendEntriesResponse, Body, LogId};
 
     for (last_log, flows) in [(LogId::new(1, 1), true), (LogId::ZERO, false)] {

@@ -7,7 +7,7 @@ use almadia::{
     ConfigBuilder, Event, MemStorage, Message, NodeId, Observer, RawNode, RoleKind, Term,
 };
 
-use crate::nodes::{self, Node, Output};
+use crate::common::nodes::{self, Node, Output};
 
 /// Nodes that exchange messages.
 pub(crate) struct World {

@@ -2,7 +2,7 @@
 
 use almadia::{AppendEntriesResponse, Body, LogId, LogIndex, Message, Term, VoteResponse};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn is_granted(messages: &[Message]) -> bool {
     let [answer] = messages else {

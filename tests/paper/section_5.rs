@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use almadia::{Body, LogId, LogIndex, Payload, RoleKind, StepError, Term};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// Terms only grow, and the answer to an outdated request brings its sender up to date.
 #[test]

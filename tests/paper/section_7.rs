@@ -2,7 +2,7 @@
 
 use almadia::{Body, LogId, MemStorage, Message, ProgressState, StepError};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn install(last: (u64, u64)) -> Body {
     Body::InstallSnapshot(snapshot(last, 3).into())
@@ -63,7 +63,7 @@ fn section_7_a_snapshot_that_contradicts_the_log_discards_all_of_it() {
     let output = tell(&mut node, 2, 3, install((2, 3)));
     assert_eq!(output.messages[0].body, with_commit(accepted(3), 3));
     assert_eq!(node.last_log(), LogId::new(2, 3));
-    assert_eq!(stored_terms(&node), []);
+    assert_eq!(stored_terms(&node), [0_u64; 0]);
 }
 
 /// A snapshot whose last entry is in the log changes nothing but the commit index; the entries

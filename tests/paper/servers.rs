@@ -2,7 +2,7 @@
 
 use almadia::{Body, LogId, LogIndex, MessageKind, ProgressState, RoleKind, Term};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// A server that restarts still knows its term and its vote, and does not vote twice.
 #[test]

@@ -4,7 +4,7 @@ use almadia::{
     Body, Config, ConfigBuilder, MessageKind, RequestVote, RoleKind, Term, VoteResponse,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn safe(number: u64) -> ConfigBuilder {
     Config::builder(id(number))

@@ -13,8 +13,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, subsequence};
 
-use crate::cases;
-use crate::nodes::*;
+use crate::common::nodes::*;
+use crate::properties::cases;
 
 fn voters(count: usize) -> Vec<NodeId> {
     (1..=count as u64).map(id).collect()

@@ -10,8 +10,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use crate::cases;
-use crate::nodes::*;
+use crate::common::nodes::*;
+use crate::properties::cases;
 
 /// A leader, all of its log, and how much of it is committed in the end.
 #[derive(Clone, Debug)]

@@ -8,8 +8,8 @@ use almadia::{AppendEntriesResponse, Body, LogIndex, Message, ProgressState};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::cases;
-use crate::nodes::*;
+use crate::common::nodes::*;
+use crate::properties::cases;
 
 #[derive(Clone, Copy, Debug)]
 enum Event {

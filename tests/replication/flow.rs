@@ -2,7 +2,7 @@
 
 use almadia::{Config, LogId, LogIndex, MessageKind, NodeId, ProgressState, StepError};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn state(node: &Node, peer: u64) -> ProgressState {
     node.progress(id(peer)).unwrap().state().clone()

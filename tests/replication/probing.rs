@@ -2,7 +2,7 @@
 
 use almadia::{AppendEntriesResponse, Body, Entry, LogId, LogIndex, ProgressState, StepError};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// The case's logs, the follower's hint, and the entry before the leader's next probe.
 type Case = (&'static [u64], &'static [u64], (u64, u64), (u64, u64));

@@ -5,7 +5,7 @@ use almadia::{
     ProgressState, RawNode, Snapshot, SnapshotStatus, Storage, StorageError, Term,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// Saves a snapshot of the log up to here, and forgets what it covers.
 fn compact(node: &mut Node, through: (u64, u64)) {

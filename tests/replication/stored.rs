@@ -3,7 +3,7 @@
 
 use almadia::{Entries, EntriesRequest, MemStorage, Purpose, Storage};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// A log that was written in runs of so many entries, and these runs.
 fn written_in_runs_of(lengths: &[usize]) -> (MemStorage, Vec<Entries>) {

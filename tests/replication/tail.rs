@@ -8,7 +8,7 @@ use almadia::{
     NodeId, Payload, Purpose, RawNode, Snapshot, Storage, StorageError, Term,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// A storage that notes what it was asked for, and may say that it needs time.
 #[derive(Default)]
@@ -156,9 +156,9 @@ fn what_is_replaced_leaves_no_empty_run() {
     for (kept, terms, expected) in [(2, &[2, 2][..], &[2, 2][..]), (3, &[2], &[2, 1, 1])] {
         let mut node = follower(2, 3, &[]);
         for body in [append((0, 0), &[1, 1], 0), append((1, 2), &[1, 1], 0)] {
-            crate::nodes::tell(&mut node, 1, 1, body);
+            crate::common::nodes::tell(&mut node, 1, 1, body);
         }
-        crate::nodes::tell(&mut node, 1, 2, append((1, kept), terms, 0));
+        crate::common::nodes::tell(&mut node, 1, 2, append((1, kept), terms, 0));
         node.step(message(1, 2, 2, append((2, 4), &[], 4))).unwrap();
         let runs = take(&mut node).committed_entries;
         let lengths: Vec<usize> = runs.iter().map(|run| run.len()).collect();
@@ -181,7 +181,7 @@ fn what_nobody_needs_is_let_go_of() {
         leader_commit: index(1),
         entries: vec![appended].into(),
     });
-    crate::nodes::tell(&mut node, 1, 1, body);
+    crate::common::nodes::tell(&mut node, 1, 1, body);
     assert_eq!(node.last_applied(), index(1));
     let storage = node.storage_mut();
     storage.save_snapshot(snapshot((1, 1), 3)).unwrap();
@@ -214,7 +214,7 @@ fn settle_and_report_what_can_be(node: &mut Node) {
 fn what_was_sent_last_is_let_go_of_without_a_report() {
     let held: Arc<[u8]> = Arc::from(*b"x");
     let settings = settings(1).max_inflight_messages(1);
-    let mut node = crate::nodes::open(settings, disk(3, &[]));
+    let mut node = crate::common::nodes::open(settings, disk(3, &[]));
     let tell = |node: &mut Node, from, body| {
         node.step(message(from, 1, 1, body)).unwrap();
         settle_and_report_what_can_be(node);

@@ -2,7 +2,7 @@
 
 use almadia::{Body, CampaignError, LogId, MembershipChange, RoleKind, Term, VoteResponse};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn safe(number: u64, voters: u64, terms: &[u64]) -> Node {
     let settings = almadia::Config::builder(id(number));

@@ -7,7 +7,7 @@ use almadia::{
     Observer, Paused, RawNode, RoleKind, VoteResponse, Votes, Window,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn ids(numbers: &[u64]) -> Vec<NodeId> {
     numbers.iter().copied().map(id).collect()

@@ -5,7 +5,7 @@ use almadia::{
     RoleKind, Term, Token, VoteResponse,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn with_leases(number: u64) -> ConfigBuilder {
     Config::builder(id(number)).lease_reads(true)

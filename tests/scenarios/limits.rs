@@ -5,7 +5,7 @@ use almadia::{
     StartError, Transition, Window,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 const FULL: Result<LogId, ProposeError> = Err(ProposeError::TooManyUncommitted);
 

@@ -2,7 +2,7 @@
 
 use almadia::{AppendEntriesResponse, Body, LogIndex, Payload};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn answers(output: &Output) -> Vec<AppendEntriesResponse> {
     let bodies = output.messages.iter().map(|message| &message.body);

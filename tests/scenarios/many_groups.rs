@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use almadia::{Config, RoleKind};
 use proptest::prelude::*;
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn sleeper(number: u64) -> Node {
     open(Config::builder(id(number)), disk(3, &[1]))

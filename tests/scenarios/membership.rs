@@ -5,7 +5,7 @@ use almadia::{
     Payload, ProposeError, RoleKind, Snapshot, StepError, Transition, VoteResponse,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn add(number: u64) -> MembershipChange {
     MembershipChange::of([MemberChange::AddVoter(id(number))])

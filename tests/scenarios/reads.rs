@@ -5,7 +5,7 @@ use almadia::{
     ReadIndexResponse, ReadState, RoleKind, StepError, Token,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// What a node asks for, and the ends of its reads.
 fn settle_reads(node: &mut Node) -> (Vec<Message>, Vec<ReadState>) {

@@ -5,7 +5,7 @@ use almadia::{
     RoleKind, Snapshot, SnapshotStatus,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn requested(last: (u64, u64), commit: u64, request: u64) -> Body {
     Body::AppendEntriesResponse(AppendEntriesResponse::SnapshotRequested {

@@ -6,7 +6,7 @@ use almadia::{
     Transition,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// A leader of three in term 2, with nothing on its way but its first entry to node 3.
 fn leading() -> Node {

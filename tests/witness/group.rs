@@ -3,7 +3,7 @@
 use almadia::{Payload, RoleKind};
 
 use super::{restarted, witness};
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn group() -> Network {
     let mut nodes = Network::new([super::data_node(1), super::data_node(2), witness(3)]);

@@ -2,7 +2,7 @@
 
 use almadia::{Config, Entry, MemberChange, MembershipChange, Message, Payload, RoleKind};
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// A group of so many voters, the last of which is a witness if `has_witness` holds. Node 1 leads.
 fn group(voters: u64, has_witness: bool) -> Network {

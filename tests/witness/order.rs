@@ -3,7 +3,7 @@
 use almadia::{Body, MemberChange, MembershipChange, Paused, RoleKind};
 
 use super::{data_node, witness};
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// The last entry that was sent to this peer, if any was.
 pub(super) fn last_sent(output: &Output, peer: u64) -> Option<u64> {

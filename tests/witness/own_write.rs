@@ -5,7 +5,7 @@ use almadia::{
     StorageError,
 };
 
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// Sends messages nowhere, and stores and applies everything at once.
 #[derive(Default)]

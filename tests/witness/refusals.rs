@@ -6,7 +6,7 @@ use almadia::{
 };
 
 use super::{data_node, witness};
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 #[test]
 fn a_witness_votes_but_never_campaigns() {

@@ -7,7 +7,7 @@ use almadia::{
 };
 
 use super::order::{last_sent, leading};
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 fn removal() -> MembershipChange {
     MembershipChange::of([MemberChange::Remove(id(1))])

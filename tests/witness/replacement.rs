@@ -6,7 +6,7 @@ use almadia::{MemberChange, MembershipChange, Message, RoleKind, Transition};
 
 use super::order::{last_sent, leading};
 use super::{data_node, restarted, witness};
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// Nodes 4 and 5 replace nodes 1 and 2. Node 3 is the witness.
 fn replacement() -> MembershipChange {

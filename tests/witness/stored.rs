@@ -7,7 +7,7 @@ use almadia::{
 };
 
 use super::{data_node, witness};
-use crate::nodes::*;
+use crate::common::nodes::*;
 
 /// An append of the entry that opens the term, a command, a command without data but with a context, and a
 /// membership change.

@@ -1,7 +1,7 @@
 //! `cargo xtask instructions`: how many instructions each workload takes, beside what it took before.
 //!
-//! Owns the list of the workloads, the baseline in `peers/instructions.txt`, and how far a count may grow.
-//! What the workloads do stands in `peers/src/bin/peers-count.rs`. A time hangs on what else the machine
+//! Owns the list of the workloads, the baseline in `benches/peers/instructions.txt`, and how far a count may grow.
+//! What the workloads do stands in `benches/peers/src/bin/peers-count.rs`. A time hangs on what else the machine
 //! does; a count hangs on the compiler and the C library alone, so a little that is lost shows at once.
 
 use std::error::Error;
@@ -42,7 +42,7 @@ pub(crate) fn run(root: &Path, only: &str, record: bool) -> Outcome<()> {
     if !is_there {
         return Err("valgrind counts the instructions: install the package valgrind".into());
     }
-    let file = root.join("peers/instructions.txt");
+    let file = root.join("benches/peers/instructions.txt");
     let toolchain = toolchain()?;
     let baseline = if record {
         Baseline::default()

@@ -194,11 +194,11 @@ fn build(folder: &Path, tree: &Path) -> Outcome<PathBuf> {
     let mut cargo = Command::new("cargo");
     cargo
         .args(["test", "--release", "--no-run", "-p", "almadia-harness"])
-        .args(["--test", "lockstep"])
+        .args(["--test", "all"])
         .env("CARGO_TARGET_DIR", folder.join("build"))
         .env("RUSTFLAGS", "--cap-lints allow")
         .current_dir(tree);
-    program::build("lockstep", &mut cargo)
+    program::build("all", &mut cargo)
 }
 
 /// In how many cases the bug is found, and what is told of it.
@@ -214,7 +214,10 @@ fn hunt(bug: &Bug, program: &Path, tree: &Path, said: &Path) -> Outcome<Option<(
 /// Whether both nodes do the same with this bug put in; with none if it has no name.
 fn compare(bug: &str, cases: u64, program: &Path, tree: &Path, said: &Path) -> Outcome<bool> {
     let ended = Command::new(program)
-        .args(["--exact", "every_difference_to_raft_rs_is_a_decision"])
+        .args([
+            "--exact",
+            "lockstep::every_difference_to_raft_rs_is_a_decision",
+        ])
         .env("BUG", bug)
         .env("RUST_BACKTRACE", "0")
         .env("ALMADIA_LOCKSTEP_SEEDS", cases.to_string())

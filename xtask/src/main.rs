@@ -34,7 +34,7 @@ usage: cargo xtask mutants [--jobs N] [--only TEXT]
        cargo xtask figure
        cargo xtask instructions [--only TEXT] [--record]
        cargo xtask package
-       cargo xtask released [--all]
+       cargo xtask released [--all] [--only TEXT]
 
 mutants
 
@@ -73,7 +73,7 @@ a minute, on a machine that does nothing else.
 
 instructions
 Counts under valgrind how many instructions each workload takes, and compares with the baseline in
-peers/instructions.txt. Fails if a count has grown by more than 3 %, unless the baseline is another
+benches/peers/instructions.txt. Fails if a count has grown by more than 3 %, unless the baseline is another
 compiler's.
 
   --only TEXT   only workloads whose name contains TEXT
@@ -85,11 +85,12 @@ with an example. Then builds these examples in new projects outside the reposito
 the .crate files, the other on a git URL.
 
 released
-Builds the tests and examples of the released version against the current crates, and runs them.
-Tests that are not run are listed with a reason.
+Compiles the tests and examples of all released versions against the current crates, and runs those of
+the first release of the core. Tests that are not run are listed with a reason.
 
-  --all         also the tests of the codec, the harness and the store, and a comparison of the public
-                API if cargo-semver-checks is installed
+  --all         runs the tests of all packages and releases, and compares the public API if
+                cargo-semver-checks is installed
+  --only TEXT   runs only the tests of packages whose name contains TEXT, such as host or 2f2ccf8
 ";
 
 fn main() -> ExitCode {
@@ -140,7 +141,7 @@ fn main() -> ExitCode {
         "lockstep" => lockstep::run(&root, &only),
         "figure" => figure::run(&root),
         "package" => package::run(&root),
-        "released" => released::run(&root, all),
+        "released" => released::run(&root, all, &only),
         "instructions" => instructions::run(&root, &only, record),
         _ => mutants::run(&root, jobs, &only),
     };

@@ -1,8 +1,9 @@
-//! `cargo xtask released`: whether users of the released version can change to this one.
+//! `cargo xtask released`: whether users of a released version can change to this one.
 //!
-//! Owns which commit is released, and how its tests and examples are built against the current
-//! crates. They are unchanged: if they compile and pass, so does a user's code. The exceptions are
-//! in `released/exceptions.rs`.
+//! Owns which commits are released, and how their tests and examples are built against the current
+//! crates. They are unchanged: if they compile and pass, so does a user's code. All releases are
+//! extracted into one workspace, whose manifests `released/manifests.rs` writes. The tests that are
+//! not run are in `released/exceptions.rs`.
 
 mod exceptions;
 mod manifests;
@@ -12,14 +13,65 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use self::exceptions::{EXCEPTIONS, Scope};
+use self::exceptions::{Exception, Scope};
 use crate::workspace::Workspace;
 use crate::{program, step};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// The commit that counts as the released version.
-const RELEASED: &str = "875fdeafdaf1";
+/// A commit that counts as a released version.
+struct Release {
+    commit: &'static str,
+    /// The packages whose tests are run, each with its folder in this commit.
+    parts: &'static [(Part, &'static str)],
+    /// The folders of the unpublished libraries that these tests need.
+    helpers: &'static [&'static str],
+    exceptions: &'static [Exception],
+}
+
+const RELEASES: [Release; 2] = [
+    Release {
+        commit: "875fdeafdaf1",
+        parts: &[
+            (Part::Core, "."),
+            (Part::Codec, "proto"),
+            (Part::Harness, "harness"),
+            (Part::Store, "store"),
+        ],
+        helpers: &["proto/oracle"],
+        exceptions: exceptions::OF_875FDEA,
+    },
+    Release {
+        commit: "2f2ccf805507",
+        parts: &[
+            (Part::Core, "."),
+            (Part::Codec, "proto"),
+            (Part::Harness, "harness"),
+            (Part::Host, "crates/host"),
+            (Part::Raft, "crates/raft"),
+            (Part::Store, "crates/store"),
+        ],
+        helpers: &["proto/oracle", "crates/store-1", "crates/store-front"],
+        exceptions: exceptions::OF_2F2CCF8,
+    },
+];
+
+impl Release {
+    /// The short name of the commit, which is also its folder in the workspace of the releases.
+    fn name(&self) -> &'static str {
+        &self.commit[..7]
+    }
+
+    /// The name of a package in the workspace of the releases. With its own name, it would replace the
+    /// current package in the shared target directory.
+    fn package(&self, name: &str) -> String {
+        format!("released-{}-{name}", self.name())
+    }
+
+    fn exceptions(&self, part: Part) -> impl Iterator<Item = &Exception> {
+        self.exceptions.iter().filter(move |it| it.part == part)
+    }
+}
 
 /// A package whose released tests are run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,131 +79,185 @@ enum Part {
     Core,
     Codec,
     Harness,
+    Host,
+    Raft,
     Store,
 }
 
 impl Part {
-    /// The package's folder in the released version.
-    fn folder(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
-            Self::Core => ".",
-            Self::Codec => "proto",
-            Self::Harness => "harness",
-            Self::Store => "store",
+            Self::Core => "almadia",
+            Self::Codec => "almadia-proto",
+            Self::Harness => "almadia-harness",
+            Self::Host => "almadia-host",
+            Self::Raft => "almadia-raft",
+            Self::Store => "almadia-store",
         }
     }
 
-    /// The name of the package that contains only the released tests.
-    fn package(self) -> &'static str {
+    /// The current folder of the package, if its library is public API.
+    fn library(self) -> Option<&'static str> {
         match self {
-            Self::Core => "released-almadia",
-            Self::Codec => "released-almadia-proto",
-            Self::Harness => "released-almadia-harness",
-            Self::Store => "released-almadia-store",
-        }
-    }
-
-    /// The current program that the released tests start.
-    fn program(self) -> Option<&'static str> {
-        match self {
-            Self::Core | Self::Codec => None,
-            Self::Harness => Some("almadia-harness"),
-            Self::Store => Some("almadia-store"),
+            Self::Core => Some("."),
+            Self::Codec => Some("proto"),
+            Self::Harness => Some("harness"),
+            Self::Host => Some("crates/host"),
+            Self::Raft => Some("crates/raft"),
+            Self::Store => None,
         }
     }
 }
 
-/// Runs the released tests of the core, and with `all` those of the other packages too. Then `all`
-/// also compares the public API, if `cargo-semver-checks` is installed.
-pub(crate) fn run(root: &Path, all: bool) -> Outcome<()> {
+/// The packages whose released tests start the current program of the same name.
+const PROGRAMS: [Part; 2] = [Part::Harness, Part::Store];
+
+/// Compiles all released tests and examples, and runs those of the first release of the core.
+///
+/// With `all`, runs all of them and compares the public API. With `only`, runs the tests of the
+/// packages whose name in the workspace of the releases contains this text, and compiles no others.
+pub(crate) fn run(root: &Path, all: bool, only: &str) -> Outcome<()> {
     let root = &root.canonicalize()?;
-    if !is_available(root) {
+    if let Some(missing) = RELEASES.iter().find(|it| !is_available(root, it)) {
         println!(
-            "skipped: the history does not contain the released commit {RELEASED}; \
-             `git fetch --unshallow` gets it"
+            "skipped: the history does not contain the released commit {}; \
+             `git fetch --unshallow` gets it",
+            missing.commit
         );
         return Ok(());
     }
     let target = Workspace::read(root)?.target;
-    let tree = target.join("released/tree");
-    extract(root, &tree)?;
+    let tree = tree(&target);
+    for release in &RELEASES {
+        extract(root, release, &tree.join(release.name()))?;
+    }
     manifests::write(root, &tree)?;
-    let parts: &[Part] = if all {
-        &[Part::Core, Part::Codec, Part::Harness, Part::Store]
+    let mut results = Vec::new();
+    if !all && only.is_empty() {
+        results.push(compile(&target));
+        results.push(test(root, &target, &RELEASES[0], Part::Core));
     } else {
-        &[Part::Core]
-    };
-    let mut failures = Vec::new();
-    for &part in parts {
-        if let Err(error) = test(root, &target, part) {
-            failures.push(format!("{error}\n{} of {RELEASED} failed", part.package()));
+        for release in &RELEASES {
+            let parts = release.parts.iter().map(|(part, _)| *part);
+            let parts = parts.filter(|part| release.package(part.name()).contains(only));
+            let parts: Vec<Part> = parts.collect();
+            results.extend(parts.iter().map(|it| test(root, &target, release, *it)));
+            if all && parts.iter().any(|part| part.library().is_some()) {
+                results.push(compare_api(root, release, &parts));
+            }
         }
     }
-    let compared = if all { compare_api(root) } else { Ok(()) };
-    failures.extend(compared.err().map(|error| error.to_string()));
+    if results.is_empty() {
+        return Err(format!("no released package has {only:?} in its name").into());
+    }
+    let failures = results.into_iter().filter_map(Result::err);
+    let failures: Vec<String> = failures.map(|error| error.to_string()).collect();
     if failures.is_empty() {
-        println!("the current version is compatible with {RELEASED}");
+        println!("all checks of the released versions passed");
         return Ok(());
     }
     Err(format!(
-        "{}\nthe current version is not compatible with {RELEASED}: restore the released behaviour, \
+        "{}\nthe current version is not compatible with a released one: restore the released behaviour, \
          or add an exception with its reason to xtask/src/released/exceptions.rs",
         failures.join("\n\n")
     )
     .into())
 }
 
+/// The workspace of the releases.
+fn tree(target: &Path) -> PathBuf {
+    target.join("released/workspace")
+}
+
 /// Whether git knows the released commit.
-fn is_available(root: &Path) -> bool {
-    let commit = format!("{RELEASED}^{{commit}}");
+fn is_available(root: &Path, release: &Release) -> bool {
+    let commit = format!("{}^{{commit}}", release.commit);
     let mut command = Command::new("git");
     command.args(["cat-file", "-e", &commit]).current_dir(root);
     step::quietly(&mut command).is_ok()
 }
 
-/// Extracts the released version into a folder.
+/// Extracts a released version into a folder, and empties the files that are exceptions.
 ///
-/// All files get the time of the commit. If they are extracted again, cargo therefore does not
-/// build them again.
-fn extract(root: &Path, tree: &Path) -> Outcome<()> {
-    fs::create_dir_all(tree)?;
+/// A folder with the same exceptions is kept, so that cargo does not build it again.
+fn extract(root: &Path, release: &Release, folder: &Path) -> Outcome<()> {
+    let mut emptied = Vec::new();
+    for (part, path) in release.parts {
+        for exception in release.exceptions(*part) {
+            if let Scope::File(file) = exception.scope {
+                emptied.push(folder.join(path).join(file));
+            }
+        }
+    }
+    let (stamp, content) = (folder.join("extracted"), format!("{emptied:?}"));
+    if fs::read_to_string(&stamp).is_ok_and(|it| it == content) {
+        return Ok(());
+    }
+    if folder.exists() {
+        fs::remove_dir_all(folder)?;
+    }
+    fs::create_dir_all(folder)?;
     let mut archive = Command::new("git")
-        .args(["archive", "--format=tar", RELEASED])
+        .args(["archive", "--format=tar", release.commit])
         .current_dir(root)
         .stdout(Stdio::piped())
         .spawn()?;
-    let content = archive.stdout.take().ok_or("git archive has no output")?;
+    let files = archive.stdout.take().ok_or("git archive has no output")?;
     let mut unpack = Command::new("tar");
-    unpack.args(["-xf", "-", "-C"]).arg(tree).stdin(content);
+    unpack.args(["-xmf", "-", "-C"]).arg(folder).stdin(files);
     step::quietly(&mut unpack)?;
     if !archive.wait()?.success() {
-        return Err(format!("git archive {RELEASED} failed").into());
+        return Err(format!("git archive {} failed", release.commit).into());
     }
-    for exception in EXCEPTIONS {
-        if let Scope::File(file) = exception.scope {
-            fs::remove_file(tree.join(exception.part.folder()).join(file))?;
+    for file in emptied {
+        if !file.is_file() {
+            return Err(format!("the exception {} is no file", file.display()).into());
+        }
+        fs::write(file, "")?;
+    }
+    Ok(fs::write(stamp, content)?)
+}
+
+/// Cargo, in the workspace of the releases.
+fn cargo(target: &Path) -> Command {
+    let mut command = Command::new("cargo");
+    command
+        .env("CARGO_TARGET_DIR", target)
+        .current_dir(tree(target));
+    // Cargo describes xtask in these variables. A build script that watches them would run again.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
         }
     }
+    // Tests get the path of their package's program from this variable when they are compiled.
+    for part in PROGRAMS {
+        let variable = format!("CARGO_BIN_EXE_{}", part.name());
+        command.env(variable, program_copy(target, part.name()));
+    }
+    command
+}
+
+/// Compiles the tests and examples of all releases, without generating code. Warnings are no failures:
+/// a released program may use items that are deprecated now.
+fn compile(target: &Path) -> Outcome<()> {
+    let mut command = cargo(target);
+    command.args(["check", "--quiet", "--workspace", "--tests", "--examples"]);
+    step::run("compiling all released tests and examples", &mut command)?;
     Ok(())
 }
 
 /// Builds and runs the released tests and examples of one package.
-fn test(root: &Path, target: &Path, part: Part) -> Outcome<()> {
-    let package = part.package();
-    let mut command = Command::new("cargo");
-    command
-        .args(["test", "--no-fail-fast", "--package", package])
-        .env("CARGO_TARGET_DIR", target)
-        .current_dir(target.join("released/tree"));
-    if let Some(name) = part.program() {
-        // Tests get the path of their package's program from this variable when they are compiled.
-        command.env(
-            format!("CARGO_BIN_EXE_{name}"),
-            current_program(root, target, name)?,
-        );
+fn test(root: &Path, target: &Path, release: &Release, part: Part) -> Outcome<()> {
+    let package = release.package(part.name());
+    if PROGRAMS.contains(&part) {
+        build_program(root, target, part.name())?;
     }
+    let mut command = cargo(target);
+    command.args(["test", "--no-fail-fast", "--package", &package]);
     command.args(["--", "--exact"]);
-    for exception in EXCEPTIONS.iter().filter(|it| it.part == part) {
+    for exception in release.exceptions(part) {
         if let Scope::Test(name) = exception.scope {
             command.args(["--skip", name]);
         }
@@ -162,7 +268,7 @@ fn test(root: &Path, target: &Path, part: Part) -> Outcome<()> {
     let passed = passed(&output);
     println!("  {passed} tests passed");
     if passed == 0 {
-        return Err("no test was run".into());
+        return Err(format!("no test of {package} was run").into());
     }
     Ok(())
 }
@@ -177,17 +283,21 @@ fn only_failures(output: &str) -> String {
     lines.join("\n")
 }
 
-/// Builds a program of the current version and returns its path.
-fn current_program(root: &Path, target: &Path, name: &str) -> Outcome<PathBuf> {
+/// Where the released tests find a current program. Cargo replaces the original when it builds the
+/// package with other features.
+fn program_copy(target: &Path, name: &str) -> PathBuf {
+    target.join("released").join(name)
+}
+
+/// Builds a program of the current version for the released tests.
+fn build_program(root: &Path, target: &Path, name: &str) -> Outcome<()> {
     let mut command = Command::new("cargo");
     command
         .args(["build", "--quiet", "--package", name, "--bin", name])
         .current_dir(root);
     let built = program::build(name, &mut command)?;
-    // Cargo replaces the program when it builds the package with other features.
-    let copy = target.join("released").join(name);
-    fs::copy(built, &copy)?;
-    Ok(copy)
+    fs::copy(built, program_copy(target, name))?;
+    Ok(())
 }
 
 /// Adds up the numbers of passed tests that `cargo test` prints.
@@ -199,8 +309,8 @@ fn passed(output: &str) -> u64 {
         .sum()
 }
 
-/// Compares the public API of the published packages with the released one.
-fn compare_api(root: &Path) -> Outcome<()> {
+/// Compares the public API of these packages with the released one.
+fn compare_api(root: &Path, release: &Release, parts: &[Part]) -> Outcome<()> {
     let mut version = Command::new("cargo");
     version.args(["semver-checks", "--version"]);
     if step::quietly(&mut version).is_err() {
@@ -212,13 +322,14 @@ fn compare_api(root: &Path) -> Outcome<()> {
     }
     let mut command = Command::new("cargo");
     command
-        .args(["semver-checks", "--baseline-rev", RELEASED])
+        .args(["semver-checks", "--baseline-rev", release.commit])
         .args(["--release-type", "minor"])
-        .args(["--package", "almadia"])
-        .args(["--package", "almadia-proto"])
-        .args(["--package", "almadia-harness"])
         .current_dir(root);
-    step::run("comparing the public API", &mut command)?;
+    for part in parts.iter().filter(|part| part.library().is_some()) {
+        command.args(["--package", part.name()]);
+    }
+    let what = format!("comparing the public API with {}", release.name());
+    step::run(&what, &mut command)?;
     Ok(())
 }
 

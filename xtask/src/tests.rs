@@ -3,6 +3,7 @@
 //! Owns which tests are run, their order, their time limits, and what became of them. Must not know
 //! what is switched on.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::{self, File};
 use std::io;
@@ -11,9 +12,28 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A test program, and how long it takes when nothing is switched on.
+use crate::step;
+
+/// The modules that are not run. They look at the sources, at what is not in the tree, or at no rule of the
+/// core; or they take a minute to look at what others look at too.
+const UNFIT: [&str; 10] = [
+    "examples::",
+    "architecture::",
+    "compatibility::",
+    "scenarios::table::",
+    "recorder::sources::",
+    "scripts::",
+    "storage::",
+    "faulty_embedders::",
+    "mixed::",
+    "rolling_upgrade::",
+];
+
+/// The tests of one module of a test program, and how long they take when nothing is switched on.
 pub(crate) struct Test {
     program: PathBuf,
+    module: String,
+    names: Vec<String>,
     folder: PathBuf,
     time: Duration,
 }
@@ -57,51 +77,55 @@ pub(crate) fn build(tree: &Path) -> Result<Vec<Test>, Box<dyn Error>> {
             continue;
         };
         let program = PathBuf::from(rest.split('"').next().unwrap_or_default());
-        let name = program.file_name().unwrap_or_default().to_string_lossy();
         let profile = line
             .split_once("\"profile\":")
             .map_or("", |(_, profile)| profile);
-        let is_test = profile.contains("\"test\":true");
-        // Those that look at the sources, at what is not in the tree, or at no rule of the core; and those
-        // that take a minute to look at what others look at too.
-        let is_unfit = [
-            "examples-",
-            "architecture-",
-            "compatibility-",
-            "scripts-",
-            "storage-",
-            "faulty_embedders-",
-            "mixed-",
-            "rolling_upgrade-",
-        ];
-        if !is_test || is_unfit.iter().any(|unfit| name.starts_with(unfit)) {
+        if !profile.contains("\"test\":true") {
             continue;
         }
         let manifest = line.split_once("\"manifest_path\":\"");
         let manifest = manifest.and_then(|(_, rest)| rest.split('"').next());
         let folder = manifest.and_then(|path| Path::new(path).parent());
         let folder = folder.unwrap_or(tree).to_path_buf();
-        let mut test = Test {
-            program,
-            folder,
-            time: Duration::ZERO,
-        };
-        let started = Instant::now();
-        if !command(&test, ("NOTHING", "")).status()?.success() {
-            return Err(format!("{} fails with nothing broken", test.program.display()).into());
+        for (module, names) in modules(&step::quietly(Command::new(&program).arg("--list"))?) {
+            let mut test = Test {
+                program: program.clone(),
+                module,
+                names,
+                folder: folder.clone(),
+                time: Duration::ZERO,
+            };
+            let started = Instant::now();
+            if !command(&test, ("NOTHING", "")).status()?.success() {
+                let (module, program) = (&test.module, program.display());
+                return Err(format!("{module} of {program} fails with nothing broken").into());
+            }
+            test.time = started.elapsed();
+            tests.push(test);
         }
-        test.time = started.elapsed();
-        tests.push(test);
     }
     tests.sort_by_key(|test| test.time);
     Ok(tests)
+}
+
+/// Groups the tests that a program lists by their outermost module, without those that are not run.
+fn modules(list: &str) -> BTreeMap<String, Vec<String>> {
+    let mut modules = BTreeMap::<_, Vec<_>>::new();
+    for name in list.lines().filter_map(|line| line.strip_suffix(": test")) {
+        if !UNFIT.iter().any(|unfit| name.starts_with(unfit)) {
+            let module = name.split("::").next().unwrap_or(name).to_owned();
+            modules.entry(module).or_default().push(name.to_owned());
+        }
+    }
+    modules
 }
 
 fn command(test: &Test, switch: (&str, &str)) -> Command {
     let mut command = Command::new(&test.program);
     command
         .args(["--test-threads", "1", "-q"])
-        .args(["--skip", "table::", "--skip", "sources::"])
+        .arg("--exact")
+        .args(&test.names)
         .env(switch.0, switch.1)
         .env("PROPTEST_CASES", "64")
         .env("PROPTEST_MAX_SHRINK_ITERS", "0")
@@ -128,24 +152,19 @@ pub(crate) fn fate_of(switch: (&str, &str), tests: &[Test], said: &Path) -> io::
                 None => break None,
             }
         };
-        let name = || {
-            test.program
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-        };
+        let name = || test.module.clone();
         match status {
             Some(status) if status.success() => {}
             Some(status) if status.code().is_some() => {
                 let said = fs::read(said)?;
                 let failed = first_failure(&String::from_utf8_lossy(&said));
-                return Ok(Fate::Caught(failed.unwrap_or_else(|| name().into_owned())));
+                return Ok(Fate::Caught(failed.unwrap_or_else(name)));
             }
-            Some(_) => return Ok(Fate::Stopped(name().into_owned())),
+            Some(_) => return Ok(Fate::Stopped(name())),
             None => {
                 child.kill()?;
                 child.wait()?;
-                return Ok(Fate::Stopped(name().into_owned()));
+                return Ok(Fate::Stopped(name()));
             }
         }
     }

@@ -1,14 +1,12 @@
 //! The command line for a person, as a person uses it: by the program.
 
-mod local;
-
 use std::io::Read as _;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use almadia_store::processes::free_address;
 
-use self::local::three_nodes;
+use crate::local::three_nodes;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
 

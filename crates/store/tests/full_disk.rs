@@ -88,7 +88,7 @@ fn is_in_own_namespace(test: &str) -> bool {
     let again = Command::new("unshare")
         .args(["--mount", "--propagation", "private"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture"])
+        .args(["--exact", &format!("full_disk::{test}"), "--nocapture"])
         .env(MARK, "1")
         .output();
     match again {
@@ -97,7 +97,10 @@ fn is_in_own_namespace(test: &str) -> bool {
             assert!(said.contains("unshare:"), "{said}");
             eprintln!("not tested: {said}");
         }
-        Ok(_) => {}
+        Ok(again) => {
+            let said = String::from_utf8_lossy(&again.stdout);
+            assert!(said.contains(" 1 passed"), "the test is not found: {said}");
+        }
         Err(error) => eprintln!("not tested: there is no `unshare`: {error}"),
     }
     false

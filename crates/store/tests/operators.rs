@@ -1,7 +1,5 @@
 //! What operators do: backups, recovery, other members, other addresses, and files of other programs.
 
-mod local;
-
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -12,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use self::local::three_nodes;
+use crate::local::three_nodes;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
 const PATIENCE: Duration = Duration::from_secs(60);

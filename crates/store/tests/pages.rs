@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-#[path = "../../../tests/common/pages.rs"]
-mod pages;
+use crate::common::pages;
 
 #[test]
 fn the_program_knows_the_commands_of_the_pages() {

@@ -1,7 +1,5 @@
 //! A node that stood still comes back: it hears its peers, and they hear it.
 
-mod local;
-
 use std::time::{Duration, Instant};
 
 use almadia_store::client::Client;
@@ -9,7 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use self::local::three_nodes;
+use crate::local::three_nodes;
 
 async fn status(client: &mut Client) -> Value {
     let status = client.call("cluster.status", json!({})).await;

@@ -1,7 +1,5 @@
 //! What regions do: sleep and wake, and get to a new node over a link that breaks.
 
-mod local;
-
 use std::time::{Duration, Instant};
 
 use almadia_store::client::Client;
@@ -9,7 +7,7 @@ use almadia_store::processes::Processes;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use self::local::three_nodes;
+use crate::local::three_nodes;
 
 async fn status(address: &str) -> Option<Value> {
     let mut client = Client::new(address.to_owned(), Duration::from_secs(10));

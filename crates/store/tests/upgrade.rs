@@ -1,6 +1,8 @@
-//! Directories that the first release has written: they open completely, whenever the nodes are killed on the way.
+//! Directories and backups that released versions have written: they open completely. Those of the first release do so
+//! whenever the nodes are killed on the way.
 
 use std::collections::BTreeMap;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -14,14 +16,12 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
+const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Unpacks the directories of three nodes, which were killed while they ran.
-fn unpack(directory: &Path) {
-    let archive = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/data/store-format-1.tar.xz"
-    );
+fn unpack(format: u32, directory: &Path) {
+    let archive = format!("{DATA}/store-format-{format}.tar.xz");
     let unpacked = Command::new("tar")
         .arg("-xJf")
         .arg(archive)
@@ -32,8 +32,9 @@ fn unpack(directory: &Path) {
 }
 
 /// Returns the keys and values that must be there, in base64.
-fn expected() -> BTreeMap<String, String> {
-    serde_json::from_str(include_str!("data/store-format-1.expected.json")).unwrap()
+fn expected(format: u32) -> BTreeMap<String, String> {
+    let text = std::fs::read(format!("{DATA}/store-format-{format}.expected.json"));
+    serde_json::from_slice(&text.unwrap()).unwrap()
 }
 
 async fn read_all(client: &mut Client) -> Result<BTreeMap<String, String>, CallError> {
@@ -65,7 +66,7 @@ async fn wait_for_upgrade(client: &mut Client) {
 #[tokio::test]
 async fn released_data_open_completely() {
     let directory = TempDir::new().unwrap();
-    unpack(directory.path());
+    unpack(1, directory.path());
     let data = directory.path().join("data");
     let mut cluster = Processes::local(&data, 3, None, Vec::new())
         .unwrap()
@@ -84,7 +85,7 @@ async fn released_data_open_completely() {
     for at in 0..3 {
         let mut client = cluster.client(at, Duration::from_secs(10));
         wait_for_upgrade(&mut client).await;
-        assert_eq!(read_all(&mut client).await.unwrap(), expected());
+        assert_eq!(read_all(&mut client).await.unwrap(), expected(1));
         assert!(
             !cluster.dir(at).join("log").exists(),
             "the old log is removed"
@@ -95,5 +96,58 @@ async fn released_data_open_completely() {
     assert_eq!(status["regions"].as_array().unwrap().len(), 2);
     let put = json!({ "key": "new", "value": "1" });
     client.call("put", put).await.unwrap();
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn directories_of_format_3_open_completely() {
+    /// The first port of the cluster. The directories contain the addresses of its nodes.
+    const PORT: u16 = 7300;
+    let directory = TempDir::new().unwrap();
+    unpack(3, directory.path());
+    let mut cluster = Processes::local(&directory.path().join("data"), 3, Some(PORT), Vec::new())
+        .unwrap()
+        .with_program(Path::new(PROGRAM));
+    // Another run of this test can use the ports.
+    let deadline = Instant::now() + PATIENCE;
+    let is_free = |address: &str| TcpListener::bind(address).is_ok();
+    while !cluster
+        .nodes
+        .iter()
+        .all(|it| is_free(&it.client) && is_free(&it.peer))
+    {
+        assert!(
+            Instant::now() < deadline,
+            "the ports from {PORT} on are in use"
+        );
+        sleep(Duration::from_millis(100)).await;
+    }
+    cluster.start_all().await.unwrap();
+    for at in 0..3 {
+        let mut client = cluster.client(at, Duration::from_secs(10));
+        assert_eq!(read_all(&mut client).await.unwrap(), expected(3));
+    }
+    let put = json!({ "key": "new", "value": "1" });
+    let mut client = cluster.client(0, Duration::from_secs(10));
+    client.call("put", put).await.unwrap();
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_backup_of_format_3_is_restored() {
+    let directory = TempDir::new().unwrap();
+    unpack(3, directory.path());
+    let new = directory.path().join("new");
+    std::fs::create_dir(&new).unwrap();
+    let mut cluster = Processes::local(&new, 1, None, Vec::new())
+        .unwrap()
+        .with_program(Path::new(PROGRAM));
+    let backup = directory.path().join("backup");
+    let mut restore = cluster.command(0, &["restore", backup.to_str().unwrap()]);
+    let restored = restore.output().unwrap();
+    assert!(restored.status.success(), "{restored:?}");
+    cluster.start_all().await.unwrap();
+    let mut client = cluster.client(0, Duration::from_secs(10));
+    assert_eq!(read_all(&mut client).await.unwrap(), expected(3));
     cluster.stop_all().await;
 }

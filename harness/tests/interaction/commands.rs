@@ -6,7 +6,7 @@ use almadia_harness::script::interaction::command::{
 };
 use almadia_harness::script::{BadDirective, parse};
 
-use crate::id;
+use crate::interaction::id;
 
 fn read(directive: &str) -> Result<Command, BadDirective> {
     let directives = parse(&format!("{directive}\n----\n")).expect("a script");

@@ -13,10 +13,10 @@ use almadia::{
 };
 use almadia_harness::Dice;
 
-use crate::messages::through_bytes;
-use crate::ours::Ours;
-use crate::pair::{Input, Pair, Settings, Stop};
-use crate::rules::Counts;
+use crate::lockstep::messages::through_bytes;
+use crate::lockstep::ours::Ours;
+use crate::lockstep::pair::{Input, Pair, Settings, Stop};
+use crate::lockstep::rules::Counts;
 
 /// How one case went.
 pub(crate) struct Case {

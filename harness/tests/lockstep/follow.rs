@@ -7,10 +7,10 @@ use almadia::{Body, MembershipChange, Message, NodeId, Payload, ProgressState, R
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType, MessageType};
 
-use crate::ours::Output;
-use crate::pair::{Before, Input, Pair, Stop, different, same};
-use crate::reads::Asked;
-use crate::rules::Rule;
+use crate::lockstep::ours::Output;
+use crate::lockstep::pair::{Before, Input, Pair, Stop, different, same};
+use crate::lockstep::reads::Asked;
+use crate::lockstep::rules::Rule;
 
 impl Pair {
     pub(crate) fn follow_up(

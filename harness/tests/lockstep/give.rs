@@ -11,11 +11,11 @@ use almadia::{
 use raft::StateRole;
 use raft::eraftpb::ConfChangeV2;
 
-use crate::disk::write;
-use crate::ours::Output;
-use crate::pair::{Before, Input, Pair, Stop, different};
-use crate::reads::{Asked, Key};
-use crate::rules::Rule;
+use crate::lockstep::disk::write;
+use crate::lockstep::ours::Output;
+use crate::lockstep::pair::{Before, Input, Pair, Stop, different};
+use crate::lockstep::reads::{Asked, Key};
+use crate::lockstep::rules::Rule;
 
 /// How almadia has refused an input, if it has.
 #[derive(Debug)]

@@ -13,10 +13,10 @@ use almadia::{
 };
 use almadia_proto::{Decode as _, Encode as _};
 
-use crate::follow::{is_answer_of, leaves_joint};
-use crate::ours::Output;
-use crate::pair::{Before, Input, Pair, Stop, different, same};
-use crate::rules::Rule;
+use crate::lockstep::follow::{is_answer_of, leaves_joint};
+use crate::lockstep::ours::Output;
+use crate::lockstep::pair::{Before, Input, Pair, Stop, different, same};
+use crate::lockstep::rules::Rule;
 
 /// Appends to one peer that continue each other.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,12 +15,12 @@ use almadia::{
 };
 use raft::StateRole;
 
-use crate::disk::Disk;
-use crate::ours::{Ours, Output};
-use crate::peers::View;
-use crate::reads::Reads;
-use crate::rules::{Counts, Rule};
-use crate::theirs::{self, Theirs};
+use crate::lockstep::disk::Disk;
+use crate::lockstep::ours::{Ours, Output};
+use crate::lockstep::peers::View;
+use crate::lockstep::reads::Reads;
+use crate::lockstep::rules::{Counts, Rule};
+use crate::lockstep::theirs::{self, Theirs};
 
 /// What happens to a node.
 #[derive(Clone, Debug)]

@@ -10,10 +10,10 @@ use almadia::{
 };
 use raft::StateRole;
 
-use crate::follow::is_answer_of;
-use crate::messages::Run;
-use crate::pair::{Before, Input, Pair, Stop};
-use crate::rules::Rule;
+use crate::lockstep::follow::is_answer_of;
+use crate::lockstep::messages::Run;
+use crate::lockstep::pair::{Before, Input, Pair, Stop};
+use crate::lockstep::rules::Rule;
 
 /// What the leader has told a peer.
 #[derive(Clone, Debug, Default)]

@@ -9,9 +9,9 @@ use almadia::{
     Payload, ReadIndexResponse, RequestVote, Term, Token, VoteResponse,
 };
 
-use crate::cluster::pinned;
-use crate::pair::{Input, Pair, Settings, Stop};
-use crate::rules::Rule;
+use crate::lockstep::cluster::pinned;
+use crate::lockstep::pair::{Input, Pair, Settings, Stop};
+use crate::lockstep::rules::Rule;
 
 type Case = fn() -> Result<Pair, Stop>;
 

@@ -13,10 +13,10 @@ use almadia::{
     RoleKind, Term, Token,
 };
 
-use crate::messages::same_bytes;
-use crate::ours::Output;
-use crate::pair::{Before, Input, Pair, Stop, different, same};
-use crate::rules::Rule;
+use crate::lockstep::messages::same_bytes;
+use crate::lockstep::ours::Output;
+use crate::lockstep::pair::{Before, Input, Pair, Stop, different, same};
+use crate::lockstep::rules::Rule;
 
 /// One read.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

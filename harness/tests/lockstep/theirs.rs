@@ -12,8 +12,8 @@ use protobuf_of_raft_rs::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeV2, EntryType};
 use raft::{RawNode, eraftpb};
 
-use crate::disk::{Disk, read, write};
-use crate::ours::Output;
+use crate::lockstep::disk::{Disk, read, write};
+use crate::lockstep::ours::Output;
 
 pub(crate) struct Theirs {
     pub(crate) node: RawNode<Disk>,

@@ -6,9 +6,9 @@
 use almadia::{Body, LogId, Message, NodeId, RequestVote, RoleKind, VoteResponse};
 use raft::StateRole;
 
-use crate::ours::Output;
-use crate::pair::{Before, Pair, Stop};
-use crate::rules::Rule;
+use crate::lockstep::ours::Output;
+use crate::lockstep::pair::{Before, Pair, Stop};
+use crate::lockstep::rules::Rule;
 
 impl Pair {
     /// The commit point of a vote message, which raft-rs takes from some. Returns whether a

@@ -21,3 +21,18 @@ fn a_recording_of_format_1_is_replayed() {
     assert!(!node.config().witness());
     assert_eq!(node.config().seed(), super::SEED);
 }
+
+#[test]
+fn a_recording_of_format_3_is_replayed() {
+    // A node of commit 2f2ccf8 of which every call was made.
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/recorder/format-3.recording"
+    );
+    let recording = std::fs::read(path).expect("the file is in the repository");
+    assert_eq!(recording[8..12], 3_u32.to_le_bytes());
+    let outcome = replay(recording).expect("a known format");
+    assert_eq!(outcome.divergence, None);
+    assert_eq!(outcome.end, Some(End::Closed));
+    assert!(outcome.methods().len() > 50, "{:?}", outcome.methods());
+}

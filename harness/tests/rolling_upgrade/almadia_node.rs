@@ -7,8 +7,10 @@ use almadia::{
 };
 use almadia_proto::{Decode, Encode};
 
-use crate::disk::Disk;
-use crate::process::{ELECTION_TIMEOUT, Frame, Kind, Process, Settings, election_timeout};
+use crate::rolling_upgrade::disk::Disk;
+use crate::rolling_upgrade::process::{
+    ELECTION_TIMEOUT, Frame, Kind, Process, Settings, election_timeout,
+};
 
 fn read<T: Decode>(bytes: &[u8]) -> T {
     T::decode(Bytes::copy_from_slice(bytes)).expect("almadia-proto reads what is there")

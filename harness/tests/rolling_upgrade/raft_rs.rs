@@ -6,8 +6,10 @@ use raft::eraftpb::{
 };
 use raft::{GetEntriesContext, RaftState, RawNode, StateRole, Storage, StorageError};
 
-use crate::disk::Disk;
-use crate::process::{ELECTION_TIMEOUT, Frame, Kind, Process, Settings, election_timeout};
+use crate::rolling_upgrade::disk::Disk;
+use crate::rolling_upgrade::process::{
+    ELECTION_TIMEOUT, Frame, Kind, Process, Settings, election_timeout,
+};
 
 fn read<T: protobuf_of_raft_rs::Message>(bytes: &[u8]) -> T {
     T::parse_from_bytes(bytes).expect("raft-rs reads what is on the disk")

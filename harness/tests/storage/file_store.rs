@@ -13,8 +13,8 @@ use almadia::{
 };
 use almadia_harness::storage::{Place, StoreError, Subject, Unsynced, Write};
 
-use crate::codec::{self, HEADER_BYTES, Item};
-use crate::files::{File, Files};
+use crate::storage::codec::{self, HEADER_BYTES, Item};
+use crate::storage::files::{File, Files};
 
 /// What is wrong with a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use std::fmt::Debug;
 
 use almadia_harness::storage::{Clause, Directory, Failures, Report, SimDisk, Suite};
 
-use crate::file_store::{Bug, FileSubject};
-use crate::lies::{Lie, Lying};
+use crate::storage::file_store::{Bug, FileSubject};
+use crate::storage::lies::{Lie, Lying};
 
 /// The seeds of random cases are few, so that the table runs in seconds.
 const SUITE: Suite = {

@@ -6,15 +6,12 @@
 //! again.
 
 #[allow(dead_code, reason = "other properties use the rest")]
-#[path = "../../../tests/common/draw.rs"]
-mod draw;
-
 use std::collections::VecDeque;
 
+use crate::common::draw::{at_most, one_of, until_the_end};
 use almadia::{Bytes, Config, Entry, MemStorage, Message, NodeId, RawNode, StepError, Storage};
 use almadia_proto::{Decode, Encode, Encoder};
 use arbitrary::{Arbitrary, Result, Unstructured};
-use draw::{at_most, one_of, until_the_end};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Step {

@@ -4,7 +4,7 @@ use almadia::{Bytes, ChangeForm};
 use almadia_proto::{DecodeError, Encode};
 use proptest::prelude::*;
 
-use crate::values;
+use crate::wire::values;
 
 /// Any value, as the type of this name of one of the libraries, inside another message and out of it.
 macro_rules! embeds {
@@ -60,11 +60,11 @@ fn envelope(inner: &[u8]) -> Vec<u8> {
 
 /// A message in two halves, and whole.
 fn halves() -> [Bytes; 2] {
-    ["080e1002", "18012005"].map(crate::common::hex)
+    ["080e1002", "18012005"].map(crate::wire::common::hex)
 }
 
 fn whole() -> almadia::Message {
-    crate::common::message(2, 1, 5, almadia::Body::TimeoutNow)
+    crate::wire::common::message(2, 1, 5, almadia::Body::TimeoutNow)
 }
 
 #[cfg(feature = "prost-0_14")]
@@ -102,7 +102,7 @@ mod for_prost {
     #[test]
     fn unknown_fields_are_kept_and_errors_come_late() {
         let bytes =
-            crate::common::hex("080e100218012005 a00601 a10601020304 05060708 a50601020304");
+            crate::wire::common::hex("080e100218012005 a00601 a10601020304 05060708 a50601020304");
         let read = prost_0_14::Message::decode(bytes.clone()).expect("fields of any kind");
         assert_eq!(read.encode_to_vec(), bytes);
         let wrong =
@@ -119,7 +119,7 @@ mod for_prost {
         merged.merge(other).expect("fields");
         assert_eq!(merged.try_into(), Ok(whole()));
         // A group with a number in it.
-        let grouped = crate::common::hex("080e1002 a306 0801 a406 18012005");
+        let grouped = crate::wire::common::hex("080e1002 a306 0801 a406 18012005");
         let read = prost_0_14::Message::decode(grouped).expect("a group is passed over");
         assert_eq!(read.try_into(), Ok(whole()));
     }
@@ -156,7 +156,7 @@ mod for_protobuf {
 
     #[test]
     fn unknown_fields_are_kept_and_errors_come_late() {
-        let bytes = crate::common::hex("080e100218012005 a00601 a306 a406");
+        let bytes = crate::wire::common::hex("080e100218012005 a00601 a306 a406");
         let read = protobuf_3::Message::parse_from_bytes(&bytes).expect("any bytes");
         assert_eq!(read.write_to_bytes().expect("to memory"), bytes);
         let [one, other] = halves();
@@ -173,7 +173,7 @@ mod for_protobuf {
     #[test]
     fn what_is_cut_off_is_refused() {
         for claimed in ["09", "ffffffff07", "8080808020", "ffffffffffffffff7f"] {
-            let bytes = crate::common::hex(&format!("12{claimed}080e100218012005"));
+            let bytes = crate::wire::common::hex(&format!("12{claimed}080e100218012005"));
             let mut input = CodedInputStream::from_bytes(&bytes);
             input.read_raw_tag_or_eof().expect("a head");
             let read: protobuf::Result<protobuf_3::Message> = input.read_message();

@@ -1,6 +1,6 @@
 //! Bytes that raft-rs 0.7 has written, with either of its codecs, and what they mean.
 
-use crate::common::{hex, message, node};
+use crate::wire::common::{hex, message, node};
 use almadia::{
     AppendEntries, AppendEntriesResponse, Body, Bytes, ChangeForm, ConfState, Entry, HardState,
     Heartbeat, LogId, LogIndex, MemberChange, MembershipChange, Message, Payload,

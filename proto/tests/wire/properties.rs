@@ -8,7 +8,7 @@ use protobuf::Message as _;
 use protobuf_of_raft_rs::Message as _;
 use raft_proto::eraftpb as raft_rs;
 
-use crate::values;
+use crate::wire::values;
 
 /// Bytes go out as ours, pass through another codec as the type of this name, and come back as the
 /// other wrote them. Nothing in them is unknown to the other.
@@ -129,7 +129,7 @@ fn entries_are_serialised_once() {
         })
         .collect();
     let append = |to| {
-        crate::common::message(
+        crate::wire::common::message(
             to,
             1,
             1,
@@ -181,7 +181,7 @@ fn parts_of_a_batch_are_not_taken_for_each_other() {
             leader_commit: almadia::LogIndex::ZERO,
             entries: batch.slice(start, end),
         };
-        let message = crate::common::message(2, 1, 1, Body::AppendEntries(append));
+        let message = crate::wire::common::message(2, 1, 1, Body::AppendEntries(append));
         assert_eq!(encoder.encode(&message).to_bytes(), message.encode());
     }
 }

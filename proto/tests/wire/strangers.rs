@@ -9,8 +9,8 @@ use proptest::prelude::*;
 use protobuf::Message as _;
 use protobuf::{EnumOrUnknown, MessageField};
 
-use crate::common::hex;
-use crate::values;
+use crate::wire::common::hex;
+use crate::wire::values;
 
 fn small() -> impl Strategy<Value = u64> {
     prop_oneof![8 => 0_u64..4, 1 => any::<u64>(), 1 => Just(u64::MAX >> 1)]

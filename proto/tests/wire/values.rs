@@ -9,7 +9,7 @@ use almadia::{
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::common::node;
+use crate::wire::common::node;
 
 /// Numbers of every length on the wire.
 fn number(max: u64) -> impl Strategy<Value = u64> {

@@ -1,6 +1,6 @@
 //! The released tests that are not run against the current version.
 //!
-//! Owns the list, with a reason for each. A test of the public API has no place here, unless the
+//! Owns a list for each release, with a reason for each test. A test of the public API has no place here, unless the
 //! released behaviour was a defect; the reason then says so.
 
 use std::fmt;
@@ -18,9 +18,9 @@ pub(super) struct Exception {
 /// What an exception covers.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Scope {
-    /// A file with tests, by its path below the package's folder.
+    /// A file with tests, by its path below the package's folder. It is not compiled either.
     File(&'static str),
-    /// A single test, by its full name.
+    /// A single test, by its full name as `cargo test` prints it. It must still compile.
     Test(&'static str),
 }
 
@@ -46,7 +46,11 @@ const PRE_VOTES_ALONE: &str = "expects that voters protect their leader with pre
 /// Log messages are for people, and can change.
 const LOG_TEXT: &str = "waits for the text of a log message";
 
-pub(super) const EXCEPTIONS: &[Exception] = &[
+/// The exceptions among the tests of commit 2f2ccf8.
+pub(super) const OF_2F2CCF8: &[Exception] = &[];
+
+/// The exceptions among the tests of commit 875fdea.
+pub(super) const OF_875FDEA: &[Exception] = &[
     Exception {
         part: Part::Core,
         scope: Scope::Test("calls::advance_with_a_ready_of_another_node_and_a_known_number"),

@@ -1,159 +1,139 @@
 //! The manifests with which the released tests are built against the current crates.
 //!
-//! Owns what is changed in the released manifests. Their text never changes, so each change names
-//! the text that it replaces.
+//! Owns what is changed in the released manifests. A package with a public library keeps only its
+//! tests and examples, and depends on the current library. All other packages keep their released
+//! library, which then also uses the current crates.
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
-use super::Outcome;
+use super::{Outcome, Part, RELEASES, Release};
+use crate::step;
 
-/// What a package with tests has in place of its library.
-const NO_LIBRARY: &str = "
-[lib]
-name = \"released_tests\"
-path = \"no_library.rs\"
-test = false
-doctest = false
-";
-
-/// The folder of the only released library besides the store's that the tests need.
-const ORACLE: &str = "proto/oracle";
-
-/// A changed manifest: its folder, and pairs of texts, each with its replacement. `CURRENT` stands
-/// for the folder of the current version.
-type Changes = (&'static str, &'static [(&'static str, &'static str)]);
-
-const CHANGES: [Changes; 5] = [
-    (
-        ".",
-        &[
-            (
-                r#"members = ["proto", "proto/oracle", "harness", "peers", "store", "xtask"]"#,
-                r#"members = ["proto", "proto/oracle", "harness", "store"]"#,
-            ),
-            (
-                r#"almadia = { path = ".","#,
-                r#"almadia = { path = "CURRENT","#,
-            ),
-            (
-                r#"almadia-harness = { path = "harness","#,
-                r#"almadia-harness = { path = "CURRENT/harness","#,
-            ),
-            (
-                r#"almadia-proto = { path = "proto","#,
-                r#"almadia-proto = { path = "CURRENT/proto","#,
-            ),
-            ("name = \"almadia\"\n", "name = \"released-almadia\"\n"),
-            (
-                "[dependencies]\nbytes",
-                "[dependencies]\nalmadia.workspace = true\nbytes",
-            ),
-        ],
-    ),
-    (
-        "proto",
-        &[
-            (
-                "name = \"almadia-proto\"\n",
-                "name = \"released-almadia-proto\"\n",
-            ),
-            (
-                "[dependencies]\n",
-                "[dependencies]\nalmadia-proto = { workspace = true, features = [\"prost-0_14\"] }\n",
-            ),
-            (
-                "default = [\"protobuf\"]",
-                "default = [\"protobuf\", \"prost-0_14\"]",
-            ),
-            (
-                "almadia-proto-oracle = { path = \"oracle\" }",
-                "almadia-proto-oracle = { package = \"released-oracle\", path = \"oracle\" }",
-            ),
-        ],
-    ),
-    // With its own name it would replace the current one in the shared target directory. It keeps
-    // its library.
-    (
-        ORACLE,
-        &[(
-            "name = \"almadia-proto-oracle\"\n",
-            "name = \"released-oracle\"\n",
-        )],
-    ),
-    (
-        "harness",
-        &[
-            (
-                "name = \"almadia-harness\"\n",
-                "name = \"released-almadia-harness\"\n",
-            ),
-            (
-                "[dependencies]\n",
-                "[dependencies]\nalmadia-harness.workspace = true\n",
-            ),
-            (
-                "almadia-proto = { path = \"../proto\" }",
-                "almadia-proto.workspace = true",
-            ),
-        ],
-    ),
-    // Its tests use its library, which no one else does: they keep the released one.
-    (
-        "store",
-        &[
-            (
-                "name = \"almadia-store\"\n",
-                "name = \"released-almadia-store\"\n",
-            ),
-            ("default-run = \"almadia-store\"\n", ""),
-            (
-                "publish = false\n",
-                "publish = false\nautobins = false\nautobenches = false\n\n\
-                 [lib]\nname = \"almadia_store\"\ntest = false\ndoctest = false\n",
-            ),
-        ],
-    ),
+/// The sections that are removed, by the beginning of their headers. The releases share one workspace,
+/// their programs and benches are not built, and lints are for the current sources.
+const REMOVED: [&str; 6] = [
+    "[workspace",
+    "[profile",
+    "[lib]",
+    "[[bin]]",
+    "[[bench]]",
+    "[lints]",
 ];
 
-/// Changes the manifests in the extracted tree, so that its tests use the current crates.
+/// The released libraries that tests need, and that are no public API.
+const HELPERS: [&str; 3] = [
+    "almadia-proto-oracle",
+    "almadia-store-1",
+    "almadia-store-front",
+];
+
+/// The optional features that the released tests cover, if their release has them.
+const TESTED_FEATURES: [&str; 3] = ["prost-0_14", "serde", "tracing"];
+
+/// Writes the manifest of the workspace in `tree`, and those of the extracted releases.
 pub(super) fn write(root: &Path, tree: &Path) -> Outcome<()> {
     let current = root.to_str().ok_or("the repository's path is not text")?;
-    for (name, changes) in CHANGES {
-        let folder = tree.join(name);
-        let path = folder.join("Cargo.toml");
-        let mut text = fs::read_to_string(&path)?;
-        for (from, to) in changes {
-            if !text.contains(from) {
-                return Err(format!("{} does not contain `{from}`", path.display()).into());
-            }
-            text = text.replace(from, &to.replace("CURRENT", current));
-        }
-        // Benches are not built, and lints are for the current sources.
-        text = without_sections(&text, &["[[bench]]", "[lints]"]);
-        if name != ORACLE && !text.contains("[lib]") {
-            let license = "license.workspace = true\n";
-            let targets = "publish = false\nautobins = false\nautobenches = false\n";
-            text = text.replacen(license, &format!("{license}{targets}"), 1) + NO_LIBRARY;
+    let mut members = Vec::new();
+    for release in &RELEASES {
+        let parts = release.parts.iter().map(|(part, it)| (Some(*part), *it));
+        for (part, folder) in parts.chain(release.helpers.iter().map(|it| (None, *it))) {
+            let text = package(&released(root, release, folder)?, release, part, current)?;
+            let member = format!("{}/{folder}", release.name());
+            let folder = tree.join(&member);
+            fs::write(folder.join("Cargo.toml"), text)?;
             let library = folder.join("no_library.rs");
             // Cargo builds the tests again if this file is newer than they are.
             if !library.exists() {
                 fs::write(library, "//! Only the tests of this package are used.\n")?;
             }
+            members.push(member);
         }
-        fs::write(path, text)?;
     }
+    // The last release has all settings that the earlier ones inherit. The profiles are the current ones, so
+    // that cargo can use the dependencies that it has built already.
+    let [.., last] = &RELEASES;
+    let inherited = ["[workspace.package]", "[workspace.dependencies]"];
+    let inherited = sections(&released(root, last, ".")?, |it| inherited.contains(&it));
+    let profiles = fs::read_to_string(root.join("Cargo.toml"))?;
+    let text = format!(
+        "[workspace]\nmembers = {members:?}\nresolver = \"3\"\n\n{}{}",
+        redirect(&inherited, last, current),
+        sections(&profiles, |header| header.starts_with("[profile")),
+    );
+    fs::write(tree.join("Cargo.toml"), text)?;
     fs::copy(root.join("Cargo.lock"), tree.join("Cargo.lock"))?;
     Ok(())
 }
 
-/// Removes the sections of a manifest with these headers.
-fn without_sections(text: &str, headers: &[&str]) -> String {
-    let mut is_kept = true;
+/// Returns the released manifest in this folder.
+fn released(root: &Path, release: &Release, folder: &str) -> Outcome<String> {
+    let file = format!("{}:./{folder}/Cargo.toml", release.commit);
+    step::quietly(Command::new("git").args(["show", &file]).current_dir(root))
+}
+
+/// Returns the changed manifest of a released package.
+fn package(text: &str, release: &Release, part: Option<Part>, current: &str) -> Outcome<String> {
+    let text = sections(text, |header| {
+        !REMOVED.iter().any(|it| header.starts_with(it))
+    });
+    let name = text.split('"').nth(1).ok_or("a package has no name")?;
+    let renamed = format!(
+        "name = \"{}\"\nautobins = false\nautobenches = false\n",
+        release.package(name)
+    );
+    let mut text = redirect(&text, release, current)
+        .replacen(&format!("name = \"{name}\"\n"), &renamed, 1)
+        .replace(&format!("default-run = \"{name}\"\n"), "");
+    let library = match part.and_then(Part::library) {
+        Some(folder) => {
+            let features = sections(&text, |header| header == "[features]");
+            let is_released = |it: &&str| features.contains(&format!("\n{it} = "));
+            let tested: Vec<&str> = TESTED_FEATURES.into_iter().filter(is_released).collect();
+            let dependency = format!(
+                "[dependencies]\n{name} = {{ path = \"{current}/{folder}\", features = {tested:?} }}\n"
+            );
+            let defaults: String = tested.iter().map(|it| format!("{it:?}, ")).collect();
+            text = text.replacen("[dependencies]\n", &dependency, 1).replacen(
+                "\ndefault = [",
+                &format!("\ndefault = [{defaults}"),
+                1,
+            );
+            "name = \"released_tests\"\npath = \"no_library.rs\"".to_owned()
+        }
+        None => format!("name = \"{}\"", name.replace('-', "_")),
+    };
+    Ok(format!(
+        "{text}\n[lib]\n{library}\ntest = false\ndoctest = false\n"
+    ))
+}
+
+/// Changes the dependencies that have a path: to the current public libraries, and to the renamed helpers.
+fn redirect(text: &str, release: &Release, current: &str) -> String {
+    let line = |line: &str| {
+        let (name, _) = line.split_once(" = {")?;
+        let (before, path) = line.split_once("path = \"")?;
+        if HELPERS.contains(&name) {
+            let package = release.package(name);
+            return Some(format!("{before}package = \"{package}\", path = \"{path}"));
+        }
+        let (part, _) = release.parts.iter().find(|(it, _)| it.name() == name)?;
+        let (folder, (_, after)) = (part.library()?, path.split_once('"')?);
+        Some(format!("{before}path = \"{current}/{folder}\"{after}"))
+    };
+    text.lines()
+        .map(|it| line(it).unwrap_or_else(|| it.to_owned()) + "\n")
+        .collect()
+}
+
+/// Returns the sections of a manifest whose headers are wanted.
+fn sections(text: &str, is_wanted: impl Fn(&str) -> bool) -> String {
+    let mut is_kept = false;
     let mut kept = String::new();
     for line in text.lines() {
         if line.starts_with('[') {
-            is_kept = !headers.contains(&line);
+            is_kept = is_wanted(line);
         }
         if is_kept {
             kept.push_str(line);
@@ -165,14 +145,27 @@ fn without_sections(text: &str, headers: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::without_sections;
+    use super::{RELEASES, redirect, sections};
 
     #[test]
     fn only_the_named_sections_are_removed() {
         let text = "[a]\nx = 1\n\n[[b]]\ny = 2\n\n[[b]]\ny = 3\n\n[c.d]\nz = 4\n";
         assert_eq!(
-            without_sections(text, &["[[b]]"]),
+            sections(text, |header| header != "[[b]]"),
             "[a]\nx = 1\n\n[c.d]\nz = 4\n"
+        );
+    }
+
+    #[test]
+    fn public_libraries_are_the_current_ones() {
+        let text = "almadia-host = { path = \"../host\", optional = true }\n\
+                    almadia-store-1 = { path = \"../store-1\" }\n\
+                    bytes = { workspace = true }\n";
+        assert_eq!(
+            redirect(text, &RELEASES[1], "/now"),
+            "almadia-host = { path = \"/now/crates/host\", optional = true }\n\
+             almadia-store-1 = { package = \"released-2f2ccf8-almadia-store-1\", path = \"../store-1\" }\n\
+             bytes = { workspace = true }\n"
         );
     }
 }

@@ -1,0 +1,21 @@
+//! The integration tests of the database, as one program, which is built and linked once.
+//!
+//! Owns only the list of the modules. `cargo test -p almadia-store tls::` runs the tests of one module.
+
+#[path = "../../../tests/common"]
+mod common {
+    pub(crate) mod pages;
+}
+mod bad_input;
+mod check;
+mod cli;
+mod dashboard;
+mod full_disk;
+mod limits;
+mod local;
+mod operators;
+mod pages;
+mod reconnect;
+mod regions;
+mod tls;
+mod upgrade;

@@ -1,0 +1,34 @@
+//! The integration tests of the harness, as one program, which is built and linked once.
+//!
+//! Owns only the list of the modules. `cargo test -p almadia-harness storage::` runs the tests of one module.
+
+#[cfg(feature = "cli")]
+#[path = "../../tests/common"]
+mod common {
+    pub(crate) mod pages;
+}
+#[cfg(feature = "cli")]
+mod cli;
+mod embedder;
+mod faulty_embedders;
+mod interaction;
+mod lockstep;
+mod lost_disks;
+mod mixed;
+mod model;
+mod omitted_duties;
+#[cfg(feature = "cli")]
+mod pages;
+mod play;
+mod recorder;
+mod rolling_upgrade;
+mod scenarios;
+mod scripts;
+mod seeds;
+#[cfg(feature = "host")]
+mod service;
+mod storage;
+mod timeline;
+mod topologies;
+mod trace;
+mod transcripts;

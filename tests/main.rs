@@ -1,0 +1,31 @@
+//! The integration tests of the core, as one program, which is built and linked once.
+//!
+//! Owns only the list of the modules. `cargo test paper::` runs the tests of one module.
+
+mod any_message;
+mod any_storage;
+mod architecture;
+mod bad_calls;
+mod bad_messages;
+mod bad_storage;
+mod common;
+mod compatibility;
+mod durability;
+mod embedding;
+mod examples;
+mod growth;
+mod links;
+mod memory;
+mod paper;
+mod properties;
+mod quiet;
+mod replication;
+mod scenarios;
+mod serialization;
+mod steady;
+mod tracing;
+mod witness;
+mod wording;
+
+// The modules of the example `five_mem_node` expect each other in the root of the program.
+use examples::{cluster, command, duties, machine, mail, node, tracer};
