@@ -11,6 +11,7 @@
 //! other nodes.
 
 mod adapter;
+mod common;
 mod wire;
 
 use std::fmt;
@@ -19,14 +20,12 @@ use almadia::{
     Body, Bytes, ConfState, Entries, HardState, LogId, LogIndex, Membership, MembershipChange,
     Message, NodeId, Payload, Proposal, ReadState, RoleKind, Snapshot, SnapshotStatus, Term,
 };
-use raft::eraftpb::{self, ConfChange, ConfChangeV2, EntryType};
+use raft::eraftpb;
 use raft::{RawNode, ReadOnlyOption, StateRole};
 
 use self::adapter::Adapter;
-use self::wire::{
-    change_to_raft_rs, conf_state_from_raft_rs, entries_from_raft_rs, from_raft_rs, read,
-    to_raft_rs,
-};
+use self::common::{apply_change, from_raft_rs, start_node, to_raft_rs};
+use self::wire::{change_to_raft_rs, conf_state_from_raft_rs, entries_from_raft_rs};
 use crate::dice::Dice;
 use crate::digest::Digest;
 use crate::embedder::Store;
@@ -93,9 +92,8 @@ fn configuration(start: &Start<'_>) -> raft::Config {
 impl<S: Store> RaftRs<S> {
     /// Starts a node from its storage.
     pub(crate) fn start(start: &Start<'_>, storage: Unreliable<S>) -> Result<Self, String> {
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
         let adapter = Adapter::new(storage, start.applied);
-        let node = RawNode::new(&configuration(start), adapter, &logger);
+        let node = start_node(&configuration(start), adapter);
         let settings = start.settings;
         let mut node = Self {
             node: node.map_err(|error| error.to_string())?,
@@ -269,17 +267,7 @@ impl<S: Store> RaftRs<S> {
                 .map(|after| after.to_conf_state())
                 .map_err(|error| error.to_string());
         }
-        let entry = change_to_raft_rs(change);
-        let result = match entry.get_entry_type() {
-            EntryType::EntryConfChange => {
-                let change: ConfChange = read(entry.get_data());
-                self.node.apply_conf_change(&change)
-            }
-            EntryType::EntryNormal | EntryType::EntryConfChangeV2 => {
-                let change: ConfChangeV2 = read(entry.get_data());
-                self.node.apply_conf_change(&change)
-            }
-        };
+        let result = apply_change(&mut self.node, &change_to_raft_rs(change));
         self.called();
         result
             .map(|state| conf_state_from_raft_rs(&state))

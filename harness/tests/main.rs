@@ -20,6 +20,8 @@ mod omitted_duties;
 #[cfg(feature = "cli")]
 mod pages;
 mod play;
+#[path = "../src/raft_rs/common.rs"]
+mod raft_rs_common;
 mod recorder;
 mod rolling_upgrade;
 mod scenarios;

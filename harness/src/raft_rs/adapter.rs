@@ -12,7 +12,7 @@ use almadia::{
 use raft::eraftpb;
 use raft::{GetEntriesContext, RaftState, StorageError as TheirError};
 
-use super::wire::to_raft_rs;
+use super::common::to_raft_rs;
 use crate::embedder::Store;
 use crate::unreliable::{Answers, Unreliable};
 

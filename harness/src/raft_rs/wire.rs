@@ -10,24 +10,7 @@ use almadia::{ConfState, Entries, Entry, MembershipChange, Payload};
 use almadia_proto::{Decode, Encode};
 use raft::eraftpb;
 
-/// Converts an almadia value to the raft-rs value with the same encoding.
-pub(super) fn to_raft_rs<T: protobuf_of_raft_rs::Message>(value: &impl Encode) -> T {
-    read(&value.encode())
-}
-
-/// Decodes a raft-rs value from the given bytes.
-pub(super) fn read<T: protobuf_of_raft_rs::Message>(bytes: &[u8]) -> T {
-    let read = T::parse_from_bytes(bytes);
-    read.unwrap_or_else(|error| panic!("raft-rs cannot read {bytes:02x?}: {error}"))
-}
-
-/// Converts a raft-rs value to the almadia value with the same encoding.
-pub(super) fn from_raft_rs<T: Decode>(value: &impl protobuf_of_raft_rs::Message) -> T {
-    let bytes = value.write_to_bytes();
-    let bytes = bytes.unwrap_or_else(|error| panic!("raft-rs cannot write {value:?}: {error}"));
-    let read = T::decode(bytes.into());
-    read.unwrap_or_else(|error| panic!("almadia cannot read {value:?}: {error}"))
-}
+use super::common::{from_raft_rs, to_raft_rs};
 
 /// Encodes an almadia value, and returns the value that almadia decodes from these bytes.
 pub(super) fn carried<T: Encode + Decode + Debug>(value: &T) -> T {

@@ -8,23 +8,10 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 use almadia::{ConfState, HardState, LogIndex, MemStorage, Membership, NodeId, Storage as _};
-use almadia_proto::{Decode, Encode};
-use bytes::Bytes;
-
 use raft::StorageError::{Compacted, SnapshotTemporarilyUnavailable, Unavailable};
 use raft::{GetEntriesContext, RaftState, eraftpb};
 
-/// What almadia-proto reads in a value of raft-rs.
-pub(crate) fn read<T: Decode>(value: &impl protobuf_of_raft_rs::Message) -> T {
-    let bytes = value.write_to_bytes().expect("it can be encoded");
-    T::decode(Bytes::from(bytes))
-        .unwrap_or_else(|error| panic!("raft-rs's own bytes: {error}: {value:?}"))
-}
-
-/// What raft-rs reads in a value of almadia.
-pub(crate) fn write<T: protobuf_of_raft_rs::Message>(value: &impl Encode) -> T {
-    T::parse_from_bytes(&value.encode()).expect("almadia-proto's bytes")
-}
+use crate::raft_rs_common::{from_raft_rs, to_raft_rs};
 
 pub(crate) struct Disk {
     /// What is persisted, in almadia's words.
@@ -47,7 +34,7 @@ impl Disk {
             // They can come in parts.
             let part = contents.entries(&request).expect("they are there");
             next = part.last_id().expect("at least one").index.next();
-            entries.extend(part.iter().map(write::<eraftpb::Entry>));
+            entries.extend(part.iter().map(to_raft_rs::<eraftpb::Entry>));
         }
         Self {
             contents,
@@ -61,7 +48,7 @@ impl Disk {
         let Some(first) = entries.first() else {
             return Vec::new();
         };
-        let read: Vec<almadia::Entry> = entries.iter().map(read).collect();
+        let read: Vec<almadia::Entry> = entries.iter().map(from_raft_rs).collect();
         self.contents.append(&read).expect("they continue the log");
         while self
             .entries
@@ -76,13 +63,13 @@ impl Disk {
 
     pub(crate) fn install_snapshot(&mut self, snapshot: &eraftpb::Snapshot) {
         self.contents
-            .install_snapshot(read(snapshot))
+            .install_snapshot(from_raft_rs(snapshot))
             .expect("it is a newer one");
         self.entries.clear();
     }
 
     pub(crate) fn set_hard_state(&mut self, hard_state: &eraftpb::HardState) {
-        self.contents.set_hard_state(read(hard_state));
+        self.contents.set_hard_state(from_raft_rs(hard_state));
     }
 
     pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) {
@@ -128,8 +115,8 @@ impl raft::Storage for Disk {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let initial = self.contents.initial_state().expect("a storage in memory");
         Ok(RaftState {
-            hard_state: write(&initial.hard_state),
-            conf_state: write(&initial.conf_state),
+            hard_state: to_raft_rs(&initial.hard_state),
+            conf_state: to_raft_rs(&initial.conf_state),
         })
     }
 
@@ -176,7 +163,7 @@ impl raft::Storage for Disk {
         let request_index = LogIndex(request_index.max(first - 1));
         let to = NodeId::new(to).expect("a peer");
         match self.contents.snapshot(request_index, to) {
-            Ok(snapshot) if is_member(&snapshot.conf_state, to) => Ok(write(&snapshot)),
+            Ok(snapshot) if is_member(&snapshot.conf_state, to) => Ok(to_raft_rs(&snapshot)),
             Ok(_) => {
                 self.useless_snapshots.set(self.useless_snapshots.get() + 1);
                 Err(SnapshotTemporarilyUnavailable.into())

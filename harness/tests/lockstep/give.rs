@@ -11,11 +11,11 @@ use almadia::{
 use raft::StateRole;
 use raft::eraftpb::ConfChangeV2;
 
-use crate::lockstep::disk::write;
 use crate::lockstep::ours::Output;
 use crate::lockstep::pair::{Before, Input, Pair, Stop, different};
 use crate::lockstep::reads::{Asked, Key};
 use crate::lockstep::rules::Rule;
+use crate::raft_rs_common::to_raft_rs;
 
 /// How almadia has refused an input, if it has.
 #[derive(Debug)]
@@ -160,7 +160,7 @@ impl Pair {
         let Some(change) = change_in(input) else {
             return false;
         };
-        let change: ConfChangeV2 = write(&MembershipChange {
+        let change: ConfChangeV2 = to_raft_rs(&MembershipChange {
             form: ChangeForm::V2,
             ..change.clone()
         });

@@ -8,12 +8,12 @@ use almadia::{
     ReadState,
 };
 use almadia_proto::{Decode as _, Encode as _};
-use protobuf_of_raft_rs::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeV2, EntryType};
 use raft::{RawNode, eraftpb};
 
-use crate::lockstep::disk::{Disk, read, write};
+use crate::lockstep::disk::Disk;
 use crate::lockstep::ours::Output;
+use crate::raft_rs_common::{apply_change, bytes_of, from_raft_rs, read, start_node, to_raft_rs};
 
 pub(crate) struct Theirs {
     pub(crate) node: RawNode<Disk>,
@@ -43,13 +43,12 @@ pub(crate) fn config(ours: &Config, batch_append: bool, applied: LogIndex) -> ra
 
 impl Theirs {
     pub(crate) fn start(config: &raft::Config, disk: Disk) -> Self {
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let node = RawNode::new(config, disk, &logger).expect("the storage is in order");
+        let node = start_node(config, disk).expect("the storage is in order");
         Self { node }
     }
 
     pub(crate) fn step(&mut self, message: &Message) -> raft::Result<()> {
-        self.node.step(write(message))
+        self.node.step(to_raft_rs(message))
     }
 
     /// The form in which a change is written decides in which it is proposed.
@@ -61,11 +60,11 @@ impl Theirs {
         let context = context.to_vec();
         match change.form {
             almadia::ChangeForm::V1 { .. } => {
-                let change: ConfChange = write(change);
+                let change: ConfChange = to_raft_rs(change);
                 self.node.propose_conf_change(context, change)
             }
             almadia::ChangeForm::V2 => {
-                let change: ConfChangeV2 = write(change);
+                let change: ConfChangeV2 = to_raft_rs(change);
                 self.node.propose_conf_change(context, change)
             }
         }
@@ -108,18 +107,11 @@ impl Theirs {
 
     fn apply(&mut self, output: &mut Output, entries: Vec<eraftpb::Entry>) {
         for entry in entries {
-            let applied: almadia::Entry = read(&entry);
+            let applied: almadia::Entry = from_raft_rs(&entry);
             if matches!(applied.payload, Payload::Change(_)) {
-                let result = if entry.get_entry_type() == EntryType::EntryConfChange {
-                    let change = ConfChange::parse_from_bytes(&entry.data).expect("its own bytes");
-                    self.node.apply_conf_change(&change)
-                } else {
-                    let change = ConfChangeV2::parse_from_bytes(&entry.data);
-                    self.node.apply_conf_change(&change.expect("its own bytes"))
-                };
-                match result {
+                match apply_change(&mut self.node, &entry) {
                     Ok(conf_state) => {
-                        let conf_state = in_order(&read(&conf_state));
+                        let conf_state = in_order(&from_raft_rs(&conf_state));
                         self.node.mut_store().set_conf_state(conf_state);
                     }
                     Err(_) => output.refused_changes += 1,
@@ -131,7 +123,7 @@ impl Theirs {
 
     /// The membership that is in force.
     pub(crate) fn conf_state(&self) -> ConfState {
-        in_order(&read(&self.node.raft.prs().conf().to_conf_state()))
+        in_order(&from_raft_rs(&self.node.raft.prs().conf().to_conf_state()))
     }
 
     pub(crate) fn leader(&self) -> Option<NodeId> {
@@ -150,12 +142,12 @@ fn in_order(conf_state: &ConfState) -> ConfState {
 /// another order, as raft-rs can tell: so nothing is lost on the way to the comparison.
 fn take_messages(output: &mut Output, messages: Vec<eraftpb::Message>) {
     for message in messages {
-        let bytes = Bytes::from(message.write_to_bytes().expect("it can be encoded"));
+        let bytes = Bytes::from(bytes_of(&message));
         let taken = Message::decode(bytes.clone())
             .unwrap_or_else(|error| panic!("raft-rs's own bytes: {error}: {message:?}"));
         let again = taken.encode();
         if again != bytes {
-            let again = eraftpb::Message::parse_from_bytes(&again).expect("almadia-proto's bytes");
+            let again = read(&again);
             let (again, message) = (with_changes_in_order(again), with_changes_in_order(message));
             assert_eq!(again, message, "there and back");
         }
@@ -167,8 +159,7 @@ fn take_messages(output: &mut Output, messages: Vec<eraftpb::Message>) {
 fn with_changes_in_order(mut message: eraftpb::Message) -> eraftpb::Message {
     for entry in message.mut_entries() {
         if entry.get_entry_type() == EntryType::EntryConfChange {
-            let change = ConfChange::parse_from_bytes(&entry.data).expect("a change");
-            entry.data = change.write_to_bytes().expect("it can be encoded").into();
+            entry.data = bytes_of(&read::<ConfChange>(&entry.data)).into();
         }
     }
     message

@@ -6,18 +6,11 @@ use raft::eraftpb::{
 };
 use raft::{GetEntriesContext, RaftState, RawNode, StateRole, Storage, StorageError};
 
+use crate::raft_rs_common::{apply_change, bytes_of, read, start_node};
 use crate::rolling_upgrade::disk::Disk;
 use crate::rolling_upgrade::process::{
     ELECTION_TIMEOUT, Frame, Kind, Process, Settings, election_timeout,
 };
-
-fn read<T: protobuf_of_raft_rs::Message>(bytes: &[u8]) -> T {
-    T::parse_from_bytes(bytes).expect("raft-rs reads what is on the disk")
-}
-
-fn bytes_of(value: &impl protobuf_of_raft_rs::Message) -> Vec<u8> {
-    value.write_to_bytes().expect("raft-rs writes")
-}
 
 /// The disk as raft-rs reads it.
 struct Store(Disk);
@@ -129,8 +122,7 @@ pub(crate) fn start(id: u64, disk: &Disk, settings: Settings) -> Box<dyn Process
         check_quorum: settings.check_quorum,
         ..raft::Config::default()
     };
-    let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let node = RawNode::new(&config, Store(disk.clone()), &logger);
+    let node = start_node(&config, Store(disk.clone()));
     let node = node.expect("raft-rs starts on this disk");
     let disk = disk.clone();
     Box::new(Old { node, disk })
@@ -144,19 +136,11 @@ fn frames(messages: &[Message]) -> Vec<Frame> {
 impl Old {
     fn apply(&mut self, entries: &[Entry]) {
         for entry in entries {
-            let data = entry.get_data();
-            let state = match entry.get_entry_type() {
-                EntryType::EntryNormal => {
-                    self.disk.write().apply(entry.index, data);
-                    continue;
-                }
-                EntryType::EntryConfChange => {
-                    self.node.apply_conf_change(&read::<ConfChange>(data))
-                }
-                EntryType::EntryConfChangeV2 => {
-                    self.node.apply_conf_change(&read::<ConfChangeV2>(data))
-                }
-            };
+            if entry.get_entry_type() == EntryType::EntryNormal {
+                self.disk.write().apply(entry.index, entry.get_data());
+                continue;
+            }
+            let state = apply_change(&mut self.node, entry);
             let state = state.expect("it can be applied");
             let mut files = self.disk.write();
             files.conf_state = bytes_of(&state);
