@@ -15,7 +15,7 @@ const LIBRARIES: [&str; 5] = [
 /// The folders of the programs and examples. Only their messages are checked, not their comments.
 const PROGRAMS: [&str; 4] = [
     "crates/store/src",
-    "crates/store-front/src",
+    "crates/store/front/src",
     "crates/host/examples",
     "examples",
 ];

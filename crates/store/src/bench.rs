@@ -29,7 +29,6 @@ pub(crate) mod restart;
     dead_code,
     reason = "the benchmark of the host also measures the processor time"
 )]
-#[path = "../../host/benches/cluster/etcd_servers.rs"]
 mod etcd;
 
 /// The settings of the load.

@@ -2,13 +2,13 @@
 //!
 //! Owns the checks that the directory belongs to this node, that its format is known, and that no other process uses it.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use almadia_host::log::{Directory, sync_name};
-use almadia_store_1::ending::Plan;
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
@@ -35,6 +35,15 @@ pub(crate) struct Identity {
     /// The plan for the conversion of the data from format 1. `None` if the data have the current format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) upgrade: Option<Plan>,
+}
+
+/// How the nodes of a cluster of format 1 continue. They have agreed on it before they convert their data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Plan {
+    /// The id of the new cluster.
+    pub(crate) cluster: u64,
+    /// The addresses at which its nodes reach each other.
+    pub(crate) members: BTreeMap<u64, String>,
 }
 
 impl Identity {
@@ -194,8 +203,6 @@ pub(crate) fn write(file: &Path, identity: &Identity) -> io::Result<()> {
 mod tests {
     use std::fs;
 
-    use almadia_store_1::data_dir::DataDir;
-
     use super::{FORMAT, INCOMPLETE, NodeDirectory, set_aside};
 
     #[test]
@@ -233,8 +240,11 @@ mod tests {
         );
     }
 
+    #[cfg(feature = "format-1")]
     #[test]
     fn a_directory_can_still_have_the_first_format_when_the_old_program_refuses_it() {
+        use almadia_store_1::data_dir::DataDir;
+
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         let old = DataDir::open(path, "a", 1).unwrap();

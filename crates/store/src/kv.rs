@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use almadia_store_1::kv::convert_file;
 use almadia_store_front::disk::free_bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{
@@ -122,7 +121,7 @@ fn open(path: &Path) -> io::Result<(Database, Base)> {
     settings.set_cache_size(CACHE_BYTES);
     let database = match settings.create(path) {
         Err(DatabaseError::UpgradeRequired(_)) => {
-            convert_file(path).map_err(io::Error::other)?;
+            crate::upgrade::convert_file(path)?;
             settings.create(path)
         }
         database => database,

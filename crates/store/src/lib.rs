@@ -20,6 +20,7 @@ pub mod processes;
 mod region;
 mod server;
 mod state;
+#[cfg_attr(not(feature = "format-1"), path = "no_upgrade.rs")]
 mod upgrade;
 
 pub use almadia_store_front::{client, tls};

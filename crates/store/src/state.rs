@@ -33,6 +33,7 @@ const REGION: u8 = b'g';
 /// The first byte of the keys that map a node to its address for clients. These records belong to the first region.
 const NODE: u8 = b'n';
 /// The first byte of the keys that map a region to its description in format 1.
+#[cfg(feature = "format-1")]
 const REGION_1: u8 = b'r';
 /// The first byte of the keys that map a region to a position in its log. After a restart, the node continues with the command
 /// after this position. The position differs between nodes.
@@ -163,6 +164,7 @@ impl State {
     }
 
     /// Converts all records of format 1 to the current format, durably. Has no effect if there are none.
+    #[cfg(feature = "format-1")]
     pub(crate) fn convert(&self) -> io::Result<()> {
         let old = records_of(&self.kv.read(), REGION_1)?;
         if old.is_empty() {

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use almadia_host::{FirstMember, Host, OnDisk};
-use almadia_store_1::ending::{Ended, Plan};
+use almadia_store_1::ending::Ended;
 use almadia_store_1::region::Address;
 use almadia_store_1::server as old;
 
 use crate::Failure;
-use crate::directory::{self, Identity, NodeDirectory};
+use crate::directory::{self, Identity, NodeDirectory, Plan};
 use crate::options::Options;
 use crate::region::RegionId;
 use crate::server::Served;
@@ -68,7 +68,10 @@ pub(crate) async fn serve_format_1(
     let ended = old::serve(old_options, stop, Arc::new(find)).await?;
     let plan = match ended {
         Ended::Stopped => return Ok(Served::Stopped),
-        Ended::Together(plan) => Some(plan),
+        Ended::Together(plan) => Some(Plan {
+            cluster: plan.cluster,
+            members: plan.members,
+        }),
         Ended::Alone => None,
     };
     note(options, plan)?;
@@ -122,6 +125,11 @@ pub(crate) fn convert(
     }
     tracing::info!("the data is converted");
     Ok(())
+}
+
+/// Converts a database file of the formats 1 and 2 to the file format of the current database.
+pub(crate) fn convert_file(path: &Path) -> io::Result<()> {
+    almadia_store_1::kv::convert_file(path).map_err(io::Error::other)
 }
 
 /// Removes old files. An error is only logged, because remaining files only take disk space.

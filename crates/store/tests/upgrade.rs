@@ -9,8 +9,6 @@ use std::time::{Duration, Instant};
 
 use almadia_store::client::{CallError, Client};
 use almadia_store::processes::Processes;
-use rand::rngs::SmallRng;
-use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -49,6 +47,7 @@ async fn read_all(client: &mut Client) -> Result<BTreeMap<String, String>, CallE
 }
 
 /// Waits until a node has the current format, and answers.
+#[cfg(feature = "format-1")]
 async fn wait_for_upgrade(client: &mut Client) {
     let deadline = Instant::now() + PATIENCE;
     // Only nodes of this format report their state.
@@ -63,8 +62,30 @@ async fn wait_for_upgrade(client: &mut Client) {
     }
 }
 
+#[cfg(not(feature = "format-1"))]
+#[test]
+fn format_1_is_refused_without_its_feature() {
+    let directory = TempDir::new().unwrap();
+    unpack(1, directory.path());
+    let cluster = Processes::local(&directory.path().join("data"), 3, None, Vec::new())
+        .unwrap()
+        .with_program(Path::new(PROGRAM));
+    let files = || {
+        ["identity.json", "state.redb"].map(|it| std::fs::read(cluster.dir(0).join(it)).unwrap())
+    };
+    let before = files();
+    let refused = cluster.command(0, &["serve"]).output().unwrap();
+    assert!(!refused.status.success());
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("without the feature `format-1`"));
+    assert!(files() == before, "the data stay unchanged");
+}
+
+#[cfg(feature = "format-1")]
 #[tokio::test]
 async fn released_data_open_completely() {
+    use rand::rngs::SmallRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     let directory = TempDir::new().unwrap();
     unpack(1, directory.path());
     let data = directory.path().join("data");

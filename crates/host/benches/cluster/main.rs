@@ -6,6 +6,7 @@
 //! only the hosts are measured.
 
 mod etcd;
+#[path = "../../../store/src/bench/etcd.rs"]
 mod etcd_servers;
 mod processes;
 mod service;

@@ -157,6 +157,7 @@ fn most_of_a_large_change_is_written_before_its_end() {
     assert!(rest < SPARE_BYTES + CACHE_BYTES as u64 / 2, "{rest}");
 }
 
+#[cfg(feature = "format-1")]
 #[test]
 fn a_file_of_the_first_release_is_converted() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,6 @@
 //! Three servers of etcd on this machine, and the gRPC calls of their users.
+//!
+//! The bench of `almadia-host` includes this file too, so it must not depend on other modules.
 
 use std::error::Error;
 use std::path::Path;
