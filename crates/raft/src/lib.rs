@@ -3,7 +3,7 @@
 //! If your program uses `raft` 0.7, you only have to change this line in its `Cargo.toml`:
 //!
 //! ```toml
-//! raft = { package = "almadia-raft", version = "0.7" }
+//! raft = { package = "almadia-raft", git = "URL" }   # URL is the address of almadia's Git repository
 //! ```
 //!
 //! The code of your program, its stored logs and its messages stay the same. Nodes with `raft` 0.7 and nodes with this crate can
