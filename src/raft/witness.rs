@@ -103,7 +103,7 @@ pub(super) fn check_role(
 
 impl<S: Storage> Core<S> {
     /// Returns the hard state as it must be stored. On a witness, it contains the mark of a witness.
-    pub(crate) const fn hard_state_to_store(&self) -> HardState {
+    pub(crate) fn hard_state_to_store(&self) -> HardState {
         if self.config.witness {
             self.hard_state().marked_by_witness()
         } else {
