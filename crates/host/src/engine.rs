@@ -1,19 +1,10 @@
-//! The decisions of a host. A host is a process that runs replicas of Raft groups.
+//! Building blocks of a host, for programs that bring their own threads and connections.
 //!
-//! This code uses no threads, clocks or sockets, and accesses files only through the trait [`Files`](crate::log::Files). So a
-//! simulator can run the same code as a host, with simulated disks and networks.
+//! These parts lack the decisions that keep a whole host working, such as the limit of the log and the supervision of
+//! connections. Use [`Host`](crate::Host) instead.
 
-pub mod command;
-pub mod formation;
-pub mod group;
-pub mod members;
-pub mod pace;
-mod peers;
-pub mod pipeline;
-mod reads;
-pub mod recovery;
-pub mod replica;
-pub mod requests;
-pub mod starts;
-pub mod storage;
-mod writes;
+#[doc(inline)]
+pub use crate::parts::{
+    command, formation, group, members, pace, pipeline, recovery, replica, requests, starts,
+    storage,
+};

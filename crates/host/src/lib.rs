@@ -1,17 +1,31 @@
 #![doc = include_str!("../README.md")]
 
+#[path = "runtime/directory.rs"]
+mod directory;
+#[deprecated(note = "use `Host`, which makes the decisions that these parts lack")]
 pub mod engine;
+mod error;
+mod files;
 mod host;
+#[doc(hidden)]
+pub mod host_engine;
+#[path = "runtime/lock.rs"]
+mod lock;
 pub mod log;
 mod machine;
+mod parts;
+mod problem;
+mod runtime;
 pub mod snapshots;
+mod status;
 
 #[doc(no_inline)]
 pub use almadia::LogIndex;
 #[doc(no_inline)]
 pub use bytes::Bytes;
-pub use host::{
-    FirstMember, Host, HostBuilder, MAX_WRITE_BYTES, OpenError, ReadError, RecoveredGroup,
-    ReplicaStatus, Replicated, State, Status, TlsError, WriteError,
-};
+pub use error::{MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
+pub use host::{FirstMember, Host, HostBuilder, Replicated};
+pub use host_engine::RecoveredGroup;
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
+pub use problem::{Obstacle, Operation, Problem};
+pub use status::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};

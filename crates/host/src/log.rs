@@ -24,15 +24,17 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-mod files;
+mod cleaning;
+mod end;
 mod group;
 mod index;
+mod kept;
 mod record;
 mod recovery;
 mod reserve;
 mod segment;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
@@ -43,14 +45,19 @@ use almadia::LogIndex;
 use parking_lot::RwLock;
 use thiserror::Error;
 
-pub(crate) use self::files::is_disk_full;
-pub use self::files::{Directory, File, Files, sync_name};
 pub use self::group::GroupLog;
 pub use self::record::Batch;
+pub use crate::directory::{Directory, sync_name};
+pub use crate::files::{File, Files};
 
+use self::end::{End, Extent};
 use self::index::{GroupIndex, Place};
+use self::kept::Kept;
 use self::record::read_batch;
-use self::segment::{FRAME_HEADER_BYTES, HEADER_BYTES, Header, frame_bytes};
+use self::segment::{
+    FRAME_HEADER_BYTES, HEADER_BYTES, Header, VERSION, VERSION_WITH_KEPT, frame_bytes,
+};
+use crate::files::is_disk_full;
 
 /// The id of a group. The log contains separate entries for each group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -133,15 +140,31 @@ pub enum LogError {
         /// The index of the first missing entry.
         index: LogIndex,
     },
+    /// A file of the log was removed.
+    #[error(
+        "log file {file} is missing. Put it back, or start the host with an empty directory. It then receives all data from the other hosts"
+    )]
+    Missing {
+        /// The name of the file.
+        file: String,
+    },
 }
 
 impl LogError {
+    fn missing(number: u64) -> Self {
+        let file = name_of(number);
+        Self::Missing { file }
+    }
+
     /// Returns whether the error means that the disk is full.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         match self {
             Self::Io { error, .. } => is_disk_full(error),
-            Self::Damaged { .. } | Self::Version { .. } | Self::Incomplete { .. } => false,
+            Self::Damaged { .. }
+            | Self::Version { .. }
+            | Self::Incomplete { .. }
+            | Self::Missing { .. } => false,
         }
     }
 }
@@ -156,14 +179,31 @@ fn io_error(number: u64) -> impl FnOnce(io::Error) -> LogError {
 /// The name of a log file that is being created. When it is complete, it gets its final name.
 const NEW: &str = "new";
 
-/// Returns the name of the log file with this number.
+/// The number of a log file has at most this number of bits.
+const NUMBER_BITS: u32 = 40;
+/// Marks the number of a kept file. The bits between this mark and the number distinguish the versions of the file.
+const KEPT: u64 = 1 << 63;
+
+/// Returns the name of the log file or of the kept file with this number.
 fn name_of(number: u64) -> String {
-    format!("{number:016x}.log")
+    match number & KEPT {
+        0 => format!("{number:016x}.log"),
+        _ => format!("{:016x}.kept", number % (1 << NUMBER_BITS)),
+    }
+}
+
+/// The entries that a group has in one file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Need {
+    pub(crate) group: GroupId,
+    /// The file is needed until the log of the group is cut at this entry.
+    pub(crate) last: LogIndex,
+    pub(crate) bytes: u64,
 }
 
 /// The data that the writer shares with the readers.
 struct Shared<F> {
-    groups: RwLock<HashMap<GroupId, Arc<RwLock<GroupIndex>>>>,
+    groups: RwLock<BTreeMap<GroupId, Arc<RwLock<GroupIndex>>>>,
     segments: RwLock<BTreeMap<u64, Arc<F>>>,
     /// The number of the last durable write.
     last_write: AtomicU64,
@@ -227,6 +267,18 @@ pub struct Log<F: Files = Directory> {
     buffer: Vec<u8>,
     /// Whether there is a reserve file. The log uses its space when the disk is full.
     has_reserve: bool,
+    /// The size of each log file in bytes, by its number.
+    sizes: BTreeMap<u64, u64>,
+    /// The number of the oldest log file that must exist.
+    first_number: u64,
+    /// The format version of the newest log file.
+    newest_version: u32,
+    /// The size of the values of all groups, with which each log file begins, in bytes.
+    values_bytes: u64,
+    end: End<F::File>,
+    kept: BTreeMap<u64, Kept>,
+    /// How often a kept file was read.
+    kept_loads: u64,
 }
 
 impl<F: Files> Log<F> {
@@ -240,6 +292,44 @@ impl<F: Files> Log<F> {
     #[must_use]
     pub fn group(&self, id: GroupId) -> GroupLog<F> {
         GroupLog::new(id, Arc::clone(&self.shared))
+    }
+
+    /// Returns the total size of the shared log files, in bytes.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.sizes.values().sum()
+    }
+
+    /// Returns the size to which the log is limited, in bytes. With very many groups, this is more than
+    /// [`Options::max_bytes`], because no compaction removes their values.
+    pub(crate) fn max_bytes(&self) -> u64 {
+        self.options.max_bytes.max(8 * self.values_bytes)
+    }
+
+    /// Records where the log ends, so that the next start notices if its end is missing or damaged.
+    pub(crate) fn record_end(&mut self) -> io::Result<()> {
+        let extent = Extent {
+            first_file: self.first_number,
+            last_file: self.next_number - 1,
+            last_write: self.next_sequence - 1,
+        };
+        self.end.record(&self.files, extent)
+    }
+
+    /// Checks that all files of the log still exist. Writes to a deleted file succeed, but are lost at the next start.
+    pub(crate) fn check_files(&self) -> Result<(), LogError> {
+        let logs = self
+            .sizes
+            .range(self.first_number..)
+            .map(|(&number, _)| number);
+        let is_missing = |&number: &u64| {
+            let file = self.files.open(&name_of(number));
+            file.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        };
+        let kept = self
+            .listed_kept(self.first_number)
+            .map(|number| KEPT | number);
+        let missing = logs.chain(kept).find(is_missing);
+        missing.map_or(Ok(()), |number| Err(LogError::missing(number)))
     }
 
     /// Returns whether the batch fits into the disk space that is already allocated. If not, its write is slower, because it must
@@ -274,7 +364,7 @@ impl<F: Files> Log<F> {
         let has_room = |open: &Open<F::File>| {
             // On a full disk, no other file can be created.
             open.end == HEADER_BYTES as u64
-                || open.end + size <= self.options.segment_bytes
+                || open.end + size <= self.options.segment_bytes.max(2 * self.values_bytes)
                 || !self.has_reserve
         };
         let mut open = match self.open.take().filter(has_room) {
@@ -290,6 +380,7 @@ impl<F: Files> Log<F> {
             }
             place => place?,
         };
+        self.sizes.insert(open.header.number, open.allocated);
         self.open = Some(open);
         self.shared.apply(&batch.bytes, place);
         self.note_last_write();
@@ -374,6 +465,11 @@ impl<F: Files> Log<F> {
         repeated: &[u8],
     ) -> Result<Open<F::File>, LogError> {
         let header = Header {
+            version: if self.kept.is_empty() {
+                VERSION
+            } else {
+                VERSION_WITH_KEPT
+            },
             number: self.next_number,
             first_sequence: self.next_sequence,
             salt: self.options.salt,
@@ -399,6 +495,10 @@ impl<F: Files> Log<F> {
         segments.insert(header.number, Arc::clone(&open.file));
         drop(segments);
         self.next_number += 1;
+        self.sizes.insert(header.number, open.allocated);
+        (self.newest_version, self.values_bytes) = (header.version, values_bytes);
+        // The old record stays true, and a later one replaces it.
+        drop(self.record_end());
         let offset = place.offset + values_bytes;
         self.shared.apply(repeated, Place { offset, ..place });
         Ok(open)

@@ -9,6 +9,7 @@ use std::io::{self, Read};
 
 use almadia::LogIndex;
 
+pub(crate) use self::disk::panic_message;
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
 pub use self::output::Output;
 

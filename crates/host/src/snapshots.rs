@@ -9,12 +9,13 @@
 use std::hash::{BuildHasher, Hasher as _, RandomState};
 use std::io::{self, BufReader, Read};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use almadia::LogId;
 use crc32fast::Hasher;
 
-use crate::log::{Directory, File, Files, GroupId, is_disk_full};
+use crate::files::{is_disk_full, remove_if_exists};
+use crate::log::{Directory, File, Files, GroupId};
 
 /// The file extension of a complete snapshot.
 const COMPLETE: &str = ".snapshot";
@@ -37,21 +38,6 @@ pub struct Snapshots<F: Files = Directory> {
     next: Arc<AtomicU64>,
     /// The number of snapshots that are being written.
     writing: Arc<AtomicUsize>,
-    /// Whether the host stops. Snapshots that are still being written then end with an error.
-    is_stopping: Arc<AtomicBool>,
-}
-
-/// A reader for the content of a snapshot. When the host stops, the reader returns an error, so that the write of the snapshot
-/// ends soon.
-struct UntilStop<'a>(&'a mut dyn Read, &'a AtomicBool);
-
-impl Read for UntilStop<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self.1.load(Ordering::Relaxed) {
-            true => Err(io::Error::other("the host is stopping")),
-            false => self.0.read(buffer),
-        }
-    }
 }
 
 impl<F: Files> Snapshots<F> {
@@ -61,22 +47,21 @@ impl<F: Files> Snapshots<F> {
     ///
     /// If the directory cannot be read or changed.
     pub fn open(files: F) -> io::Result<Self> {
+        Self::open_with(files, RandomState::new().build_hasher().finish())
+    }
+
+    /// Like [`open`](Self::open). `random` becomes a part of the names of incomplete files.
+    pub(crate) fn open_with(files: F, random: u64) -> io::Result<Self> {
         for name in files.names()? {
-            if !name.ends_with(INCOMPLETE) {
-                continue;
-            }
-            match files.remove(&name) {
-                // A host that is still stopping in this process has removed its own file.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                removed => removed?,
+            if name.ends_with(INCOMPLETE) {
+                remove_if_exists(&files, &name)?;
             }
         }
-        let next = Arc::new(AtomicU64::new(random_number()));
+        let next = Arc::new(AtomicU64::new(random));
         Ok(Self {
             files,
             next,
             writing: Arc::default(),
-            is_stopping: Arc::default(),
         })
     }
 
@@ -87,37 +72,27 @@ impl<F: Files> Snapshots<F> {
     ///
     /// If the snapshot cannot be read or written completely. In this case, no file remains.
     pub fn write(&self, group: GroupId, id: LogId, content: &mut dyn Read) -> io::Result<()> {
-        self.writing.fetch_add(1, Ordering::Relaxed);
-        let written = self.write_file(group, id, content);
-        self.writing.fetch_sub(1, Ordering::Relaxed);
-        written
+        let _writing = Writing::new(&self.writing);
+        let mut partial = self.begin()?;
+        write_checked(content, |piece| partial.append(piece))?;
+        partial.finish(group, id)
     }
 
-    /// Makes all unfinished writes of snapshots end soon, with an error.
-    pub(crate) fn stop(&self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
+    /// Creates a file for a snapshot that arrives in pieces.
+    pub(crate) fn begin(&self) -> io::Result<Partial<F>> {
+        let name = format!("{}{INCOMPLETE}", self.next.fetch_add(1, Ordering::Relaxed));
+        Ok(Partial {
+            file: self.files.create(&name)?,
+            files: self.files.clone(),
+            name: Some(name),
+            size_bytes: 0,
+        })
     }
 
     /// Returns whether a snapshot is being written now.
     #[must_use]
     pub fn is_writing(&self) -> bool {
         self.writing.load(Ordering::Relaxed) > 0
-    }
-
-    fn write_file(&self, group: GroupId, id: LogId, content: &mut dyn Read) -> io::Result<()> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let incomplete = format!("{number}{INCOMPLETE}");
-        let file = self.files.create(&incomplete);
-        let make_room = || self.files.remove(SPARE).is_ok();
-        let content = &mut UntilStop(content, &self.is_stopping);
-        let written = file.and_then(|file| write_checked(&file, content, make_room));
-        let named = written.and_then(|()| self.files.rename(&incomplete, &name_of(group, id)));
-        if named.is_err() {
-            // The next start tries to remove the file again.
-            drop(self.files.remove(&incomplete));
-            return named;
-        }
-        self.files.sync_names()
     }
 
     /// Opens a snapshot for reading. If the file is damaged, the reader returns an error when it reaches the end.
@@ -127,7 +102,11 @@ impl<F: Files> Snapshots<F> {
     /// If there is no such snapshot, or the file cannot be read.
     pub fn read(&self, group: GroupId, id: LogId) -> io::Result<Checked<impl Read + use<F>>> {
         let (bytes, file) = self.read_raw(group, id)?;
-        Ok(Checked::new(file, bytes))
+        let name = Some(name_of(group, id));
+        Ok(Checked {
+            name,
+            ..Checked::new(file, bytes)
+        })
     }
 
     /// Opens the file of a snapshot, to send it to another host. Returns the size of the content, and a reader for the content
@@ -137,16 +116,50 @@ impl<F: Files> Snapshots<F> {
     ///
     /// If there is no such snapshot, or the file cannot be read.
     pub fn read_raw(&self, group: GroupId, id: LogId) -> io::Result<(u64, impl Read + use<F>)> {
-        let file = self.files.open(&name_of(group, id))?;
-        let size = file.size_bytes()?;
-        let content = size.checked_sub(CHECKSUM_BYTES as u64);
-        let content = content.ok_or_else(damaged)?;
+        let (content, file) = self.open_file(group, id)?;
         let file = FileReader {
             file,
             offset: 0,
-            size,
+            size: content + CHECKSUM_BYTES as u64,
         };
-        Ok((content, BufReader::with_capacity(PIECE_BYTES, file)))
+        Ok((
+            content,
+            BufReader::with_capacity(content.min(PIECE_BYTES as u64) as usize, file),
+        ))
+    }
+
+    /// Returns the size of the content of a snapshot, and its file. An error contains the name of the file.
+    pub(crate) fn open_file(&self, group: GroupId, id: LogId) -> io::Result<(u64, F::File)> {
+        let name = name_of(group, id);
+        let open = || {
+            let file = self.files.open(&name)?;
+            let content = file.size_bytes()?.checked_sub(CHECKSUM_BYTES as u64);
+            Ok((content.ok_or_else(damaged)?, file))
+        };
+        open().map_err(|error| named(&name, &error))
+    }
+
+    /// Returns the name of any snapshot file in the directory.
+    pub(crate) fn any_name(&self) -> io::Result<Option<String>> {
+        Ok(self
+            .files
+            .names()?
+            .into_iter()
+            .find(|it| it.ends_with(COMPLETE)))
+    }
+
+    /// Removes all snapshots of the groups for which `is_deleted` returns true.
+    pub(crate) fn remove_groups(&self, is_deleted: impl Fn(GroupId) -> bool) -> io::Result<()> {
+        for name in self.files.names()? {
+            let group = name.split_once('-').filter(|_| name.ends_with(COMPLETE));
+            let group = group.and_then(|(group, _)| u64::from_str_radix(group, 16).ok());
+            if group.is_some_and(|group| is_deleted(GroupId(group))) {
+                // The spare file can be an older snapshot of the same group.
+                remove_if_exists(&self.files, SPARE)?;
+                remove_if_exists(&self.files, &name)?;
+            }
+        }
+        self.files.sync_names()
     }
 
     /// Removes the old snapshots of a group. A snapshot is old if its last entry is before the entry `than`. If `than` is zero,
@@ -175,37 +188,83 @@ impl<F: Files> Snapshots<F> {
     }
 }
 
-/// Writes content and its checksum into an empty file, and makes the file durable. [`Checked`] can read the file.
-///
-/// If the disk is full, calls `make_room`. If this returns true, there is more space, and the write is tried again.
+/// Counts a snapshot as being written until it is dropped, also by a panic of the state machine.
+struct Writing<'a>(&'a AtomicUsize);
+
+impl<'a> Writing<'a> {
+    fn new(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A snapshot file that is not complete yet. Dropping it removes the file.
+pub(crate) struct Partial<F: Files> {
+    files: F,
+    file: F::File,
+    /// `None` when the file has its final name.
+    name: Option<String>,
+    size_bytes: u64,
+}
+
+impl<F: Files> Partial<F> {
+    /// Appends bytes to the file. If the disk is full, removes the spare file to make room.
+    pub(crate) fn append(&mut self, piece: &[u8]) -> io::Result<()> {
+        let write = || self.file.write_at(piece, self.size_bytes);
+        match write() {
+            Err(error) if is_disk_full(&error) && self.files.remove(SPARE).is_ok() => write(),
+            written => written,
+        }?;
+        self.size_bytes += piece.len() as u64;
+        Ok(())
+    }
+
+    /// Makes the file durable under its final name. It must contain the snapshot and its checksum.
+    pub(crate) fn finish(mut self, group: GroupId, id: LogId) -> io::Result<()> {
+        self.file.sync()?;
+        if let Some(name) = &self.name {
+            self.files.rename(name, &name_of(group, id))?;
+        }
+        self.name = None;
+        self.files.sync_names()
+    }
+}
+
+impl<F: Files> Drop for Partial<F> {
+    fn drop(&mut self) {
+        if let Some(name) = &self.name {
+            // The next start tries to remove the file again.
+            drop(self.files.remove(name));
+        }
+    }
+}
+
+/// Passes content and then its checksum to `write`, in pieces. [`Checked`] can read the result.
 pub(crate) fn write_checked(
-    file: &impl File,
     content: &mut dyn Read,
-    make_room: impl Fn() -> bool,
+    mut write: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
-    let write = |piece: &[u8], offset| match file.write_at(piece, offset) {
-        Err(error) if is_disk_full(&error) && make_room() => file.write_at(piece, offset),
-        written => written,
-    };
     let mut hasher = Hasher::new();
     let mut piece = Vec::new();
-    let mut offset = 0;
     loop {
         piece.clear();
         content.take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
         if piece.is_empty() {
-            break;
+            return write(&hasher.finalize().to_le_bytes());
         }
         hasher.update(&piece);
-        write(&piece, offset)?;
-        offset += piece.len() as u64;
+        write(&piece)?;
     }
-    write(&hasher.finalize().to_le_bytes(), offset)?;
-    file.sync()
 }
 
-fn random_number() -> u64 {
-    RandomState::new().build_hasher().finish()
+fn named(name: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("file {name}: {error}"))
 }
 
 /// Returns the name of a snapshot file. Such names sort by group, and within a group by the last entry of the snapshot.
@@ -214,7 +273,7 @@ fn name_of(group: GroupId, id: LogId) -> String {
     format!("{:016x}-{index:016x}-{term:016x}{COMPLETE}", group.0)
 }
 
-fn damaged() -> io::Error {
+pub(crate) fn damaged() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         "the snapshot is damaged: it was changed on the disk or on the network",
@@ -247,6 +306,8 @@ pub struct Checked<R> {
     /// The number of bytes of content that were not read yet. `None` after the checksum was read.
     rest: Option<u64>,
     hasher: Hasher,
+    /// The name of the file, for errors.
+    name: Option<String>,
 }
 
 impl<R: Read> Checked<R> {
@@ -259,12 +320,11 @@ impl<R: Read> Checked<R> {
             from,
             rest: Some(bytes),
             hasher: Hasher::new(),
+            name: None,
         }
     }
-}
 
-impl<R: Read> Read for Checked<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    fn read_checked(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(rest) = self.rest else {
             return Ok(0);
         };
@@ -290,6 +350,15 @@ impl<R: Read> Read for Checked<R> {
         self.hasher.update(&buffer[..read]);
         self.rest = Some(rest - read as u64);
         Ok(read)
+    }
+}
+
+impl<R: Read> Read for Checked<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.read_checked(buffer).map_err(|error| match &self.name {
+            Some(name) => named(name, &error),
+            None => error,
+        })
     }
 }
 

@@ -4,19 +4,14 @@
 //! hosts.
 
 use std::collections::BTreeMap;
-use std::thread;
+use std::time::Instant;
 
-use almadia::NodeId;
-use tokio::runtime;
-
-use super::directory::HostDirectory;
-use super::network::ask;
-use super::tls::Tls;
-use super::{GROUP, HostBuilder, OpenError, Replicated};
-use crate::Machine;
-use crate::engine::formation::{ClusterId, Identity, Member, Plan, ReplicaId};
-use crate::engine::recovery::begin_with_state;
-use crate::engine::replica::Replica;
+use super::builder::HostBuilder;
+use super::replicated::Replicated;
+use crate::error::OpenError;
+use crate::host_engine;
+use crate::machine::Machine;
+use crate::parts::formation::{ClusterId, Member, Plan, ReplicaId};
 
 /// A member of the new cluster that [`HostBuilder::found`] starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,11 +50,6 @@ impl HostBuilder {
         members: &[FirstMember],
         machine: M,
     ) -> Result<Replicated<M>, OpenError> {
-        self.check()?;
-        let mut directory = HostDirectory::open(&self.directory, self.max_log_bytes)?;
-        if directory.identity().plan.is_some() {
-            return self.start(machine, directory);
-        }
         let members = members.iter().map(|it| {
             let (name, address) = (it.name.clone(), it.address.clone());
             (ReplicaId(it.replica), Member { name, address })
@@ -68,51 +58,19 @@ impl HostBuilder {
             cluster: ClusterId(cluster),
             members: members.collect(),
         };
-        if NodeId::new(replica).is_none() || !plan.members.contains_key(&ReplicaId(replica)) {
-            return Err(OpenError::Identity);
-        }
-        let mut replicated = Replica::new(machine);
-        replicated.continue_in(&plan);
-        let log = directory.log.group(GROUP);
-        let batch = begin_with_state(&mut replicated, &log, &directory.snapshots);
-        let identity = Identity {
-            replica: ReplicaId(replica),
-            plan: Some(plan),
-            has_started: true,
-        };
-        directory.set_identity_with(batch.map_err(OpenError::State)?, identity)?;
-        self.start(replicated.into_machine(), directory)
+        let first = (plan, ReplicaId(replica), machine);
+        self.start(|settings, files, _| host_engine::found(settings, files, first, Instant::now()))
     }
 
     /// Asks the hosts at the [configured addresses](Self::cluster) to which cluster they belong. Returns the id of a cluster that
     /// was [founded](Self::found) with at least one of the members in `known`, or `None` if no host belongs to such a cluster.
     /// `known` contains the addresses of members, by their replica ids. Does not use the directory of this host. Blocks the
-    /// thread, for up to two seconds for each address.
+    /// thread for up to two seconds, and while DNS resolves the addresses.
     ///
     /// # Errors
     ///
     /// If a certificate or a key cannot be used, or the system has no more sockets.
     pub fn find_cluster(&self, known: &BTreeMap<u64, String>) -> Result<Option<u64>, OpenError> {
-        let tls = self.tls.as_ref().map(Tls::open).transpose()?;
-        let runtime = runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(OpenError::Threads)?;
-        let find = async {
-            for host in &self.cluster {
-                let answer = ask(host, tls.as_ref()).await;
-                let identity = answer.ok().filter(|it| it.has_started);
-                let plan = identity.and_then(|it| it.plan);
-                let is_known = |plan: &Plan| {
-                    let mut members = plan.members.iter();
-                    members.any(|(id, member)| known.get(&id.0) == Some(&member.address))
-                };
-                if let Some(plan) = plan.filter(is_known) {
-                    return Some(plan.cluster.0);
-                }
-            }
-            None
-        };
-        // The caller can be on a thread of another runtime.
-        let found = thread::scope(|threads| threads.spawn(|| runtime.block_on(find)).join());
-        found.map_err(|_| OpenError::Stopped)
+        host_engine::find_cluster(self.listed(), known, &mut self.environment()?)
     }
 }

@@ -1,28 +1,29 @@
-//! How a service uses several groups.
-//!
-//! Owns the creation and the opening of all groups except the first one. Each group is created once for the whole cluster.
-//! After that, every host opens it.
+//! The calls that open, list, close and delete further groups.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use almadia::{LogId, LogIndex};
-use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot::Receiver;
 
-use super::applier::SharedReplica;
-use super::core::Input;
-use super::group::HostedGroup;
-use super::opener::Claim;
-use super::{GROUP, OpenError, QUEUE_BYTES, Replicated, WRITE_BYTES, WriteError, recovery};
-use crate::Machine;
-use crate::engine::command::Request;
-use crate::engine::members::Members;
-use crate::engine::recovery::{begin_with_state, replace_log, replay};
-use crate::engine::replica::{Replica, first_voters};
-use crate::engine::storage::{is_to_recover, read_first_voters, write_to_recover};
-use crate::log::{Batch, GroupId};
+use super::replicated::Replicated;
+use super::{Host, backup};
+use crate::error::{OpenError, WriteError};
+use crate::host_engine::{Backup, Beginning, OpenRequest, Opened, Request, SharedReplica};
+use crate::log::GroupId;
+use crate::machine::Machine;
+use crate::runtime::block_on;
+
+/// Waits for a group that is being opened. If the caller gives up after the group has opened, closes the group again.
+struct Awaited<'a>(&'a Host, GroupId, Receiver<Result<Opened, OpenError>>);
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        self.2.close();
+        if let Ok(Ok(_)) = self.2.try_recv() {
+            self.0.ask(|caller| Request::Close(self.1, caller));
+        }
+    }
+}
 
 impl<M: Machine> Replicated<M> {
     /// Opens another Raft group: a state machine with its own leader and its own order of commands. The group runs on the same
@@ -32,16 +33,14 @@ impl<M: Machine> Replicated<M> {
     /// machine, because the host restores the state from its directory. When a host opens a group for the first time, the call
     /// waits until the cluster has a leader.
     ///
-    /// Every group has the same members as the cluster.
+    /// Every group has the same members as the cluster. The group stays open until [`close_group`](Self::close_group), even
+    /// without handles.
     ///
     /// # Errors
     ///
-    /// If the group is open already, or if this host stops.
+    /// If the group is open already, if it was deleted, if its state cannot be restored, or if this host stops.
     pub async fn group<N: Machine>(&self, id: u64, machine: N) -> Result<Replicated<N>, OpenError> {
-        let id = GroupId(id);
-        let claim = self.host.opener.claim(id)?;
-        let (machine, voters) = self.prepare(id, machine).await?;
-        self.start(claim, id, machine, voters, false)
+        self.open(id, machine, Beginning::Empty).await
     }
 
     /// Opens a group that begins with a part of the state of another group, for example after a split.
@@ -65,49 +64,14 @@ impl<M: Machine> Replicated<M> {
         machine: N,
         has_state: bool,
     ) -> Result<Replicated<N>, OpenError> {
-        let id = GroupId(id);
-        let claim = self.host.opener.claim(id)?;
-        let (machine, voters) = self.prepare(id, machine).await?;
-        let (log, snapshots) = self.host.opener.files(id);
-        let mut replica = Replica::new(machine);
-        let replicas = first_voters(&voters);
-        replica.set_members(Members::of_group(&replicas));
-        replica.continue_with(replicas);
-        let is_empty = log.last_index() == LogIndex(0);
-        if !is_empty || !replica.begins(has_state).map_err(OpenError::State)? {
-            return self.start(claim, id, replica.into_machine(), voters, true);
-        }
-        let batch = begin_with_state(&mut replica, &log, snapshots);
-        self.write_log(batch.map_err(OpenError::State)?).await?;
-        self.start(claim, id, replica.into_machine(), voters, true)
+        self.open(id, machine, Beginning::Derived(has_state)).await
     }
 
-    /// Returns the ids of all groups that were opened in the cluster, except the first one. The list may lack groups that this
-    /// host does not know yet.
+    /// Returns the ids of all groups except the first one, whether they are open or not. Contains all groups in the directory of
+    /// this host, and those that it knows from other hosts.
     #[must_use]
     pub fn groups(&self) -> Vec<u64> {
-        self.host.first.groups()
-    }
-
-    /// Returns `machine` and the first voters of a group. After a [recovery](crate::HostBuilder::recover) of the cluster, the
-    /// group may still have to be recovered. In this case, first restores `machine` from all data that this host has.
-    async fn prepare<N: Machine>(&self, id: GroupId, machine: N) -> Result<(N, Bytes), OpenError> {
-        let (log, _) = self.host.opener.files(id);
-        let voters = match read_first_voters(&log) {
-            Some(voters) if !voters.is_empty() => voters,
-            Some(_) | None => self.create(id).await?,
-        };
-        if !is_to_recover(&log) {
-            return Ok((machine, voters));
-        }
-        if log.last_index() > LogIndex(0) {
-            return Ok((self.recover(id, machine, &voters).await?, voters));
-        }
-        // This host has no data of the group.
-        let mut batch = Batch::default();
-        write_to_recover(&mut batch, id, false);
-        self.write_log(batch).await?;
-        Ok((machine, voters))
+        self.host.published.groups.lock().iter().copied().collect()
     }
 
     /// Opens a new group with the data of a [backup](Self::backup). This is possible only while this host is the only member of
@@ -122,109 +86,76 @@ impl<M: Machine> Replicated<M> {
         backup: impl AsRef<Path>,
         machine: N,
     ) -> Result<Replicated<N>, OpenError> {
-        let id = GroupId(id);
-        let claim = self.host.opener.claim(id)?;
-        let (log, _) = self.host.opener.files(id);
-        if log.last_index() > LogIndex(0) {
-            return Err(OpenError::GroupExists(id.0));
-        }
-        let voters = self.create(id).await?;
-        if first_voters(&voters).voters.len() != 1 {
-            return Err(OpenError::NotAlone);
-        }
-        let mut replica = Replica::new(machine);
-        recovery::read_backup(&mut replica, backup.as_ref())?;
-        let machine = self.begin_anew(id, replica, &voters).await?;
-        self.start(claim, id, machine, voters, false)
+        self.restore_group_from(id, backup::reader(backup.as_ref()), machine)
+            .await
     }
 
-    /// Restores the state machine of a group after a [recovery](crate::HostBuilder::recover) of the cluster. The state then
-    /// contains all entries in the log of this host, even if they were not known to be committed.
-    async fn recover<N: Machine>(
+    /// Like [`restore_group`](Self::restore_group), but without a file. This is not part of the API.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`restore_group`](Self::restore_group).
+    #[doc(hidden)]
+    pub async fn restore_group_from<N: Machine>(
         &self,
-        id: GroupId,
+        id: u64,
+        backup: Backup,
         machine: N,
-        voters: &Bytes,
-    ) -> Result<N, OpenError> {
-        let (log, snapshots) = self.host.opener.files(id);
-        let mut replica = Replica::new(machine);
-        let first = (first_voters(voters), Members::default());
-        recovery::open(&mut replica, &log, snapshots, first)?;
-        replay(&mut replica, &log).map_err(OpenError::State)?;
-        self.begin_anew(id, replica, voters).await
-    }
-
-    /// Replaces the whole log of a group by a snapshot of its current state. From now on, the group has the members `voters`.
-    async fn begin_anew<N: Machine>(
-        &self,
-        id: GroupId,
-        mut replica: Replica<N>,
-        voters: &Bytes,
-    ) -> Result<N, OpenError> {
-        let (log, snapshots) = self.host.opener.files(id);
-        let replicas = first_voters(voters);
-        replica.continue_with(replicas);
-        let batch = replace_log(&replica, &log, snapshots);
-        let mut batch = batch.map_err(OpenError::State)?;
-        write_to_recover(&mut batch, id, false);
-        self.write_log(batch).await?;
-        Ok(replica.into_machine())
-    }
-
-    /// Writes changes to the log, and waits until they are durable.
-    async fn write_log(&self, batch: Batch) -> Result<(), OpenError> {
-        let (caller, written) = oneshot::channel();
-        self.host.tell(Input::Write(batch, caller));
-        written.await.map_err(|_| OpenError::Stopped)
-    }
-
-    fn start<N: Machine>(
-        &self,
-        claim: Claim,
-        id: GroupId,
-        machine: N,
-        voters: Bytes,
-        has_first_state: bool,
     ) -> Result<Replicated<N>, OpenError> {
-        let opener = &self.host.opener;
-        let replica = Arc::new(SharedReplica::new(machine));
-        let first = first_voters(&voters);
-        let mut group = opener.open(id, &*replica, &first, Members::of_group(&first))?;
-        if has_first_state {
-            group = group.with_first_state();
-        }
-        let is_empty = group.node().last_log() == LogId::ZERO;
-        if opener.is_to_lead(id, &first) && !(has_first_state && is_empty) {
-            group.campaign();
-        }
-        let status = Arc::new(Mutex::new(self.status().of_new_group()));
-        let group = HostedGroup::new(
-            id,
-            group,
-            replica.clone(),
-            Arc::clone(&status),
-            opener.origin(),
-        );
-        self.host.tell(Input::Open(Box::new(group), voters));
-        claim.keep();
-        Ok(Replicated {
-            host: Arc::clone(&self.host),
-            id,
-            room: Arc::new(Semaphore::new(QUEUE_BYTES)),
+        self.open(id, machine, Beginning::Backup(backup)).await
+    }
+
+    async fn open<N: Machine>(
+        &self,
+        id: u64,
+        machine: N,
+        beginning: Beginning,
+    ) -> Result<Replicated<N>, OpenError> {
+        let (group, replica) = (GroupId(id), Arc::new(SharedReplica::new(machine)));
+        let open = |caller| {
+            Request::Open(Box::new(OpenRequest {
+                group,
+                replica: replica.clone(),
+                beginning,
+                caller,
+            }))
+        };
+        let mut awaited = Awaited(&self.host, group, self.host.ask(open));
+        let (key, status) = (&mut awaited.2).await.unwrap_or(Err(OpenError::Stopped))?;
+        Ok(Replicated::new(
+            Arc::clone(&self.host),
+            Some(key),
             status,
             replica,
-        })
+        ))
     }
 
-    /// Creates the group `id`, unless it exists already. Returns the voters with which it was created. The first group
-    /// processes this request, because it stores the list of all groups.
-    async fn create(&self, id: GroupId) -> Result<Bytes, OpenError> {
-        let create = async {
-            let permit = self.permit(WRITE_BYTES as u32).await?;
-            self.request(GROUP, Request::CreateGroup(id), permit).await
-        };
-        let voters = create.await.map_err(|_: WriteError| OpenError::Stopped)?;
-        voters.ok_or(OpenError::Stopped)
+    /// Closes a group on this host. Its data stays in the directory, and [`group`](Self::group) opens it again. The other hosts
+    /// continue, if they are a majority. Does nothing if the group is not open.
+    ///
+    /// If this host leads the group, it first hands over, for at most two election timeouts. Then all calls of the group's handles
+    /// end with an error. When this call returns, the host has dropped the state machine.
+    ///
+    /// # Errors
+    ///
+    /// If the id is that of the first group, or if this host stops.
+    pub async fn close_group(&self, id: u64) -> Result<(), WriteError> {
+        let closed = self.host.ask(|caller| Request::Close(GroupId(id), caller));
+        closed.await.unwrap_or(Err(WriteError::Stopped))
+    }
+
+    /// Deletes a group in the whole cluster, whether it is open or not. Its id cannot be used again.
+    ///
+    /// Each host closes the group, removes it from its log, and removes its snapshots. A host that is not running does this when
+    /// it comes back. The call returns when this host is done. If the state machine is [`OnDisk`](crate::OnDisk), remove its data
+    /// yourself on each host, as soon as [`groups`](Self::groups) no longer lists the group.
+    ///
+    /// # Errors
+    ///
+    /// If there never was such a group, if a member runs a release that cannot delete groups, or if this host stops.
+    pub async fn delete_group(&self, id: u64) -> Result<(), WriteError> {
+        let deleted = self.host.ask(|caller| Request::Delete(GroupId(id), caller));
+        deleted.await.unwrap_or(Err(WriteError::Stopped))
     }
 
     /// Like [`group`](Self::group), but blocks the thread. Use this in programs without `async`.
@@ -237,6 +168,6 @@ impl<M: Machine> Replicated<M> {
         id: u64,
         machine: N,
     ) -> Result<Replicated<N>, OpenError> {
-        pollster::block_on(self.group(id, machine))
+        block_on(self.group(id, machine))
     }
 }

@@ -3,41 +3,49 @@
 //! Owns the waiting of callers. A write waits until there is memory for it, and then for its result. A read waits until the state
 //! machine is recent enough.
 
+use std::fmt;
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
-use std::{fmt, io};
+use std::time::Instant;
 
 use bytes::Bytes;
+use metrics::{counter, histogram};
 use parking_lot::Mutex;
-use thiserror::Error;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::applier::SharedReplica;
-use super::callers::Caller;
-use super::core::Input;
-use super::recovery::write_backup;
-use super::{GROUP, Host, MAX_WRITE_BYTES, Status, WRITE_BYTES};
-use crate::engine::command::Request;
-use crate::engine::members::NamesChange;
-use crate::log::GroupId;
-use crate::{Machine, Output};
+use super::{Host, backup};
+use crate::error::{MAX_WRITE_BYTES, ReadError, WriteError};
+use crate::host_engine::{
+    AnyReplica, Caller, Engine, Mailbox, Request, SharedReplica, Started, Target,
+};
+use crate::machine::{Machine, Output};
+use crate::parts::requests::MAX_UNFINISHED;
+use crate::runtime::block_on;
+use crate::status::Status;
+
+/// The memory that the host counts for an unfinished write in addition to its command, in bytes. So the number of unfinished
+/// writes is limited, even if the commands are empty.
+const WRITE_BYTES: usize = 1024;
+/// The maximum memory for all unfinished writes of a group on this host, in bytes. Further writes have to wait.
+const QUEUE_BYTES: usize = MAX_UNFINISHED as usize * WRITE_BYTES;
 
 /// A handle of a replicated state machine. All clones of the handle use the same state machine. The host stops when its last
-/// handle is dropped.
+/// handle is dropped, or at [`shutdown`](Self::shutdown).
 pub struct Replicated<M> {
     pub(super) host: Arc<Host>,
-    pub(super) id: GroupId,
+    pub(super) target: Target,
     /// The memory that is left for unfinished writes of this group, in bytes.
-    pub(super) room: Arc<Semaphore>,
-    pub(super) status: Arc<Mutex<Status>>,
-    pub(super) replica: Arc<SharedReplica<M>>,
+    room: Arc<Semaphore>,
+    status: Arc<Mutex<Status>>,
+    replica: Arc<SharedReplica<M>>,
 }
 
 impl<M> Clone for Replicated<M> {
     fn clone(&self) -> Self {
         Self {
             host: Arc::clone(&self.host),
-            id: self.id,
+            target: self.target,
             room: Arc::clone(&self.room),
             status: Arc::clone(&self.status),
             replica: Arc::clone(&self.replica),
@@ -53,70 +61,46 @@ impl<M> fmt::Debug for Replicated<M> {
     }
 }
 
-/// Why a write has no result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
-pub enum WriteError {
-    /// The command has more than [`MAX_WRITE_BYTES`](crate::MAX_WRITE_BYTES) bytes.
-    #[error(
-        "not applied: the command has {0} bytes, but the maximum is {MAX_WRITE_BYTES}. Split the command"
-    )]
-    TooLarge(usize),
-    /// Too many other writes are unfinished. Only [`Replicated::try_write`] returns this.
-    #[error("not applied: too many writes are unfinished. Try again later")]
-    Busy,
-    /// No member has the given name. Also returned if the member to remove is the last one.
-    #[error(
-        "not applied: this member does not exist, or is the last member. `status` lists the members"
-    )]
-    NoSuchMember,
-    /// The new member in a call of [`Replicated::replace_member`] is already a member. The call would only remove the old one.
-    #[error("not applied: the new member is already a member. `status` lists the members")]
-    AlreadyMember,
-    /// The disk of this host is full, so the host accepts no writes.
-    #[error("not applied: the disk is full. Free some space, and try again")]
-    DiskFull,
-    /// The disk of this host has become full while the host was waiting for the result of the write.
-    #[error(
-        "the command may have been applied: the disk became full before the result arrived. Free some space"
-    )]
-    DiskHasFilled,
-    /// This host has stopped, or was removed from its cluster, before it had received the result.
-    #[error(
-        "the command may have been applied: this host has stopped, or was removed from its cluster"
-    )]
-    Stopped,
-    /// The result of the command is lost or cannot be read. The command may have been applied.
-    #[error("the command may have been applied: its result is lost. Read the state to find out")]
-    ResultLost,
-}
-
-impl WriteError {
-    /// Returns whether the command may have been applied, or may still be applied later.
-    #[must_use]
-    pub const fn may_be_applied(&self) -> bool {
-        match self {
-            Self::TooLarge(_)
-            | Self::Busy
-            | Self::NoSuchMember
-            | Self::AlreadyMember
-            | Self::DiskFull => false,
-            Self::DiskHasFilled | Self::Stopped | Self::ResultLost => true,
+impl<M: Machine> Replicated<M> {
+    pub(super) fn new(
+        host: Arc<Host>,
+        target: Target,
+        status: Arc<Mutex<Status>>,
+        replica: Arc<SharedReplica<M>>,
+    ) -> Self {
+        Self {
+            host,
+            target,
+            room: Arc::new(Semaphore::new(QUEUE_BYTES)),
+            status,
+            replica,
         }
     }
-}
 
-/// A read has no result, because this host has stopped or was removed from its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
-#[error("this host has stopped, or was removed from its cluster")]
-pub struct ReadError;
+    /// Creates the handle of the first group of an engine. Its calls arrive in the mailbox. This is not part of the API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_engine((engine, replica): Started<M>) -> (Self, Engine, Mailbox) {
+        let (mailbox, published) = (Mailbox::new(), engine.published());
+        let status = Arc::clone(&published.first);
+        let host = Host {
+            engine: mailbox.address(),
+            published,
+            thread: Mutex::default(),
+        };
+        (
+            Self::new(Arc::new(host), None, status, replica),
+            engine,
+            mailbox,
+        )
+    }
 
-impl<M: Machine> Replicated<M> {
     /// Applies a command to the state machine on all hosts. Returns the result of the command.
     ///
-    /// You can call this on every host, not only on the leader. The call waits while the cluster has no leader, or while too many
-    /// other writes are unfinished. The command is applied only once, even if a host or a connection fails meanwhile. If you drop
+    /// You can call this on every host, not only on the leader. The call waits while the cluster has no leader, while its log is
+    /// full, or while too many other writes are unfinished.
+    ///
+    /// The command is applied only once, even if a host or a connection fails meanwhile. If you drop
     /// the future, the command may still be applied.
     ///
     /// # Errors
@@ -125,13 +109,12 @@ impl<M: Machine> Replicated<M> {
     /// [`WriteError::may_be_applied`] returns whether the command may have had an effect.
     pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         let command = command.into();
-        let permit = self.permit(room(&command)?).await?;
-        self.send(command, permit).await
-    }
-
-    pub(super) async fn permit(&self, room: u32) -> Result<OwnedSemaphorePermit, WriteError> {
-        let room = Arc::clone(&self.room).acquire_many_owned(room);
-        room.await.map_err(|_| WriteError::Busy)
+        measure_write(async {
+            let permit = Arc::clone(&self.room).acquire_many_owned(room(&command)?);
+            self.send(command, permit.await.map_err(|_| WriteError::Busy)?)
+                .await
+        })
+        .await
     }
 
     /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if too many other writes are unfinished. Otherwise, the call
@@ -142,10 +125,12 @@ impl<M: Machine> Replicated<M> {
     /// The same errors as [`write`](Self::write), and [`WriteError::Busy`].
     pub async fn try_write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         let command = command.into();
-        let room = room(&command)?;
-        let room = Arc::clone(&self.room).try_acquire_many_owned(room);
-        let permit = room.map_err(|_| WriteError::Busy)?;
-        self.send(command, permit).await
+        measure_write(async {
+            let permit = Arc::clone(&self.room).try_acquire_many_owned(room(&command)?);
+            self.send(command, permit.map_err(|_| WriteError::Busy)?)
+                .await
+        })
+        .await
     }
 
     /// Like [`write`](Self::write), but blocks the thread until the result is there. So the thread stays blocked while the
@@ -155,7 +140,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// The same errors as [`write`](Self::write).
     pub fn write_blocking(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
-        pollster::block_on(self.write(command))
+        block_on(self.write(command))
     }
 
     async fn send(
@@ -163,26 +148,25 @@ impl<M: Machine> Replicated<M> {
         command: Bytes,
         permit: OwnedSemaphorePermit,
     ) -> Result<M::Output, WriteError> {
-        let result = self.request(self.id, Request::Write(command), permit);
-        let result = result.await?;
-        let output = result.as_ref().and_then(M::Output::from_bytes);
-        output.ok_or(WriteError::ResultLost)
-    }
-
-    /// Sends a request to a group, and returns its result. Returns `None` if the result is lost.
-    pub(super) async fn request(
-        &self,
-        group: GroupId,
-        request: Request,
-        permit: OwnedSemaphorePermit,
-    ) -> Result<Option<Bytes>, WriteError> {
-        let (result, receiver) = oneshot::channel();
-        let caller = Caller {
-            result,
-            _permit: permit,
+        let write = |result| {
+            Request::Write(
+                self.target,
+                command,
+                Caller {
+                    result,
+                    _permit: permit,
+                },
+            )
         };
-        self.host.tell(Input::Request(group, request, caller));
-        receiver.await.unwrap_or(Err(WriteError::Stopped))
+        let result = self
+            .host
+            .ask(write)
+            .await
+            .unwrap_or(Err(WriteError::Stopped))?;
+        result
+            .as_ref()
+            .and_then(M::Output::from_bytes)
+            .ok_or(WriteError::ResultLost)
     }
 
     /// Calls `read` with the state machine, and returns the result. The state contains every command whose write had returned on
@@ -195,7 +179,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// # Errors
     ///
-    /// If this host stops.
+    /// If this host stops, or if it lacks the latest writes because its disk is full.
     pub async fn read<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
         self.read_when_ready(false, read).await
     }
@@ -215,11 +199,25 @@ impl<M: Machine> Replicated<M> {
         needs_majority: bool,
         read: impl FnOnce(&M) -> R,
     ) -> Result<R, ReadError> {
-        let (reader, ready) = oneshot::channel();
-        let input = Input::Read(self.id, reader, needs_majority);
-        self.host.tell(input);
-        ready.await.map_err(|_| ReadError)?;
-        self.read_stale(read)
+        let start = Instant::now();
+        let ready = self
+            .host
+            .ask(|reader| Request::Read(self.target, needs_majority, reader));
+        let result = match ready.await.unwrap_or(Err(ReadError::STOPPED)) {
+            Ok(()) => self
+                .replica
+                .read_async(read)
+                .await
+                .ok_or(ReadError::STOPPED),
+            Err(error) => Err(error),
+        };
+        let reads = match result {
+            Ok(_) => counter!("almadia_reads", "outcome" => "ok"),
+            Err(_) => counter!("almadia_reads", "outcome" => "failed"),
+        };
+        reads.increment(1);
+        histogram!("almadia_read_seconds").record(start.elapsed());
+        result
     }
 
     /// Like [`read`](Self::read), but blocks the thread until the result is there. So the thread stays blocked while the cluster
@@ -229,18 +227,17 @@ impl<M: Machine> Replicated<M> {
     ///
     /// The same errors as [`read`](Self::read).
     pub fn read_blocking<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
-        pollster::block_on(self.read(read))
+        block_on(self.read(read))
     }
 
-    /// Calls `read` with the current state on this host, without waiting. This state may lack commands that other hosts have
-    /// already applied. The closure must not use this handle.
+    /// Calls `read` with the current state on this host, without asking other hosts. This state may lack commands that other hosts
+    /// have already applied. Blocks the thread while the state machine applies commands. The closure must not use this handle.
     ///
     /// # Errors
     ///
-    /// If the state machine has panicked or could not be restored.
+    /// If the state machine has panicked or could not be restored, or if the group was closed.
     pub fn read_stale<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
-        let replica = self.replica.read().ok_or(ReadError)?;
-        Ok(read(replica.machine()))
+        self.replica.read(read).ok_or(ReadError::STOPPED)
     }
 
     /// Writes the whole state of the group into a file, while the cluster continues to work. The file contains all commands whose
@@ -251,104 +248,18 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If this host stops, or the file cannot be written. In both cases, an existing file with this name stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        self.read_blocking(|_| ()).map_err(io::Error::other)?;
-        // The state can change while its copy is written.
-        let replica = self.replica.read().ok_or(io::ErrorKind::InvalidData)?;
-        let (_, content) = replica.snapshot()?;
-        drop(replica);
-        write_backup(content, path.as_ref())
+        backup::write(&mut block_on(self.backup_content())?, path.as_ref())
     }
 
-    /// Adds a member to the cluster. Start a host with this name and with the addresses of the cluster before this call, or while
-    /// the call waits. The call returns when the new host has received all data and has become a voter.
-    ///
-    /// The change continues even if you drop the future or if hosts stop. Later membership changes wait until the new host takes
-    /// part. To cancel the change, call [`remove_member`](Self::remove_member) with the name of the new host.
+    /// Returns the content of a backup, without its checksum. This is not part of the API.
     ///
     /// # Errors
     ///
-    /// If the disk of this host is full, or this host stops.
-    pub async fn add_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
-        let add = Some(name.into());
-        self.change_names(NamesChange { add, remove: None }).await
-    }
-
-    /// Connects to a new host that was started with [`join`](crate::HostBuilder::join) but without an address of the cluster. The
-    /// new host learns an address of the cluster from this connection. Repeat the call until [`add_member`](Self::add_member)
-    /// returns, because the new host may not be running yet.
-    pub fn call_host(&self, address: impl Into<String>) {
-        self.host.tell(Input::Call(address.into()));
-    }
-
-    /// Removes a member from the cluster. When this call has returned, stop the host of the member. The directory of that host
-    /// stays unchanged.
-    ///
-    /// The change continues even if you drop the future or if hosts stop. To wait for the end of the change, repeat the call.
-    ///
-    /// # Errors
-    ///
-    /// If there was never such a member, if it is the last one, if the disk of this host is full, or if this host stops or is
-    /// removed.
-    pub async fn remove_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
-        let remove = Some(name.into());
-        self.change_names(NamesChange { add: None, remove }).await
-    }
-
-    /// Replaces the member `old` by the member `new`. Start the new host as for [`add_member`](Self::add_member). Unlike separate
-    /// calls of `add_member` and [`remove_member`](Self::remove_member), this call does not change the number of members in
-    /// between. To wait for the end of an interrupted call, repeat it.
-    ///
-    /// # Errors
-    ///
-    /// If there is no member `old`, if `new` is already a member, if the disk of this host is full, or if this host stops or is
-    /// removed.
-    pub async fn replace_member(
-        &self,
-        old: impl Into<String>,
-        new: impl Into<String>,
-    ) -> Result<(), WriteError> {
-        let (new, old) = (new.into(), old.into());
-        let wanted = &self.host.first.members().wanted;
-        if new != old && wanted.contains(&new) && wanted.contains(&old) {
-            return Err(WriteError::AlreadyMember);
-        }
-        let (add, remove) = (Some(new), Some(old));
-        self.change_names(NamesChange { add, remove }).await
-    }
-
-    async fn change_names(&self, change: NamesChange) -> Result<(), WriteError> {
-        let permit = self.permit(WRITE_BYTES as u32).await?;
-        let result = self.request(GROUP, Request::ChangeNames(change.clone()), permit);
-        let is_refused = result.await?.as_ref().and_then(bool::from_bytes) == Some(false);
-        // An earlier call may have requested the same change, which is possibly still in progress.
-        if is_refused && !self.host.first.members().includes(&change) {
-            return Err(WriteError::NoSuchMember);
-        }
-        let (settled, receiver) = oneshot::channel();
-        self.host.tell(Input::Settle(settled));
-        receiver.await.map_err(|_| WriteError::Stopped)
-    }
-
-    /// Transfers leadership of the group to the member with this name. Returns when that member is the leader. If you drop the
-    /// future, the host stops trying.
-    ///
-    /// # Errors
-    ///
-    /// If there is no such member, or if this host stops or is removed.
-    pub async fn transfer_leader(&self, to: impl Into<String>) -> Result<(), WriteError> {
-        let (caller, leads) = oneshot::channel();
-        self.host.tell(Input::Transfer(self.id, to.into(), caller));
-        leads.await.unwrap_or(Err(WriteError::Stopped))
-    }
-
-    /// Transfers leadership of all groups from this host to other hosts. Call this before you drop the last handle, so that
-    /// callers need not wait for an election when this host stops. Returns when other hosts lead all groups, or after two
-    /// election timeouts.
-    pub async fn hand_over(&self) {
-        let (caller, done) = oneshot::channel();
-        self.host.tell(Input::Leave(caller));
-        // A host that has stopped leads no groups.
-        drop(done.await);
+    /// If this host stops, or the state machine cannot create a snapshot.
+    #[doc(hidden)]
+    pub async fn backup_content(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.read(|_| ()).await.map_err(io::Error::other)?;
+        Ok(self.replica.copy()?.1)
     }
 
     /// Returns whether this host currently knows the leader of the group. While it knows none, reads and writes wait. This call
@@ -361,7 +272,8 @@ impl<M: Machine> Replicated<M> {
     /// Returns the current status of this host and of this group.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.status.lock().clone()
+        let group = self.status.lock().clone();
+        group.with_host(self.host.published.host.lock().clone())
     }
 }
 
@@ -371,4 +283,21 @@ fn room(command: &Bytes) -> Result<u32, WriteError> {
         bytes @ 0..=MAX_WRITE_BYTES => Ok((WRITE_BYTES + bytes) as u32),
         bytes => Err(WriteError::TooLarge(bytes)),
     }
+}
+
+/// Records the outcome and the duration of a write in the metrics.
+async fn measure_write<T>(
+    write: impl Future<Output = Result<T, WriteError>>,
+) -> Result<T, WriteError> {
+    let start = Instant::now();
+    let result = write.await;
+    // Constant labels need no allocation.
+    let writes = match &result {
+        Ok(_) => counter!("almadia_writes", "outcome" => "ok"),
+        Err(error) if error.may_be_applied() => counter!("almadia_writes", "outcome" => "unknown"),
+        Err(_) => counter!("almadia_writes", "outcome" => "refused"),
+    };
+    writes.increment(1);
+    histogram!("almadia_write_seconds").record(start.elapsed());
+    result
 }

@@ -10,10 +10,10 @@ use almadia::{Entries, EntriesRequest, HardState, LogId, LogIndex, StorageError,
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::files::{File, Files};
 use super::index::{GroupIndex, Run};
 use super::record::decode_entry;
 use super::{Directory, GroupId, LogError, Shared, io_error, name_of};
+use crate::files::{File, Files};
 
 /// A reader for the log of one group. Clones are cheap. The reader sees a change as soon as the change is durable.
 pub struct GroupLog<F: Files = Directory> {

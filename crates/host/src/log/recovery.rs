@@ -1,27 +1,20 @@
-//! Opening the log after a restart, and removing old log files.
+//! Opening the log after a restart.
 //!
-//! Decides which batches are valid after a crash, and which files are still needed.
+//! Decides which batches are valid after a crash, and whether data is missing.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use almadia::{EntriesRequest, Purpose};
 use parking_lot::RwLock;
 
-use super::files::{File, Files};
-use super::record::Batch;
-use super::segment::{Found, Frames, HEADER_BYTES, Header};
-use super::{GroupId, Log, LogError, NEW, Open, Options, Place, Shared, io_error, name_of};
-
-/// Before an old log file is removed, its remaining entries are copied to the end of the log. The copies are written whenever
-/// they reach this size, in bytes.
-const MOVED_BYTES: usize = 1024 * 1024;
-
-/// The groups that still need a log file, and the number of bytes that their entries take in this file.
-type Users = BTreeMap<GroupId, u64>;
+use super::end::End;
+use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION};
+use super::{
+    KEPT, Log, LogError, NEW, NUMBER_BITS, Open, Options, Place, Shared, io_error, name_of,
+};
+use crate::files::{File, Files};
 
 /// The frame at the end of the log.
 struct Last {
@@ -56,13 +49,22 @@ impl<F: Files> Log<F> {
             next_sequence: 1,
             buffer: Vec::new(),
             has_reserve: false,
+            sizes: BTreeMap::new(),
+            first_number: 1,
+            newest_version: VERSION,
+            values_bytes: 0,
+            end: End::missing(),
+            kept: BTreeMap::new(),
+            kept_loads: 0,
         };
+        log.end = End::open(&log.files).map_err(io_error(0))?;
         let headers = log.find_segments()?;
         let mut last = None;
         for (at, &header) in headers.iter().enumerate() {
             let next = headers.get(at + 1).map(|next| next.first_sequence);
             last = log.replay(header, next)?;
         }
+        log.check_end(last.as_ref())?;
         log.check_for_gaps()?;
         log.find_reserve().map_err(io_error(0))?;
         log.reserve();
@@ -81,21 +83,78 @@ impl<F: Files> Log<F> {
             // The process was stopped while it created this file.
             self.files.remove(NEW).map_err(io_error(0))?;
         }
-        let numbers = names.iter().filter_map(|name| {
-            let number = u64::from_str_radix(name.strip_suffix(".log")?, 16).ok()?;
-            (name_of(number) == *name).then_some(number)
-        });
-        let mut numbers: Vec<u64> = numbers.collect();
-        numbers.sort_unstable();
+        let numbers_of = |kind: u64| {
+            let numbers = names.iter().filter_map(|name| {
+                let number = u64::from_str_radix(name.split_once('.')?.0, 16).ok()?;
+                (number < 1 << NUMBER_BITS && name_of(kind | number) == *name).then_some(number)
+            });
+            let mut numbers: Vec<u64> = numbers.collect();
+            numbers.sort_unstable();
+            numbers
+        };
+        let numbers = numbers_of(0);
+        self.check_numbers(&numbers)?;
+        self.first_number = numbers.first().copied().unwrap_or(1);
         // The name of the last file may not be durable yet.
         self.files.sync_names().map_err(io_error(0))?;
-        numbers
-            .into_iter()
-            .map(|it| self.open_segment(it))
-            .collect()
+        for number in numbers_of(KEPT) {
+            match number < self.first_number {
+                true => self.load_kept(number)?,
+                // The log file still contains the same entries.
+                false => self.remove_kept_file(number)?,
+            }
+        }
+        let open = |number| {
+            let (header, file) = self.open_file(number)?;
+            let size = file.size_bytes().map_err(io_error(number))?;
+            self.sizes.insert(number, size);
+            self.newest_version = header.version;
+            self.shared.segments.write().insert(number, Arc::new(file));
+            Ok(header)
+        };
+        numbers.into_iter().map(open).collect()
     }
 
-    fn open_segment(&mut self, number: u64) -> Result<Header, LogError> {
+    /// Checks that no log file is missing. `numbers` contains the numbers of the existing files in their order.
+    fn check_numbers(&self, numbers: &[u64]) -> Result<(), LogError> {
+        if let Some(pair) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
+            return Err(LogError::missing(pair[0] + 1));
+        }
+        let Some(extent) = self.end.extent else {
+            return Ok(());
+        };
+        match numbers.first().zip(numbers.last()) {
+            None => Err(LogError::missing(extent.last_file)),
+            Some((_, &last)) if last < extent.last_file => Err(LogError::missing(last + 1)),
+            // If there are newer files, a release that does not update the record may have removed old ones.
+            Some((&first, &last)) if last == extent.last_file && first > extent.first_file => {
+                Err(LogError::missing(first - 1))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Checks that the log contains all writes and all kept files that were durable.
+    fn check_end(&self, last: Option<&Last>) -> Result<(), LogError> {
+        let is_short = self
+            .end
+            .extent
+            .is_some_and(|it| it.last_write >= self.next_sequence);
+        // A log file has its name only when its first frame is durable.
+        if is_short || last.is_none() && !self.sizes.is_empty() {
+            let end = last.map(|last| last.start + last.frame.len() as u64);
+            return Err(LogError::Damaged {
+                file: name_of(self.next_number - 1),
+                offset: end.unwrap_or(HEADER_BYTES as u64),
+            });
+        }
+        let mut listed = self.listed_kept(self.first_number);
+        let missing = listed.find(|number| !self.kept.contains_key(number));
+        missing.map_or(Ok(()), |number| Err(LogError::missing(KEPT | number)))
+    }
+
+    /// Opens a log file or a kept file, and reads its header.
+    pub(super) fn open_file(&self, number: u64) -> Result<(Header, F::File), LogError> {
         let file = self
             .files
             .open(&name_of(number))
@@ -116,11 +175,10 @@ impl<F: Files> Log<F> {
             },
             None => damaged(),
         })?;
-        if header.number != number {
+        if header.number != number % (1 << NUMBER_BITS) {
             return Err(damaged());
         }
-        self.shared.segments.write().insert(number, Arc::new(file));
-        Ok(header)
+        Ok((header, file))
     }
 
     /// Reads all batches of a log file, and updates the index. Returns the last batch, if there is no newer log file.
@@ -224,105 +282,5 @@ impl<F: Files> Log<F> {
             }
         }
         Ok(())
-    }
-
-    /// Removes the log files that no group needs.
-    ///
-    /// If the log is still larger than [`Options::max_bytes`], this method also tries to remove the oldest file. If only a few
-    /// entries in this file are still needed, it copies them to the end of the log.
-    ///
-    /// Returns the groups that must be compacted, because they need too many old entries. The group with the most data comes
-    /// first. Create a snapshot of each of these groups, and then [cut](Batch::cut) its log.
-    ///
-    /// # Errors
-    ///
-    /// If the disk fails. The log still contains all entries.
-    pub fn clean(&mut self) -> Result<Vec<GroupId>, LogError> {
-        // Each entry moves at most once. If that is not enough, the groups need too much space.
-        let first_new = self.next_number;
-        loop {
-            let Some((oldest, users)) = self.oldest_segment() else {
-                return Ok(Vec::new());
-            };
-            if users.is_empty() {
-                self.remove_segment(oldest)?;
-                continue;
-            }
-            if self.size_bytes()? <= self.options.max_bytes {
-                return Ok(Vec::new());
-            }
-            let needed: u64 = users.values().sum();
-            if needed > self.options.segment_bytes / 4 || oldest >= first_new {
-                let mut groups: Vec<(GroupId, u64)> = users.into_iter().collect();
-                groups.sort_by_key(|&(_, bytes)| std::cmp::Reverse(bytes));
-                return Ok(groups.into_iter().map(|(id, _)| id).collect());
-            }
-            self.move_entries_from(oldest, users.into_keys())?;
-        }
-    }
-
-    /// Returns the total size of all log files, in bytes.
-    fn size_bytes(&self) -> Result<u64, LogError> {
-        let segments = self.shared.segments.read();
-        let sizes = segments
-            .iter()
-            .map(|(&number, file)| file.size_bytes().map_err(io_error(number)));
-        sizes.sum()
-    }
-
-    /// Returns the number of the oldest log file, and the groups that need this file. Returns `None` if there is only one log
-    /// file. The only log file cannot be removed, because new entries are written to it.
-    fn oldest_segment(&self) -> Option<(u64, Users)> {
-        let segments = self.shared.segments.read();
-        let (&oldest, _) = segments.first_key_value()?;
-        if segments.len() == 1 {
-            return None;
-        }
-        drop(segments);
-        let mut users = Users::new();
-        for (&id, group) in &*self.shared.groups.read() {
-            let group = group.read();
-            let runs = group.runs.iter().filter(|run| run.place.segment == oldest);
-            let bytes: u64 = runs.map(|run| u64::from(run.length)).sum();
-            if bytes > 0 {
-                users.insert(id, bytes);
-            }
-        }
-        Some((oldest, users))
-    }
-
-    fn remove_segment(&self, number: u64) -> Result<(), LogError> {
-        // The files are removed one after another, so that a crash never leaves an older file without a later one. After an
-        // error, the next call begins with the same file.
-        let removed = match self.files.remove(&name_of(number)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        };
-        let removed = removed.and_then(|()| self.files.sync_names());
-        removed.map_err(io_error(number))?;
-        self.shared.segments.write().remove(&number);
-        Ok(())
-    }
-
-    /// Copies the entries of these groups from the log file `segment` to the end of the log.
-    fn move_entries_from(
-        &mut self,
-        segment: u64,
-        groups: impl Iterator<Item = GroupId>,
-    ) -> Result<(), LogError> {
-        let mut batch = Batch::default();
-        for id in groups {
-            let reader = self.group(id);
-            let runs = self.shared.group(id).read().runs.clone();
-            for run in runs.iter().filter(|run| run.place.segment == segment) {
-                let request = EntriesRequest::new(run.first, run.last(), u64::MAX, Purpose::Scan);
-                batch.move_entries(id, &reader.read(&request)?);
-                if batch.size_bytes() >= MOVED_BYTES {
-                    self.write(&batch)?;
-                    batch.clear();
-                }
-            }
-        }
-        self.write(&batch)
     }
 }

@@ -5,8 +5,8 @@
 
 use std::io;
 
-use super::files::{File, Files};
 use super::{Log, NEW};
+use crate::files::{File, Files};
 
 /// The name of the reserve file.
 const RESERVE: &str = "reserve";

@@ -7,10 +7,12 @@
 
 use std::io;
 
-use super::files::File;
+use crate::files::File;
 
 /// The format version in the header.
-const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 1;
+/// The format version of kept files, and of log files that were begun while kept files existed. The layout is the same.
+pub(super) const VERSION_WITH_KEPT: u32 = 2;
 const MAGIC: [u8; 8] = *b"almadlog";
 
 /// The size of the file header in bytes. This is also the offset of the first frame.
@@ -26,6 +28,7 @@ pub(super) const FRAME_HEADER_BYTES: usize = 16;
 /// The header of a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
+    pub(super) version: u32,
     /// The number of the log file, which is also its name.
     pub(super) number: u64,
     /// The sequence number of the first frame in this file. If the previous file has frames with this number or a higher one,
@@ -53,7 +56,8 @@ impl Header {
     pub(super) fn to_bytes(self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         let fields = [self.number, self.first_sequence, self.salt].map(u64::to_le_bytes);
-        let content: Vec<u8> = VERSION
+        let content: Vec<u8> = self
+            .version
             .to_le_bytes()
             .into_iter()
             .chain(fields.into_iter().flatten())
@@ -79,12 +83,13 @@ impl Header {
         let version = u32_at(12)?;
         let is_sound = bytes.get(12..40).map(crc32fast::hash) == Some(u32_at(8)?);
         match version {
-            VERSION if is_sound => Ok(Self {
+            VERSION | VERSION_WITH_KEPT if is_sound => Ok(Self {
+                version,
                 number: u64_at(16)?,
                 first_sequence: u64_at(24)?,
                 salt: u64_at(32)?,
             }),
-            VERSION => Err(None),
+            VERSION | VERSION_WITH_KEPT => Err(None),
             _ => Err(Some(version)),
         }
     }

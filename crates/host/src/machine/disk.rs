@@ -2,8 +2,10 @@
 //!
 //! Defines [`DiskStateMachine`], and the trait [`Machine`], through which the host uses both kinds of state machines.
 
+use std::any::Any;
 use std::io::{self, Read};
 use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use bytes::Bytes;
 
@@ -134,7 +136,15 @@ impl<M: StateMachine> Machine for M {
         commands: &[Command<'_>],
         finish: impl FnOnce(Vec<Self::Output>) -> Bytes,
     ) -> io::Result<()> {
-        finish(commands.iter().map(|it| self.apply(it)).collect());
+        let mut results = Vec::with_capacity(commands.len());
+        let apply = || commands.iter().for_each(|it| results.push(self.apply(it)));
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(apply)) {
+            let (message, index) = (panic_message(&*panic), commands[results.len()].index.0);
+            resume_unwind(Box::new(format!(
+                "{message} (at the command with index {index})"
+            )));
+        }
+        finish(results);
         Ok(())
     }
 
@@ -183,4 +193,11 @@ impl<M: DiskStateMachine> Machine for OnDisk<M> {
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
         self.0.restore(from, position)
     }
+}
+
+/// Returns the message of a panic.
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or(panic.downcast_ref().copied())
+        .unwrap_or("no message")
 }

@@ -96,16 +96,15 @@ fn a_changed_bit_is_found() {
 fn a_missing_file_is_found() {
     let directory = tempfile::tempdir().unwrap();
     let paths = filled(directory.path());
-    let (last, others) = paths.split_last().unwrap();
-    for path in others {
+    for path in &paths {
         let content = fs::read(path).unwrap();
         fs::remove_file(path).unwrap();
-        let refused = reopened(directory.path()).map(|_| ());
-        assert!(refused.is_err(), "{}", path.display());
+        let Err(LogError::Missing { file }) = reopened(directory.path()) else {
+            panic!("{} is not reported as missing", path.display());
+        };
+        assert_eq!(Some(&*file), path.file_name().unwrap().to_str());
         fs::write(path, content).unwrap();
     }
-    // Nothing refers to the last file. Peers remember what it contained.
-    fs::remove_file(last).unwrap();
     assert!(reopened(directory.path()).is_ok());
 }
 

@@ -1,0 +1,262 @@
+//! The settings of a host, and the calls that start it.
+
+use std::io;
+use std::net::{TcpListener, ToSocketAddrs};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use super::Host;
+use super::replicated::Replicated;
+use crate::directory::{Directory, Lock};
+use crate::error::OpenError;
+use crate::host_engine::{self, AnyFiles, Settings, Started};
+use crate::machine::Machine;
+use crate::runtime::tls::{self, Tls};
+use crate::runtime::{self, Blocking};
+
+/// The shortest and the longest election timeout that a host accepts.
+const MIN_TIMEOUT: Duration = Duration::from_millis(20);
+const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The settings of a host that is not running yet.
+#[derive(Debug)]
+#[must_use = "a host runs only after `open`"]
+pub struct HostBuilder {
+    settings: Settings,
+    listener: Option<io::Result<TcpListener>>,
+    tls: Option<tls::Files>,
+    is_insecure: bool,
+}
+
+impl Host {
+    /// Returns the default settings of a host that keeps its data in `directory`. [`HostBuilder::open`] starts the host.
+    pub fn builder(directory: impl Into<PathBuf>) -> HostBuilder {
+        HostBuilder {
+            settings: Settings::new(directory.into()),
+            listener: None,
+            tls: None,
+            is_insecure: false,
+        }
+    }
+}
+
+impl HostBuilder {
+    /// Sets the address at which this host accepts connections from the other hosts. The host binds the address immediately, but
+    /// reports an error only in [`open`](Self::open).
+    pub fn listen(self, address: impl ToSocketAddrs) -> Self {
+        let listener = Some(TcpListener::bind(address));
+        Self { listener, ..self }
+    }
+
+    /// Accepts connections from the other hosts on a socket that is already bound. Replaces [`listen`](Self::listen).
+    pub fn listener(self, listener: TcpListener) -> Self {
+        let listener = Some(Ok(listener));
+        Self { listener, ..self }
+    }
+
+    /// Lists the addresses of the hosts that form the cluster, including this host. Each of these hosts needs the same list and
+    /// an empty directory. They form the cluster once, as soon as all of them run. After that, a host uses the list only to find
+    /// the other hosts.
+    ///
+    /// Without a list, this host forms a cluster with only itself, unless [`join`](Self::join) is set.
+    pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
+        self.settings.cluster = addresses.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Makes a host with an empty directory wait for an existing cluster that it can join. It never forms a new cluster. The
+    /// [list of addresses](Self::cluster) then needs only one host of that cluster. The list can even be empty if a host of the
+    /// cluster [calls](Replicated::call_host) this one.
+    pub fn join(mut self) -> Self {
+        self.settings.only_joins = true;
+        self
+    }
+
+    /// Sets the name by which the cluster identifies this host. The name stays the same when the address of the host changes or
+    /// its directory is lost. Each host of a cluster needs a different name.
+    ///
+    /// By default, the name is the address of this host in the [list of the cluster](Self::cluster). If the list does not contain
+    /// this host, the name is the address that it [advertises](Self::advertise). If it advertises none, the name is the address
+    /// at which it listens.
+    ///
+    /// A host can get a new name while it is the only member, or if it has had no name. Otherwise a host that starts under another
+    /// name stops with [`State::Failed`](crate::State::Failed).
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.settings.name = Some(name.into());
+        self
+    }
+
+    /// Sets the address at which the other hosts can reach this one. This is needed only if two conditions are true. First, the
+    /// host listens on all addresses of its machine, for example on `0.0.0.0`. Second, the [list of the cluster](Self::cluster)
+    /// does not contain the address of this host.
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.settings.advertised = Some(address.into());
+        self
+    }
+
+    /// Sets how long a member must be silent before a new host with the same name replaces it. A host that has lost its directory
+    /// counts as a new host. Default: 30 seconds.
+    pub fn replace_after(mut self, replace_after: Duration) -> Self {
+        self.settings.replace_after = replace_after;
+        self
+    }
+
+    /// Sets how long the hosts wait for a message from the leader before they elect a new one. Each host waits for a random time
+    /// between this value and twice this value. The value must be the same on all hosts, and much longer than a write to the disk
+    /// takes. Default: 1 second.
+    pub fn election_timeout(mut self, election_timeout: Duration) -> Self {
+        self.settings.election_timeout = election_timeout;
+        self
+    }
+
+    /// Limits the size of the log on the disk, in bytes. Default: 256 MiB. Minimum: 1 MiB.
+    ///
+    /// When the log exceeds the limit, the host writes snapshots, and removes the entries that they contain. If writes are faster
+    /// than this, they wait. So the log stays below twice the limit, plus one command.
+    pub fn max_log_bytes(mut self, max_log_bytes: u64) -> Self {
+        self.settings.max_log_bytes = max_log_bytes.max(1 << 20);
+        self
+    }
+
+    /// Limits the speed at which this host sends snapshots to all other hosts together, in bytes per second. A new host catches up
+    /// only if this is clearly faster than the writes. Default: 128 MiB. Minimum: 1 KiB.
+    pub fn snapshot_bytes_per_second(mut self, bytes: u64) -> Self {
+        self.settings.snapshot_bytes_per_second = bytes.max(1 << 10);
+        self
+    }
+
+    /// Enables lease reads: the leader answers reads immediately, without asking the other hosts. All hosts of the cluster must
+    /// have the same setting, so stop all of them before you change it.
+    ///
+    /// Lease reads are safe only under two conditions. The clocks of all hosts must run at the same speed, to within 5 percent.
+    /// And a running host must never be suspended, or moved to another machine. Otherwise, a read can miss recent writes for a
+    /// moment when the leader changes.
+    ///
+    /// Lease reads have two costs. First, the next election after a restart of the leader takes longer. Second, idle groups send
+    /// heartbeats at the normal rate. Without lease reads, the Raft clock of an idle group slows down. This saves messages and
+    /// processor time.
+    pub fn lease_reads(mut self) -> Self {
+        self.settings.has_leases = true;
+        self
+    }
+
+    /// Encrypts the connections between the hosts with TLS. `certificate` must be valid for the address at which the other hosts
+    /// reach this host, and for both server and client use. `key` is the private key of this certificate. The hosts accept only
+    /// certificates that `authority` has signed. All files have the PEM format.
+    ///
+    /// The host reads the files again every two seconds, so renewed certificates need no restart.
+    pub fn tls(
+        self,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+        authority: impl Into<PathBuf>,
+    ) -> Self {
+        let files = tls::Files {
+            certificate: certificate.into(),
+            key: key.into(),
+            authority: authority.into(),
+        };
+        let tls = Some(files);
+        Self { tls, ..self }
+    }
+
+    /// Allows the host to listen on an address that other machines can reach, even without [`tls`](Self::tls). Then every machine
+    /// that can connect can read and change the data. Use this only in a network that you trust.
+    pub fn insecure(self) -> Self {
+        Self {
+            is_insecure: true,
+            ..self
+        }
+    }
+
+    /// Starts the host with this state machine. Pass an empty state machine, because the host restores the state from its
+    /// directory. A state machine that is [`OnDisk`](crate::OnDisk) keeps its own data.
+    ///
+    /// Returns without waiting for the other hosts. Writes and reads wait until the cluster has a leader. [`Replicated::status`]
+    /// tells which hosts are missing.
+    ///
+    /// # Errors
+    ///
+    /// If the directory, the address or a setting cannot be used.
+    pub fn open<M: Machine>(self, machine: M) -> Result<Replicated<M>, OpenError> {
+        self.start(|settings, files, _| host_engine::open(settings, files, machine, Instant::now()))
+    }
+
+    /// Checks the address and the times, and returns the settings for the engine. This is not part of the API.
+    ///
+    /// # Errors
+    ///
+    /// If a setting cannot be used.
+    #[doc(hidden)]
+    pub fn settings(&self) -> Result<Settings, OpenError> {
+        let listening = match &self.listener {
+            Some(Ok(listener)) => Some(listener.local_addr().map_err(OpenError::Listen)?),
+            Some(Err(error)) => {
+                return Err(OpenError::Listen(io::Error::new(
+                    error.kind(),
+                    error.to_string(),
+                )));
+            }
+            None => None,
+        };
+        let is_safe = self.is_insecure || self.tls.is_some();
+        if let Some(address) = listening.filter(|it| !it.ip().is_loopback() && !is_safe) {
+            return Err(OpenError::Insecure(address));
+        }
+        let Settings {
+            election_timeout,
+            replace_after,
+            ..
+        } = self.settings;
+        if !(MIN_TIMEOUT..=MAX_TIMEOUT).contains(&election_timeout)
+            || replace_after < election_timeout
+        {
+            return Err(OpenError::Times);
+        }
+        Ok(Settings {
+            listening,
+            has_tls: self.tls.is_some(),
+            seed: rand::random(),
+            ..self.settings.clone()
+        })
+    }
+
+    /// Returns the listed addresses of the cluster.
+    pub(super) fn listed(&self) -> &[String] {
+        &self.settings.cluster
+    }
+
+    pub(super) fn environment(&self) -> Result<Blocking, OpenError> {
+        Ok(Blocking(self.tls.as_ref().map(Tls::open).transpose()?))
+    }
+
+    /// Checks all settings, and only then creates and locks the directory.
+    pub(super) fn prepare(&self) -> Result<(Settings, AnyFiles, Blocking, Lock), OpenError> {
+        let (settings, environment) = (self.settings()?, self.environment()?);
+        let path = &settings.directory;
+        let failed = |error| OpenError::Directory {
+            path: path.clone(),
+            error,
+        };
+        let directory = Directory::open(path).map_err(failed)?;
+        let lock = directory
+            .lock()
+            .map_err(failed)?
+            .ok_or_else(|| OpenError::InUse(path.clone()))?;
+        Ok((settings, AnyFiles::new(directory), environment, lock))
+    }
+
+    /// Runs the engine that `begin` creates.
+    pub(super) fn start<M: Machine>(
+        self,
+        begin: impl FnOnce(Settings, AnyFiles, &mut Blocking) -> Result<Started<M>, OpenError>,
+    ) -> Result<Replicated<M>, OpenError> {
+        let (settings, files, mut environment, lock) = self.prepare()?;
+        let (handle, engine, mailbox) =
+            Replicated::of_engine(begin(settings, files, &mut environment)?);
+        let listener = self.listener.transpose().map_err(OpenError::Listen)?;
+        let thread = runtime::start((engine, mailbox), listener, environment.0, lock);
+        handle.host.runs_on(thread.map_err(OpenError::Threads)?);
+        Ok(handle)
+    }
+}

@@ -1,0 +1,243 @@
+//! The jobs of a state machine: applying entries, restoring snapshots, and saving the state.
+//!
+//! The engine adds tasks to an [`Applier`], and starts a job for them. The job sends the results directly to the callers. If the
+//! disk of the state machine fails, the task stays in the queue until the engine starts another attempt.
+
+use std::collections::VecDeque;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use almadia::{Entries, Snapshot};
+use parking_lot::Mutex;
+
+use super::callers::{Callers, answer};
+use super::key::ReplicaKey;
+use super::shared::{AnyReplica, StateCopy, Summary, guarded};
+use crate::files::AnyFiles;
+use crate::parts::pipeline::Task;
+use crate::parts::replica::{Applied, ReplicaError};
+use crate::problem::Operation;
+use crate::snapshots::Snapshots;
+
+/// A state machine in memory gets as many entries at once as it applies in about this time. Readers and callers then do not wait
+/// for a whole backlog. A state machine on a disk gets all entries, because each transaction has a fixed cost.
+const SLICE_TIME: Duration = Duration::from_millis(20);
+
+/// The result of a job of a state machine.
+pub(crate) enum MachineReport {
+    /// A task is done. The flag is true if it has restored a snapshot.
+    Applied(Vec<Applied>, Summary, bool),
+    /// The disk of the state machine fails, so its tasks wait.
+    Stuck(Operation, io::Error),
+    /// The state machine cannot continue.
+    Failed(ReplicaError),
+    /// The state was copied, and the copy has to be written.
+    Copied(Box<StateCopy>),
+    /// The state was saved, or could not be saved.
+    Saved(Result<Saved, (Operation, io::Error)>),
+    /// The state machine was dropped.
+    Released,
+}
+
+/// A saved state. It replaces all log entries up to its position.
+pub(crate) enum Saved {
+    /// The state is in a snapshot file.
+    File(Snapshot),
+    /// The state machine has stored the state on its own disk.
+    OnDisk(Snapshot),
+}
+
+/// The reason why the state of a group has to be saved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Purpose {
+    /// The log of this host has to become smaller.
+    Log,
+    /// Another host needs the state as a file. The file also makes the log smaller.
+    Host,
+}
+
+pub(super) struct Applier {
+    pub(super) key: ReplicaKey,
+    pub(super) replica: Arc<dyn AnyReplica>,
+    pub(super) callers: Callers,
+    snapshots: Snapshots<AnyFiles>,
+    tasks: Mutex<VecDeque<Task>>,
+    progress: Mutex<Progress>,
+    is_stopped: AtomicBool,
+}
+
+struct Progress {
+    /// Whether the last attempt has failed, because the disk of the state machine does not work.
+    is_stuck: bool,
+    /// Whether the replica has taken entries whose commands the state machine still has to apply.
+    is_incomplete: bool,
+    /// The maximum number of entries in one call of the state machine.
+    slice: usize,
+}
+
+impl Applier {
+    pub(super) fn new(
+        key: ReplicaKey,
+        replica: Arc<dyn AnyReplica>,
+        callers: Callers,
+        snapshots: Snapshots<AnyFiles>,
+    ) -> Self {
+        let slice = if replica.has_disk() { usize::MAX } else { 1 };
+        Self {
+            key,
+            replica,
+            callers,
+            snapshots,
+            tasks: Mutex::default(),
+            progress: Mutex::new(Progress {
+                is_stuck: false,
+                is_incomplete: false,
+                slice,
+            }),
+            is_stopped: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn add(&self, tasks: Vec<Task>) {
+        self.tasks.lock().extend(tasks);
+    }
+
+    /// Makes all jobs end soon, without their remaining work.
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+    }
+
+    /// Carries out the tasks that are waiting now. While the state machine is stuck, only a job with `is_retry` does anything.
+    pub(super) fn run(
+        &self,
+        is_retry: bool,
+        clock: &dyn Fn() -> Instant,
+        report: &dyn Fn(MachineReport),
+    ) {
+        let mut progress = self.progress.lock();
+        if progress.is_stuck && !is_retry {
+            return;
+        }
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
+        while !self.is_stopped.load(Ordering::Relaxed)
+            && (progress.is_incomplete || !tasks.is_empty())
+        {
+            let task = (!progress.is_incomplete)
+                .then(|| next_task(&mut tasks, progress.slice))
+                .flatten();
+            let start = clock();
+            match self.perform(task.as_ref(), report) {
+                Ok(()) => (progress.is_stuck, progress.is_incomplete) = (false, false),
+                Err(ReplicaError::Disk(error)) => {
+                    let restore = task.filter(|task| matches!(task, Task::Restore(_)));
+                    let operation = if restore.is_some() {
+                        Operation::Restore
+                    } else {
+                        Operation::Apply
+                    };
+                    (progress.is_stuck, progress.is_incomplete) = (true, restore.is_none());
+                    let mut waiting = self.tasks.lock();
+                    *waiting = restore
+                        .into_iter()
+                        .chain(tasks)
+                        .chain(waiting.drain(..))
+                        .collect();
+                    return report(MachineReport::Stuck(operation, error));
+                }
+                Err(error) => {
+                    self.stop();
+                    return report(MachineReport::Failed(error));
+                }
+            }
+            if let Some(Task::Apply(runs)) = task.filter(|_| !self.replica.has_disk()) {
+                let count: usize = runs.iter().map(Entries::len).sum();
+                let fitting = count as f64 * SLICE_TIME.div_duration_f64(clock() - start);
+                progress.slice = (fitting as usize).clamp(1, progress.slice.max(2 * count));
+            }
+        }
+    }
+
+    fn perform(
+        &self,
+        task: Option<&Task>,
+        report: &dyn Fn(MachineReport),
+    ) -> Result<(), ReplicaError> {
+        let (group, mut writes) = (self.key.group, Vec::new());
+        let summary = self
+            .replica
+            .perform(task, (group, &self.snapshots), &mut writes)?;
+        if let Some(Task::Restore(snapshot)) = task {
+            // The next snapshot also removes these files.
+            drop(self.snapshots.remove_older(group, snapshot.last_included));
+        }
+        let taken = self.callers.take(&writes);
+        // The engine gets its report before any later call of these callers.
+        report(MachineReport::Applied(
+            writes,
+            summary,
+            matches!(task, Some(Task::Restore(_))),
+        ));
+        answer(taken);
+        Ok(())
+    }
+
+    /// Begins to save the state. For [`Purpose::Log`], a state machine with its own disk only makes its data durable.
+    pub(super) fn save(&self, purpose: Purpose) -> MachineReport {
+        if purpose == Purpose::Log && self.replica.has_disk() {
+            match self.replica.flush() {
+                Ok(Some(position)) => return MachineReport::Saved(Ok(Saved::OnDisk(position))),
+                Ok(None) => {}
+                Err(error) => return MachineReport::Saved(Err((Operation::Flush, error))),
+            }
+        }
+        match self.replica.copy() {
+            Ok(copy) => MachineReport::Copied(Box::new(copy)),
+            Err(error) => MachineReport::Saved(Err((Operation::Snapshot, error))),
+        }
+    }
+
+    /// Writes a copy into a snapshot file, while further commands are applied.
+    pub(super) fn write(&self, (snapshot, content): StateCopy) -> MachineReport {
+        let written = guarded(|| {
+            let mut content = UntilStop(content, &self.is_stopped);
+            self.snapshots
+                .write(self.key.group, snapshot.last_included, &mut content)
+        });
+        let saved = written.map(|()| Saved::File(snapshot));
+        MachineReport::Saved(saved.map_err(|error| (Operation::Snapshot, error)))
+    }
+}
+
+/// Removes the next task from the queue. Takes at most `slice` entries, and leaves the rest there.
+fn next_task(tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
+    let mut task = tasks.pop_front()?;
+    if let Task::Apply(runs) = &mut task {
+        let mut room = slice;
+        let mut fits = |run: &Entries| {
+            room.checked_sub(run.len())
+                .map(|rest| room = rest)
+                .is_some()
+        };
+        if let Some(at) = runs.iter().position(|run| !fits(run)) {
+            let mut rest = runs.split_off(at);
+            runs.extend((room > 0).then(|| rest[0].slice(0, room)));
+            rest[0] = rest[0].slice(room, rest[0].len());
+            tasks.push_front(Task::Apply(rest));
+        }
+    }
+    Some(task)
+}
+
+/// A reader that returns an error when its group stops, so that the write of a large snapshot ends soon.
+struct UntilStop<'a>(Box<dyn Read + Send>, &'a AtomicBool);
+
+impl Read for UntilStop<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.1.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("the group is stopping")),
+            false => self.0.read(buffer),
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The inputs and the outputs of the engine.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot::Sender;
+
+use super::apply::MachineReport;
+use super::callers::Caller;
+use super::key::ReplicaKey;
+use super::links::LinkResult;
+use super::net::{NetEffect, NetEvent};
+use super::opening::Beginning;
+use super::shared::{AnyReplica, Summary};
+use super::writer::LogReport;
+use crate::error::{OpenError, ReadError, WriteError};
+use crate::files::AnyFiles;
+use crate::log::GroupId;
+use crate::parts::group::Group;
+use crate::parts::members::NamesChange;
+use crate::status::Status;
+
+/// A state machine that the runtime or the simulator drives: the engine of a host, or a step before its start.
+///
+/// Pass each event to [`handle`](Self::handle). Then call [`poll`](Self::poll) until it returns `None`, and carry out the effects.
+/// Also call `poll` at the [deadline](Self::next_deadline).
+pub trait Process: Send {
+    /// Processes an event.
+    fn handle(&mut self, now: Instant, event: Event);
+    /// Returns the next effect.
+    fn poll(&mut self, now: Instant) -> Option<Effect>;
+    /// Returns the time at which `poll` has work without any event.
+    fn next_deadline(&self) -> Instant;
+    /// Returns whether the process has ended. Run its remaining jobs, and then drop it.
+    fn is_finished(&self) -> bool;
+}
+
+/// An input of the engine.
+pub enum Event {
+    /// A report of the network.
+    Net(NetEvent),
+    /// A request of a handle.
+    Call(Call),
+    /// The result of a job.
+    Done(Done),
+}
+
+/// An output of the engine.
+pub enum Effect {
+    /// Work for the network.
+    Net(NetEffect),
+    /// Work that can block.
+    Run(Job),
+}
+
+/// Work that uses the disk or a state machine.
+pub struct Job {
+    /// Where the job runs.
+    pub queue: Queue,
+    /// The work. It sends its results as events.
+    pub run: Box<dyn FnOnce(&dyn JobContext) + Send>,
+}
+
+/// The place of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Queue {
+    /// Run the job on the thread of the engine, and handle its events before any others.
+    Inline,
+    /// Run the job after all earlier jobs of the log.
+    Log,
+    /// Run the job after all earlier jobs of the group with this id.
+    Apply(u64),
+    /// Run the job at any time.
+    Background,
+}
+
+/// What a job needs from its surroundings.
+pub trait JobContext {
+    /// Returns the current time.
+    fn now(&self) -> Instant;
+    /// Passes an event to the engine.
+    fn send(&self, event: Event);
+}
+
+/// The result of a job.
+pub struct Done(pub(super) Outcome);
+
+pub(super) enum Outcome {
+    /// A job of the log has ended after this time.
+    Log(LogReport, Duration),
+    Machine(ReplicaKey, MachineReport),
+    Link(Box<LinkResult>),
+    Opened(
+        ReplicaKey,
+        Box<Result<(Group<AnyFiles>, Summary), OpenError>>,
+    ),
+    /// The snapshots of these deleted groups were removed (true), or could not be removed.
+    Removed(Vec<GroupId>, bool),
+}
+
+impl From<Outcome> for Event {
+    fn from(outcome: Outcome) -> Self {
+        Self::Done(Done(outcome))
+    }
+}
+
+/// A request of a handle. If the engine drops the sender of a request, the host or the group has stopped.
+pub struct Call(pub(crate) Request);
+
+/// The run of a group to which a handle belongs. The first group has only one run.
+pub(crate) type Target = Option<ReplicaKey>;
+
+/// The key and the status of a group that was opened.
+pub(crate) type Opened = (ReplicaKey, Arc<Mutex<Status>>);
+
+pub(crate) enum Request {
+    Write(Target, Bytes, Caller),
+    /// Answer when the state is recent enough for a linearizable read. If the flag is true, a majority must confirm the read.
+    Read(Target, bool, Sender<Result<(), ReadError>>),
+    /// Transfer leadership to the member with this name.
+    Transfer(Target, String, Sender<Result<(), WriteError>>),
+    ChangeMembers(NamesChange, Sender<Result<(), WriteError>>),
+    /// Ask the host at this address for its greeting. A new host learns an address of the cluster from this.
+    CallHost(String),
+    Open(Box<OpenRequest>),
+    Close(GroupId, Sender<Result<(), WriteError>>),
+    Delete(GroupId, Sender<Result<(), WriteError>>),
+    /// Transfer leadership of all groups to other hosts. Answer when this is done, or when it takes too long.
+    HandOver(Sender<()>),
+    /// End the engine. If the flag is true, hand over first.
+    Stop(bool),
+}
+
+pub(crate) struct OpenRequest {
+    pub(crate) group: GroupId,
+    pub(crate) replica: Arc<dyn AnyReplica>,
+    pub(crate) beginning: Beginning,
+    pub(crate) caller: Sender<Result<Opened, OpenError>>,
+}

@@ -1,0 +1,421 @@
+//! The engine: the state of a whole host, and the order of its work.
+//!
+//! [`Engine::handle`] passes an event to the part that it concerns, and marks the groups that it has touched.
+//! [`Engine::poll`] then runs one round: it collects the output of these groups, and turns it into effects. The submodules
+//! contain the decisions:
+//!
+//! * `cluster` forms the cluster, keeps track of the other hosts, and stops the host.
+//! * `members` serves the calls that change the members.
+//! * `life_cycle` opens, closes and deletes groups.
+//! * `routing` passes messages, tasks and results between a group and the other parts.
+//! * `compaction` decides which groups save their state, and which writes wait.
+//! * `reporting` publishes the status and the metrics.
+
+mod cluster;
+mod compaction;
+mod life_cycle;
+mod members;
+mod reporting;
+mod routing;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use self::cluster::Cluster;
+use self::compaction::Compaction;
+use self::life_cycle::LifeCycle;
+use self::members::Changes;
+use super::clock::Clock;
+use super::directory::{About, HostDirectory, Random, write_others};
+use super::event::{
+    Call, Done, Effect, Event, Job, JobContext, Outcome, Process, Queue, Request, Target,
+};
+use super::hosted::Hosted;
+use super::key::ReplicaKey;
+use super::links::{Links, MAX_LINK_TICK, Report};
+use super::settings::{FIRST_GROUP, Settings};
+use super::shared::AnyReplica;
+use super::storage::{Consequence, Storage, Written};
+use super::writer::LogJob;
+use crate::files::AnyFiles;
+use crate::log::{GroupId, GroupLog};
+use crate::snapshots::Snapshots;
+use crate::status::{HostStatus, State, Status};
+
+/// What the engine publishes for the handles.
+pub(crate) struct Published {
+    /// The status of the first group.
+    pub(crate) first: Arc<Mutex<Status>>,
+    pub(crate) host: Mutex<HostStatus>,
+    /// The groups in the directory or in the list of the cluster, without the first one.
+    pub(crate) groups: Mutex<BTreeSet<u64>>,
+}
+
+/// The state of one host. It makes all decisions of the host, and does no I/O except for reading the log.
+pub struct Engine {
+    settings: Settings,
+    about: About,
+    random: Random,
+    /// The time of the current event or round.
+    now: Instant,
+    clock: Clock,
+    /// Connections have their own clock if the ticks of Raft are too rare for them.
+    link_clock: Option<Clock>,
+    /// The number of ticks since the start.
+    ticks: u64,
+    log: GroupLog<AnyFiles>,
+    snapshots: Snapshots<AnyFiles>,
+    storage: Storage,
+    links: Links,
+    /// The running groups.
+    groups: BTreeMap<GroupId, Hosted>,
+    /// The groups that have received an event, and whose output was not collected yet.
+    touched: BTreeSet<GroupId>,
+    first_replica: Arc<dyn AnyReplica>,
+    cluster: Cluster,
+    changes: Changes,
+    life_cycle: LifeCycle,
+    compaction: Compaction,
+    published: Arc<Published>,
+    /// The jobs of this round, except those of the log and of the links.
+    jobs: Vec<Job>,
+    effects: VecDeque<Effect>,
+    needs_round: bool,
+    is_stopped: bool,
+}
+
+impl Engine {
+    pub(super) fn new(
+        settings: Settings,
+        directory: HostDirectory,
+        first_replica: Arc<dyn AnyReplica>,
+        now: Instant,
+    ) -> Self {
+        let links = Links::new(&settings, &directory);
+        let HostDirectory {
+            log,
+            snapshots,
+            about,
+            random,
+            ..
+        } = directory;
+        let stored = log.groups().into_iter().filter(|&it| it > FIRST_GROUP);
+        let published = Published {
+            first: Arc::new(Mutex::new(Status::new(about.identity.replica.0, now))),
+            host: Mutex::default(),
+            groups: Mutex::new(stored.map(|it| it.0).collect()),
+        };
+        let tick = settings.tick();
+        Self {
+            clock: Clock::new(now, tick, settings.has_leases),
+            link_clock: (tick > MAX_LINK_TICK).then(|| Clock::new(now, MAX_LINK_TICK, false)),
+            settings,
+            about,
+            random,
+            now,
+            ticks: 0,
+            log: log.group(FIRST_GROUP),
+            storage: Storage::new(log, snapshots.clone()),
+            snapshots,
+            links,
+            groups: BTreeMap::new(),
+            touched: BTreeSet::new(),
+            first_replica,
+            cluster: Cluster::default(),
+            changes: Changes::default(),
+            life_cycle: LifeCycle::default(),
+            compaction: Compaction::default(),
+            published: Arc::new(published),
+            jobs: Vec::new(),
+            effects: VecDeque::new(),
+            needs_round: true,
+            is_stopped: false,
+        }
+    }
+
+    pub(crate) fn published(&self) -> Arc<Published> {
+        Arc::clone(&self.published)
+    }
+
+    /// Returns a running group, and marks it as touched.
+    fn touch(&mut self, id: GroupId) -> Option<&mut Hosted> {
+        let hosted = self.groups.get_mut(&id)?;
+        self.touched.insert(id);
+        Some(hosted)
+    }
+
+    /// Like [`touch`](Self::touch), but only for this run of the group.
+    fn touch_run(&mut self, key: ReplicaKey) -> Option<&mut Hosted> {
+        self.touch(key.group).filter(|it| it.key() == key)
+    }
+
+    fn touch_target(&mut self, target: Target) -> Option<&mut Hosted> {
+        match target {
+            Some(key) => self.touch_run(key),
+            None => self.touch(FIRST_GROUP),
+        }
+    }
+
+    /// Starts a job that has one result.
+    fn run(&mut self, queue: Queue, work: impl FnOnce() -> Option<Outcome> + Send + 'static) {
+        self.jobs.push(job(queue, |context| {
+            work().into_iter().for_each(|it| context.send(it.into()))
+        }));
+    }
+
+    fn log_job(&self, log_job: LogJob) -> Job {
+        let queue = if matches!(log_job, LogJob::WriteQuickly) {
+            Queue::Inline
+        } else {
+            Queue::Log
+        };
+        let writer = Arc::clone(&self.storage.writer);
+        job(queue, move |context| {
+            let start = context.now();
+            if let Some(report) = writer.run(log_job) {
+                context.send(Outcome::Log(report, context.now() - start).into());
+            }
+        })
+    }
+
+    fn call(&mut self, request: Request) {
+        let Some(request) = self.defer_until_formed(request) else {
+            return;
+        };
+        match request {
+            Request::Write(target, command, caller) => {
+                if let Some(hosted) = self.touch_target(target) {
+                    hosted.write(command, caller);
+                }
+            }
+            Request::Read(target, needs_majority, reader) => {
+                if let Some(hosted) = self.touch_target(target) {
+                    hosted.read(needs_majority, reader);
+                }
+            }
+            Request::Transfer(target, to, caller) => {
+                if let Some(hosted) = self.touch_target(target) {
+                    hosted.transfer(to, caller);
+                }
+            }
+            Request::ChangeMembers(change, caller) => self.change_members(change, caller),
+            Request::CallHost(address) => self.links.call(address),
+            Request::Open(request) => self.open(*request),
+            Request::Close(group, caller) => self.close(group, caller),
+            Request::Delete(group, caller) => self.delete(group, caller),
+            Request::HandOver(caller) => self.hand_over(Some(caller)),
+            Request::Stop(true) => self.hand_over(None),
+            Request::Stop(false) => self.stop(),
+        }
+    }
+
+    fn done(&mut self, outcome: Outcome) {
+        match outcome {
+            Outcome::Log(report, took) => {
+                let was_full = self.storage.state.is_disk_full;
+                let consequence = self.storage.finished(report, took);
+                let is_full = self.storage.state.is_disk_full;
+                if is_full != was_full {
+                    self.groups
+                        .values_mut()
+                        .for_each(|it| it.set_disk_full(is_full));
+                }
+                match consequence {
+                    Consequence::Written(all) => all.into_iter().for_each(|it| self.written(it)),
+                    Consequence::Cleaned(blocking, kept) => self.cleaned(&blocking, &kept),
+                    Consequence::Lost(error) => self.fail_all(&State::Failed(error.to_string())),
+                    Consequence::Nothing => {}
+                }
+            }
+            Outcome::Machine(key, report) => self.machine_reported(key, report),
+            Outcome::Link(result) => self.links.finished(*result),
+            Outcome::Opened(key, opened) => self.opened(key, *opened),
+            Outcome::Removed(groups, are_removed) => self.snapshots_removed(groups, are_removed),
+        }
+    }
+
+    fn written(&mut self, written: Written) {
+        match written {
+            Written::Ready(key, number) => {
+                let written = self.touch_run(key).map(|it| it.group.written(number));
+                self.check(key.group, written);
+            }
+            Written::Snapshot(group, last) => self.compacted(Some((group, last))),
+            Written::Cut => self.compacted(None),
+            Written::Identity => self.identity_stored(),
+            Written::Start(group, start) => self.find_voters(group, start),
+            Written::Removal(group) => self.removed_from_log(group),
+            Written::Nothing => {}
+        }
+    }
+
+    /// Stops a group if this result of a call of it is an error.
+    fn check<E: ToString>(&mut self, group: GroupId, result: Option<Result<(), E>>) {
+        if let Some(Err(error)) = result {
+            self.fail(group, State::Failed(error.to_string()));
+        }
+    }
+
+    fn take_link_reports(&mut self) {
+        while let Some(report) = self.links.next_report(&|id| self.groups.contains_key(&id)) {
+            match report {
+                Report::Frame(from, frame) => self.receive(from, frame),
+                Report::Greeted(address, greeting) => self.greeted(address, *greeting),
+                Report::Candidate(replica, member) => self.asked(replica, &member),
+                Report::OthersChanged => self.store_others(),
+                Report::Outdated => self.stop_outdated(),
+                Report::Unreachable(node) => self
+                    .groups
+                    .values_mut()
+                    .for_each(|it| it.group.unreachable(node)),
+                Report::Reachable(node) => self.reachable(node),
+                Report::SnapshotSent(outcome) => self.snapshot_sent(outcome),
+                Report::Fetched(_) => {}
+            }
+        }
+    }
+
+    fn store_others(&mut self) {
+        write_others(
+            &mut self.storage.batch,
+            &self.links.starts,
+            &self.links.features,
+        );
+        self.storage.report(Written::Nothing);
+    }
+
+    /// Lets the time pass. The lease of another host begins when that host sends a message, so this comes before each event. It
+    /// also comes before each round, so that reads use only a lease that is valid now.
+    fn advance(&mut self, now: Instant) {
+        self.now = now;
+        let ticks = self.clock.ticks(now);
+        let link_tick = match &mut self.link_clock {
+            Some(clock) => (clock.ticks(now) > 0).then_some(clock.tick),
+            None => (ticks > 0).then_some(self.clock.tick),
+        };
+        if let Some(elapsed) = link_tick {
+            self.links
+                .tick(elapsed, &|id| self.groups.contains_key(&id));
+            self.take_link_reports();
+            self.needs_round = true;
+        }
+        if ticks > 0 {
+            self.ticks += 1;
+            self.needs_round = true;
+            let is_voter = self
+                .groups
+                .get(&FIRST_GROUP)
+                .is_some_and(|it| it.group.node().membership().is_voter(it.group.node().id()));
+            self.storage.tick(is_voter);
+            self.tick_groups(ticks);
+            self.tick_life_cycle();
+            self.tick_changes();
+            self.tick_compaction();
+            self.tick_cluster();
+            self.publish_host();
+        }
+    }
+
+    /// Collects the output of all parts, and orders the effects by their urgency.
+    fn round(&mut self) {
+        self.send_own_requests();
+        self.work_of_groups();
+        self.start_saves();
+        // With several groups, the others would have to wait for the disk.
+        let has_time = self.groups.len() == 1
+            && self.groups.values().all(Hosted::has_time)
+            && !self.snapshots.is_writing();
+        let stuck = || self.compaction.stuck(self.ticks);
+        let log_jobs: Vec<LogJob> = self.storage.jobs(has_time, stuck).collect();
+        // The disk takes the longest, so it begins first. A write on this thread delays everything else, so it comes last.
+        let mut inline = None;
+        for log_job in log_jobs {
+            match self.log_job(log_job) {
+                job @ Job {
+                    queue: Queue::Inline,
+                    ..
+                } => inline = Some(job),
+                job => self.effects.push_back(Effect::Run(job)),
+            }
+        }
+        self.effects.extend(self.links.effects().map(Effect::Net));
+        for work in self.links.jobs().collect::<Vec<_>>() {
+            self.run(Queue::Background, || {
+                work().map(|it| Outcome::Link(Box::new(it)))
+            });
+        }
+        self.effects
+            .extend(self.jobs.drain(..).chain(inline).map(Effect::Run));
+    }
+
+    /// Ends all calls and all work. The last job makes the remaining changes durable.
+    fn stop(&mut self) {
+        self.is_stopped = true;
+        self.end_all_groups(&State::Closed);
+        self.published.first.lock().end(State::Closed);
+        *self.published.host.lock() = HostStatus::default();
+        self.effects
+            .push_back(Effect::Run(self.log_job(LogJob::Close)));
+    }
+}
+
+fn job(queue: Queue, run: impl FnOnce(&dyn JobContext) + Send + 'static) -> Job {
+    Job {
+        queue,
+        run: Box::new(run),
+    }
+}
+
+impl Process for Engine {
+    fn handle(&mut self, now: Instant, event: Event) {
+        if !self.is_stopped {
+            self.advance(now);
+        }
+        if self.is_stopped {
+            return;
+        }
+        self.needs_round = true;
+        match event {
+            Event::Call(Call(request)) => return self.call(request),
+            Event::Net(event) => self.links.handle(event),
+            Event::Done(Done(outcome)) => self.done(outcome),
+        }
+        self.take_link_reports();
+    }
+
+    fn poll(&mut self, now: Instant) -> Option<Effect> {
+        if self.effects.is_empty() && !self.is_stopped {
+            self.advance(now);
+            if std::mem::take(&mut self.needs_round) && !self.is_stopped {
+                self.round();
+            }
+        }
+        self.effects.pop_front()
+    }
+
+    fn next_deadline(&self) -> Instant {
+        self.link_clock
+            .as_ref()
+            .map_or(self.clock.next, |it| it.next.min(self.clock.next))
+    }
+
+    fn is_finished(&self) -> bool {
+        self.is_stopped && self.effects.is_empty()
+    }
+}
+
+/// Drops all state machines, even if handles still exist. So the user can open their data again.
+impl Drop for Engine {
+    fn drop(&mut self) {
+        if !self.is_stopped {
+            self.end_all_groups(&State::Failed(
+                "the engine of the host has ended unexpectedly".to_owned(),
+            ));
+        }
+        self.first_replica.release();
+        self.life_cycle.release_all();
+    }
+}

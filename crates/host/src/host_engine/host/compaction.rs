@@ -1,0 +1,368 @@
+//! Which groups save their state so that the log can shrink, and whose writes wait meanwhile.
+//!
+//! Cleaning reports the groups that keep the oldest file in the log. Each of them removes these entries, after saving its state if
+//! necessary. A group that has not done so after two election timeouts counts as stuck, whatever the cause is: it may be closed,
+//! slow or broken. The log then moves its entries into kept files, so that the other groups continue. The kept entries still count
+//! against the room of the stuck group itself.
+//!
+//! A leader also holds the entries after a snapshot while another replica catches up. These are kept too, but delay no writes.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::sync::Arc;
+
+use almadia::{LogId, LogIndex, NodeId};
+use metrics::counter;
+
+use super::Engine;
+use crate::host_engine::apply::{Applier, Purpose, Saved};
+use crate::host_engine::event::{Outcome, Queue};
+use crate::host_engine::hosted::Hosted;
+use crate::host_engine::key::ReplicaKey;
+use crate::host_engine::settings::ELECTION_TICKS;
+use crate::host_engine::shared::StateCopy;
+use crate::host_engine::storage::Written;
+use crate::host_engine::wire::Features;
+use crate::log::{GroupId, Need};
+use crate::problem::{Operation, Problem};
+
+/// A group counts as stuck if it keeps the same entries for this number of ticks.
+const STUCK_TICKS: u64 = 2 * ELECTION_TICKS;
+/// One state is saved at a time. Saves that take longer than [`STUCK_TICKS`] do not count, up to this total number.
+const MAX_SAVES: usize = 4;
+
+/// Entries of a group that have to leave the log.
+#[derive(Clone, Copy)]
+struct Demand {
+    /// The group has made progress when it has removed this entry.
+    first_goal: LogIndex,
+    since: u64,
+    kept_bytes: u64,
+}
+
+struct Save {
+    applier: Arc<Applier>,
+    purpose: Purpose,
+    since: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Compaction {
+    demands: BTreeMap<GroupId, Demand>,
+    /// The groups that hold entries for other replicas.
+    held: BTreeSet<GroupId>,
+    /// Whether the log may use kept files. With them, a host cannot go back to the first release.
+    may_keep: bool,
+    /// The groups whose state has to be saved, in the order of their requests.
+    order: VecDeque<GroupId>,
+    wanted: BTreeMap<GroupId, Purpose>,
+    saves: BTreeMap<GroupId, Save>,
+    /// The groups whose writes wait for room in the log, in the order in which they get it.
+    queued: VecDeque<GroupId>,
+    /// The ticks at which writes began to wait for room, and at which they last had to.
+    waits: Option<(u64, u64)>,
+}
+
+impl Compaction {
+    /// Requests that a group saves its state, unless it pauses after a failure.
+    pub(super) fn want(&mut self, hosted: &Hosted, purpose: Purpose) {
+        let id = hosted.key().group;
+        let is_running = self.saves.get(&id).is_some_and(|it| it.purpose >= purpose);
+        if hosted.may_save() && !is_running {
+            let wanted = self.wanted.entry(id).or_insert_with(|| {
+                self.order.push_back(id);
+                purpose
+            });
+            *wanted = purpose.max(*wanted);
+        }
+    }
+
+    pub(super) fn hold(&mut self, hosted: &mut Hosted, to: NodeId, after: LogIndex) {
+        if self.may_keep {
+            hosted.hold(to, after);
+            self.held.insert(hosted.key().group);
+        }
+    }
+
+    /// Adds a leader whose writes wait for room to the queue.
+    pub(super) fn queue(&mut self, hosted: &mut Hosted) {
+        if !std::mem::replace(&mut hosted.is_queued, true) {
+            self.queued.push_back(hosted.key().group);
+        }
+    }
+
+    pub(super) fn is_saving(&self, id: GroupId) -> bool {
+        self.saves.contains_key(&id)
+    }
+
+    /// Returns the groups whose entries the log has to move into kept files.
+    pub(super) fn stuck(&self, now: u64) -> BTreeSet<GroupId> {
+        let stuck = self
+            .demands
+            .iter()
+            .filter(|(_, it)| now - it.since >= STUCK_TICKS);
+        let all = stuck.map(|(id, _)| id).chain(&self.held);
+        all.copied().filter(|_| self.may_keep).collect()
+    }
+
+    fn note_wait(&mut self, now: u64) {
+        self.waits = Some((self.waits.map_or(now, |it| it.0), now));
+    }
+
+    pub(super) fn problem(&self, now: u64) -> Option<Problem> {
+        let groups = || self.demands.keys().take(16).map(|it| it.0).collect();
+        self.waits
+            .filter(|it| now - it.0 > ELECTION_TICKS)
+            .map(|_| Problem::LogFull { groups: groups() })
+    }
+}
+
+impl Engine {
+    /// Returns the number of bytes that the log still accepts for the writes of this group.
+    pub(super) fn room_of(&self, id: GroupId) -> u64 {
+        let stuck = self
+            .compaction
+            .demands
+            .get(&id)
+            .filter(|it| self.ticks - it.since >= STUCK_TICKS);
+        self.storage
+            .room()
+            .saturating_sub(stuck.map_or(0, |it| it.kept_bytes))
+    }
+
+    /// Decides whether a follower takes entries with users' writes from its leader.
+    pub(super) fn accept_entries(&mut self, id: GroupId, bytes: u64) -> bool {
+        let Some(group) = self.groups.get(&id).map(|it| &it.group) else {
+            return false;
+        };
+        // A group that has only uncommitted entries needs further ones to commit them. Its leader limits their size.
+        let room = match group.node().commit_index().0 > group.log_start() {
+            true => self.room_of(id),
+            false => self.storage.room(),
+        };
+        match room {
+            0 => self.compaction.note_wait(self.ticks),
+            _ => self.storage.accept(bytes),
+        }
+        room > 0
+    }
+
+    /// Removes and returns the next group whose writes have waited for room, if the log has room again.
+    pub(super) fn next_with_room(&mut self) -> Option<GroupId> {
+        if self.compaction.queued.is_empty() {
+            return None;
+        }
+        let position = (self.storage.room() > 0).then(|| {
+            self.compaction
+                .queued
+                .iter()
+                .position(|&id| self.room_of(id) > 0)
+        });
+        let Some(id) = position
+            .flatten()
+            .and_then(|at| self.compaction.queued.remove(at))
+        else {
+            self.compaction.note_wait(self.ticks);
+            return None;
+        };
+        if let Some(hosted) = self.groups.get_mut(&id) {
+            hosted.is_queued = false;
+        }
+        Some(id)
+    }
+
+    pub(super) fn tick_compaction(&mut self) {
+        self.compaction.may_keep = self.all_members_have(Features::KEPT_FILES);
+        let Compaction {
+            demands,
+            held,
+            waits,
+            queued,
+            ..
+        } = &mut self.compaction;
+        waits.take_if(|it| self.ticks - it.1 > ELECTION_TICKS / 2);
+        queued.retain(|id| {
+            let hosted = self.groups.get_mut(id);
+            hosted.is_some_and(|hosted| {
+                hosted.is_queued &= hosted.is_leader() && hosted.group.has_writes();
+                hosted.is_queued
+            })
+        });
+        if held.is_empty() {
+            return;
+        }
+        for transfer in self.links.transfers().filter(|it| it.is_sending) {
+            if let Some((hosted, to)) = self
+                .groups
+                .get_mut(&GroupId(transfer.group))
+                .zip(NodeId::new(transfer.replica))
+            {
+                hosted.transfer_progressed(to, transfer.done_bytes, transfer.size_bytes);
+            }
+        }
+        held.retain(|id| {
+            // The time for compaction begins when the hold ends.
+            let kept_bytes = demands.get_mut(id).map_or(0, |demand| {
+                demand.since = self.ticks;
+                demand.kept_bytes
+            });
+            self.groups.get_mut(id).is_some_and(|hosted| {
+                hosted.review_holds(kept_bytes, self.storage.state.max_bytes);
+                hosted.is_held()
+            })
+        });
+    }
+
+    /// Asks the groups to remove the entries that keep the oldest log file, or that are in kept files.
+    pub(super) fn cleaned(&mut self, blocking: &[Need], kept: &[Need]) {
+        let earlier = std::mem::take(&mut self.compaction.demands);
+        let mut goals = BTreeMap::new();
+        let all = kept
+            .iter()
+            .map(|it| (it, it.bytes))
+            .chain(blocking.iter().map(|it| (it, 0)));
+        for (&Need { group, last, .. }, kept_bytes) in all {
+            let demand = self.compaction.demands.entry(group).or_insert_with(|| {
+                let start = self.log.other(group).begins_after().index;
+                let unmet = earlier.get(&group).filter(|it| start < it.first_goal);
+                let new = Demand {
+                    first_goal: last,
+                    since: self.ticks,
+                    kept_bytes: 0,
+                };
+                unmet.map_or(new, |&it| Demand {
+                    kept_bytes: 0,
+                    ..it
+                })
+            });
+            demand.kept_bytes += kept_bytes;
+            let goal = goals.entry(group).or_insert(last);
+            *goal = last.max(*goal);
+        }
+        let is_stuck =
+            |need: &Need| self.ticks - self.compaction.demands[&need.group].since >= STUCK_TICKS;
+        self.storage.is_limited = self.compaction.may_keep || !blocking.iter().any(is_stuck);
+        for (group, goal) in goals {
+            self.cut(group, goal);
+        }
+    }
+
+    /// Makes a group remove its entries up to `goal`, as far as they are applied.
+    fn cut(&mut self, id: GroupId, goal: LogIndex) {
+        let Some(hosted) = self.groups.get_mut(&id).filter(|it| !it.is_held()) else {
+            return;
+        };
+        let goal = goal.min(hosted.applied);
+        if goal.0 <= hosted.group.log_start() {
+            return;
+        }
+        let cut = hosted.group.cut(&mut self.storage.batch, goal);
+        match cut {
+            Ok(true) => self.storage.report(Written::Cut),
+            Ok(false) => self.compaction.want(hosted, Purpose::Log),
+            Err(_) => self.check(id, Some(cut.map(drop))),
+        }
+    }
+
+    pub(super) fn start_saves(&mut self) {
+        let Compaction {
+            order,
+            wanted,
+            saves,
+            ..
+        } = &mut self.compaction;
+        while !order.is_empty()
+            && saves.len() < MAX_SAVES
+            && saves
+                .values()
+                .all(|it| self.ticks - it.since >= STUCK_TICKS)
+        {
+            let Some(id) = order
+                .iter()
+                .position(|id| !saves.contains_key(id))
+                .and_then(|at| order.remove(at))
+            else {
+                return;
+            };
+            let Some((purpose, hosted)) = wanted.remove(&id).zip(self.groups.get(&id)) else {
+                continue;
+            };
+            let applier = Arc::clone(&hosted.applier);
+            saves.insert(
+                id,
+                Save {
+                    applier: Arc::clone(&applier),
+                    purpose,
+                    since: self.ticks,
+                },
+            );
+            return self.run(Queue::Background, move || {
+                Some(Outcome::Machine(applier.key, applier.save(purpose)))
+            });
+        }
+    }
+
+    pub(super) fn copied(&mut self, key: ReplicaKey, copy: StateCopy) {
+        if let Some(applier) = self
+            .compaction
+            .saves
+            .get(&key.group)
+            .map(|it| Arc::clone(&it.applier))
+        {
+            self.run(Queue::Background, move || {
+                Some(Outcome::Machine(key, applier.write(copy)))
+            });
+        }
+    }
+
+    /// Removes old entries from the log after the state of a group was saved.
+    pub(super) fn saved(&mut self, key: ReplicaKey, saved: Result<Saved, (Operation, io::Error)>) {
+        let id = key.group;
+        let purpose = self
+            .compaction
+            .saves
+            .remove(&id)
+            .map_or(Purpose::Log, |it| it.purpose);
+        counter!("almadia_snapshots_saved", "outcome" => if saved.is_ok() { "ok" } else { "failed" }).increment(1);
+        let Some(hosted) = self.groups.get_mut(&id).filter(|it| it.key() == key) else {
+            return self.settle(id);
+        };
+        let batch = &mut self.storage.batch;
+        let (compacted, last) = match &saved {
+            Ok(Saved::File(file)) => {
+                // The file also serves the requests that came meanwhile.
+                self.compaction.wanted.remove(&id);
+                (
+                    hosted.group.compact(batch, file, purpose == Purpose::Log),
+                    file.last_included,
+                )
+            }
+            Ok(Saved::OnDisk(position)) => (
+                hosted.group.compact_durable(batch, position),
+                position.last_included,
+            ),
+            Err((operation, error)) => {
+                hosted.save_failed(purpose, *operation, error.to_string());
+                return self.compaction.want(hosted, purpose);
+            }
+        };
+        hosted.save_succeeded(matches!(saved, Ok(Saved::File(_))));
+        if matches!(compacted, Ok(true)) {
+            self.storage.report(Written::Snapshot(id, last));
+        }
+        self.check(id, Some(compacted.map(drop)));
+    }
+
+    /// Cleans up after a compaction is durable. `snapshot` is the new snapshot of a group, which replaces its older ones.
+    pub(super) fn compacted(&mut self, snapshot: Option<(GroupId, LogId)>) {
+        // Cleaning looks at all groups, so it waits for the saves that follow.
+        self.storage.was_cut(self.compaction.wanted.is_empty());
+        if let Some((group, last)) = snapshot {
+            let snapshots = self.snapshots.clone();
+            // After an error, the next snapshot removes these files.
+            self.run(Queue::Background, move || {
+                snapshots.remove_older(group, last).ok().and(None)
+            });
+        }
+    }
+}

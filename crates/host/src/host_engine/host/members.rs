@@ -1,0 +1,370 @@
+//! The calls that change the members, and the other requests that the engine itself sends to the first group.
+//!
+//! A call first changes the list of wanted members. The leaders of all groups then follow this list on their own. The call ends
+//! when its own change is visible in every group, or when a later call has reversed it.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use almadia::NodeId;
+use bytes::Bytes;
+use tokio::sync::oneshot::{self, Receiver, Sender, error::TryRecvError};
+
+use super::Engine;
+use crate::error::{ReadError, WriteError};
+use crate::host_engine::callers::reply;
+use crate::host_engine::hosted::Hosted;
+use crate::host_engine::settings::FIRST_GROUP;
+use crate::log::GroupId;
+use crate::machine::Output;
+use crate::parts::formation::Member;
+use crate::parts::members::NamesChange;
+use crate::problem::Obstacle;
+use crate::status::{PendingChange, State};
+
+pub(super) type Caller = Sender<Result<(), WriteError>>;
+
+/// A request of the engine to the first group.
+pub(super) enum OwnRequest {
+    /// Changes the wanted members. Without a caller, this host changes its own name.
+    Change(NamesChange, Option<Caller>),
+    Create(GroupId),
+    Delete(GroupId, Caller),
+}
+
+/// A call whose change is in the list of wanted members.
+struct Waiter {
+    change: NamesChange,
+    caller: Caller,
+    /// A read of each group. Before it is answered (`None`), this host may still see the members of an earlier time.
+    reads: BTreeMap<GroupId, Option<Receiver<Result<(), ReadError>>>>,
+    obstacle: Option<Obstacle>,
+}
+
+#[derive(Default, PartialEq)]
+enum Naming {
+    #[default]
+    Unchecked,
+    Changing,
+    Correct,
+}
+
+#[derive(Default)]
+pub(super) struct Changes {
+    unsent: VecDeque<OwnRequest>,
+    /// The requests that wait for their results, by their numbers.
+    sent: BTreeMap<u64, OwnRequest>,
+    waiters: Vec<Waiter>,
+    naming: Naming,
+}
+
+/// Returns whether a group has completed a change, as far as this host knows.
+fn is_complete(hosted: &Hosted, change: &NamesChange) -> bool {
+    let (group, members) = (&hosted.group, hosted.group.node().membership());
+    if group.is_removed() {
+        return change.remove.is_some() && group.name(group.node().id()) == change.remove;
+    }
+    let is_added = |name: &String| group.voters().any(|(voter, _)| voter == *name);
+    let is_gone = |name: &String| {
+        members
+            .members()
+            .into_iter()
+            .all(|id| group.name(id).is_some_and(|it| it != *name))
+    };
+    !members.is_joint() && change.add.iter().all(is_added) && change.remove.iter().all(is_gone)
+}
+
+impl Engine {
+    pub(super) fn request(&mut self, request: OwnRequest) {
+        self.changes.unsent.push_back(request);
+    }
+
+    /// Passes the waiting requests to the first group. Ends them if this host no longer takes part in it.
+    pub(super) fn send_own_requests(&mut self) {
+        if self.changes.unsent.is_empty() && self.changes.sent.is_empty() {
+            return;
+        }
+        let Some(first) = self
+            .groups
+            .get_mut(&FIRST_GROUP)
+            .filter(|it| !it.group.is_removed())
+        else {
+            let sent = std::mem::take(&mut self.changes.sent).into_values();
+            for request in std::mem::take(&mut self.changes.unsent)
+                .into_iter()
+                .chain(sent)
+            {
+                if let OwnRequest::Create(group) = request {
+                    self.created(group, None);
+                }
+            }
+            return;
+        };
+        while let Some(request) = self.changes.unsent.pop_front() {
+            let number = match &request {
+                OwnRequest::Change(change, _) => first.group.change_names(change),
+                OwnRequest::Create(group) => first.group.create_group(*group),
+                OwnRequest::Delete(group, _) => first.group.delete_group(*group),
+            };
+            let Some(number) = number else {
+                return self.changes.unsent.push_front(request);
+            };
+            self.changes.sent.insert(number, request);
+            self.touched.insert(FIRST_GROUP);
+        }
+    }
+
+    /// Takes the results of the engine's own requests from the results of the first group.
+    pub(super) fn own_requests_finished(&mut self, results: Vec<(u64, Option<Bytes>)>) {
+        for (number, result) in results {
+            let is_refused = || result.as_ref().and_then(bool::from_bytes) == Some(false);
+            match self.changes.sent.remove(&number) {
+                // An earlier call may have requested the same change, which is possibly still in progress.
+                Some(OwnRequest::Change(change, Some(caller)))
+                    if is_refused() && !self.cluster.members.includes(&change) =>
+                {
+                    reply(caller, Err(WriteError::NoSuchMember));
+                }
+                Some(OwnRequest::Change(mut change, Some(caller))) => {
+                    change
+                        .remove
+                        .take_if(|name| Some(&*name) == change.add.as_ref());
+                    self.changes.waiters.push(Waiter {
+                        change,
+                        caller,
+                        reads: BTreeMap::new(),
+                        obstacle: None,
+                    });
+                }
+                Some(OwnRequest::Create(group)) => self.created(group, result),
+                Some(OwnRequest::Delete(_, caller)) if is_refused() => {
+                    reply(caller, Err(WriteError::NoSuchGroup))
+                }
+                Some(OwnRequest::Delete(group, caller)) => self.answer_when_removed(group, caller),
+                Some(OwnRequest::Change(_, None)) | None => {}
+            }
+        }
+    }
+
+    pub(super) fn change_members(&mut self, change: NamesChange, caller: Caller) {
+        let wanted = &self.cluster.members.wanted;
+        let both = change.add.as_ref().zip(change.remove.as_ref());
+        match both
+            .is_some_and(|(new, old)| new != old && wanted.contains(new) && wanted.contains(old))
+        {
+            true => reply(caller, Err(WriteError::AlreadyMember)),
+            false => self.request(OwnRequest::Change(change, Some(caller))),
+        }
+    }
+
+    pub(super) fn tick_changes(&mut self) {
+        for mut waiter in std::mem::take(&mut self.changes.waiters) {
+            match self.result_of(&mut waiter) {
+                Some(result) => reply(waiter.caller, result),
+                None if waiter.caller.is_closed() => {}
+                None => self.changes.waiters.push(waiter),
+            }
+        }
+        if self.changes.naming != Naming::Correct {
+            self.check_name();
+        }
+    }
+
+    fn result_of(&mut self, waiter: &mut Waiter) -> Option<Result<(), WriteError>> {
+        let (NamesChange { add, remove }, members) = (&waiter.change, &self.cluster.members);
+        let first = self.groups.get(&FIRST_GROUP);
+        if first.is_none_or(|it| it.group.is_removed() && !is_complete(it, &waiter.change)) {
+            return Some(Err(WriteError::Stopped));
+        }
+        if add.iter().any(|it| !members.wanted.contains(it))
+            || remove.iter().any(|it| members.wanted.contains(it))
+        {
+            return Some(Err(WriteError::Cancelled));
+        }
+        // No group can have a replica whose name the cluster has never recorded.
+        let concerns_groups = add.is_some()
+            || members
+                .known
+                .values()
+                .any(|it| Some(&it.name) == remove.as_ref());
+        let others = self
+            .published
+            .groups
+            .lock()
+            .clone()
+            .into_iter()
+            .filter(|_| concerns_groups);
+        let (mut closed, mut incomplete) = (Vec::new(), Vec::new());
+        for id in [FIRST_GROUP].into_iter().chain(others.map(GroupId)) {
+            let Some(hosted) = self.groups.get_mut(&id) else {
+                waiter.reads.remove(&id);
+                closed.push(id.0);
+                continue;
+            };
+            let is_current =
+                id == FIRST_GROUP || hosted.group.is_removed() || waiter.has_read(hosted);
+            if !is_current || !is_complete(hosted, &waiter.change) {
+                incomplete.push(id.0);
+            }
+        }
+        waiter.obstacle = match (closed.is_empty(), incomplete.is_empty()) {
+            (true, true) => return Some(Ok(())),
+            (false, _) => Some(Obstacle::ClosedGroups(closed)),
+            (true, false) => Some(Obstacle::Groups(incomplete)),
+        };
+        None
+    }
+
+    /// Returns the changes that the first group has not completed, and those for which a caller of this host waits.
+    pub(super) fn pending_changes(&self) -> Vec<PendingChange> {
+        let Some(first) = self
+            .groups
+            .get(&FIRST_GROUP)
+            .map(|it| &it.group)
+            .filter(|it| !it.is_removed())
+        else {
+            return Vec::new();
+        };
+        let (wanted, voters): (_, BTreeMap<String, u64>) =
+            (&self.cluster.members.wanted, first.voters().collect());
+        let mut pending = Vec::new();
+        let missing: Vec<&String> = wanted
+            .iter()
+            .filter(|it| !voters.contains_key(*it))
+            .collect();
+        for &name in &missing {
+            let is_learner = self
+                .member_ids()
+                .into_iter()
+                .any(|id| first.name(id).as_ref() == Some(name));
+            let obstacle = if is_learner {
+                Obstacle::CatchingUp
+            } else {
+                Obstacle::HostMissing
+            };
+            pending.push(PendingChange {
+                name: name.clone(),
+                is_addition: true,
+                obstacle,
+            });
+        }
+        for name in voters.keys().filter(|it| !wanted.contains(*it)) {
+            let is_silent = |id| NodeId::new(id).is_some_and(|id| !self.is_reachable(id));
+            let silent = voters
+                .iter()
+                .filter(|&(name, &id)| wanted.contains(name) && is_silent(id));
+            let silent: Vec<String> = silent.map(|(name, _)| name.clone()).collect();
+            let obstacle = match missing.first() {
+                Some(&other) => Obstacle::Addition(other.clone()),
+                None if silent.is_empty() => Obstacle::Groups(vec![FIRST_GROUP.0]),
+                None => Obstacle::Unreachable(silent),
+            };
+            pending.push(PendingChange {
+                name: name.clone(),
+                is_addition: false,
+                obstacle,
+            });
+        }
+        for Waiter {
+            change, obstacle, ..
+        } in &self.changes.waiters
+        {
+            let names = change
+                .add
+                .iter()
+                .map(|it| (it, true))
+                .chain(change.remove.iter().map(|it| (it, false)));
+            for ((name, is_addition), obstacle) in names.zip(obstacle.iter().cycle()) {
+                if pending.iter().all(|it| it.name != *name) {
+                    pending.push(PendingChange {
+                        name: name.clone(),
+                        is_addition,
+                        obstacle: obstacle.clone(),
+                    });
+                }
+            }
+        }
+        pending
+    }
+
+    /// Compares the name in the settings with the name under which the cluster knows this replica.
+    ///
+    /// With two different names, the host could not replace a lost directory. The cluster takes over the new name if the host has
+    /// had none, or if it is the only member. Otherwise the host stops.
+    fn check_name(&mut self) {
+        let Some(first) = self.groups.get_mut(&FIRST_GROUP) else {
+            return;
+        };
+        let (node, members) = (first.group.node(), &self.cluster.members);
+        // Earlier entries may contain an earlier name.
+        let is_current = node.leader().is_some()
+            && node
+                .term(first.applied)
+                .is_ok_and(|it| it == Some(node.current_term()));
+        let me = node.id();
+        let Some(old) = first
+            .group
+            .name(me)
+            .filter(|_| is_current && node.membership().is_voter(me))
+        else {
+            return;
+        };
+        let address = self.links.address(me).cloned().unwrap_or_default();
+        let name = self.settings.name.clone().unwrap_or_else(|| {
+            if old.is_empty() {
+                address.clone()
+            } else {
+                old.clone()
+            }
+        });
+        if name == old {
+            self.changes.naming = Naming::Correct;
+            return;
+        }
+        let is_taken = first.group.voters().any(|(voter, _)| voter == name);
+        let has_begun = members.wanted.contains(&name) && !members.wanted.contains(&old);
+        let is_alone = node.membership().members().len() == 1;
+        if self.changes.naming == Naming::Changing {
+            // Only a leader can record its name.
+            first.group.transfer_leader(me);
+        } else if !is_taken && (old.is_empty() || is_alone || has_begun) {
+            self.changes.naming = Naming::Changing;
+            first.group.rename(Member {
+                name: name.clone(),
+                address,
+            });
+            self.request(OwnRequest::Change(
+                NamesChange {
+                    add: Some(name),
+                    remove: Some(old),
+                },
+                None,
+            ));
+        } else {
+            self.fail_all(&State::Failed(format!(
+                "the cluster knows this directory under the name \"{old}\", but the host was started as \"{name}\". Use the old \
+                 name. To rename a member, start a host with an empty directory, and call `replace_member`"
+            )));
+        }
+    }
+}
+
+impl Waiter {
+    /// Returns whether a read of the group has ended since the change was requested. If there is no such read, begins one.
+    fn has_read(&mut self, hosted: &mut Hosted) -> bool {
+        let id = hosted.key().group;
+        let result = self
+            .reads
+            .get_mut(&id)
+            .map(|read| read.as_mut().map_or(Ok(Ok(())), Receiver::try_recv));
+        match result {
+            Some(Ok(Ok(()))) => return self.reads.insert(id, None).is_some(),
+            Some(Err(TryRecvError::Empty)) => {}
+            Some(Ok(Err(_)) | Err(TryRecvError::Closed)) | None => {
+                let (reader, read) = oneshot::channel();
+                hosted.read(true, reader);
+                self.reads.insert(id, Some(read));
+            }
+        }
+        false
+    }
+}

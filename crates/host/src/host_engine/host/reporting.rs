@@ -1,0 +1,227 @@
+//! The status, the metrics and the log messages of a host.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+
+use almadia::NodeId;
+use metrics::{counter, gauge};
+
+use super::Engine;
+use super::cluster::LIFE_TICKS;
+use crate::host_engine::hosted::Hosted;
+use crate::host_engine::settings::FIRST_GROUP;
+use crate::log::GroupId;
+use crate::problem::Problem;
+use crate::status::{HostStatus, ReplicaStatus, State};
+
+/// A host counts as unreachable if it has sent nothing for this number of ticks.
+const REACHABLE_TICKS: u64 = 3 * LIFE_TICKS;
+/// The number of ticks between two updates of the details and of the metrics.
+const DETAILS_TICKS: u64 = 10;
+/// The maximum number of problems of single groups in a status.
+const MAX_GROUP_PROBLEMS: usize = 64;
+
+fn state_of(hosted: &Hosted) -> State {
+    let (members, me) = (hosted.group.node().membership(), hosted.group.node().id());
+    match (hosted.group.is_removed(), members.contains(me)) {
+        (true, _) => State::Removed,
+        (false, false) => State::Waiting("the host has asked its cluster to add it".to_owned()),
+        (false, true) if members.is_voter(me) => State::Running,
+        (false, true) => State::Waiting("the host is receiving the data of its cluster".to_owned()),
+    }
+}
+
+/// Returns whether two problems have the same cause. Their texts can differ, for example because they contain the time.
+fn is_same(first: &Problem, second: &Problem) -> bool {
+    let place = |problem: &Problem| problem.to_string().split(": ").next().map(str::to_owned);
+    let is_log_full = matches!(first, Problem::LogFull { .. });
+    discriminant(first) == discriminant(second)
+        && (is_log_full || first == second || place(first) == place(second))
+}
+
+impl Engine {
+    pub(super) fn is_reachable(&self, id: NodeId) -> bool {
+        id.get() == self.about.identity.replica.0
+            || self.cluster.hosts.was_heard(id, REACHABLE_TICKS)
+    }
+
+    /// Shows why the host still waits for a cluster.
+    pub(super) fn publish_waiting(&self, reason: String) {
+        let (state, mut status) = (State::Waiting(reason), self.published.first.lock());
+        if status.state != state {
+            tracing::info!(%state, "this host is waiting for its cluster");
+            status.state = state;
+        }
+    }
+
+    /// Updates the status of a group, and logs its changes.
+    pub(super) fn publish(&self, id: GroupId) {
+        let Some(hosted) = self.groups.get(&id) else {
+            return;
+        };
+        let (group, node) = (&hosted.group, hosted.group.node());
+        let (state, leader) = (state_of(hosted), node.leader().map(NodeId::get));
+        let voters: BTreeMap<String, u64> = group.voters().collect();
+        let mut status = hosted.status.lock();
+        let is_new_leader =
+            leader.is_some() && (status.leader, status.term) != (leader, node.current_term().0);
+        if is_new_leader {
+            counter!("almadia_leader_changes").increment(1);
+            let name = node
+                .leader()
+                .and_then(|it| group.name(it))
+                .unwrap_or_default();
+            tracing::info!(group = %id, leader = %name, term = node.current_term().0, "the group has a new leader");
+        }
+        if status.members != voters {
+            tracing::info!(group = %id, members = ?voters.keys(), "the members have changed");
+        }
+        if status.state != state && id == FIRST_GROUP && state == State::Running {
+            tracing::info!("this host takes part in its cluster now");
+        } else if status.state != state && (id == FIRST_GROUP || status.term > 0) {
+            tracing::info!(group = %id, %state, "the state of this host has changed");
+        }
+        let has_changed = status.leader != leader
+            || status.members != voters
+            || status.replicas.len() != node.membership().members().len();
+        (status.state, status.leader, status.members) = (state, leader, voters);
+        status.no_leader = node.why_no_leader().map(|reason| reason.to_string());
+        status.is_leader = hosted.is_leader();
+        status.term = node.current_term().0;
+        status.last_applied = node.last_applied().0;
+        status.committed = node.commit_index().0;
+        status.last_entry = node.last_log().index.0;
+        status.log_entries = status.last_entry.saturating_sub(group.log_start());
+        status.is_idle = group.is_idle();
+        status.is_disk_hanging = group.is_disk_hanging() || self.storage.is_hanging();
+        status.updated = self.now;
+        // For an idle group, this code runs seldom.
+        if has_changed || status.is_idle || self.ticks % DETAILS_TICKS == 0 {
+            status.replicas = self.replicas(hosted);
+        }
+    }
+
+    fn replicas(&self, hosted: &Hosted) -> BTreeMap<u64, ReplicaStatus> {
+        let node = hosted.group.node();
+        let describe = |id: NodeId| {
+            let address = self.links.address(id).cloned().unwrap_or_default();
+            let replica = ReplicaStatus {
+                name: hosted.group.name(id).unwrap_or_default(),
+                is_voter: node.membership().is_voter(id),
+                is_reachable: self.is_reachable(id),
+                last_entry: node.progress(id).map(|it| it.match_index().0),
+                problem: self
+                    .links
+                    .problem(&address)
+                    .filter(|_| !address.is_empty())
+                    .map(Problem::to_string),
+                address,
+            };
+            (id.get(), replica)
+        };
+        node.membership()
+            .members()
+            .into_iter()
+            .map(describe)
+            .collect()
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        let mut problems: Vec<Problem> = self.storage.problems().collect();
+        problems.extend(self.compaction.problem(self.ticks));
+        let of_groups = self
+            .life_cycle
+            .problems()
+            .chain(self.groups.values().flat_map(Hosted::problems));
+        problems.extend(of_groups.take(MAX_GROUP_PROBLEMS));
+        problems.extend(self.links.problems().chain(self.cluster.strangers()));
+        let first = self
+            .groups
+            .get(&FIRST_GROUP)
+            .filter(|it| it.group.is_member() && it.group.now() >= REACHABLE_TICKS);
+        for id in self
+            .member_ids()
+            .into_iter()
+            .filter(|&id| !self.is_reachable(id))
+        {
+            let address = self.links.address(id).cloned().unwrap_or_default();
+            // A host with a wrong certificate does not have to be started.
+            let name = first
+                .and_then(|it| it.group.name(id))
+                .filter(|_| self.links.problem(&address).is_none());
+            problems.extend(name.map(|name| Problem::Unreachable { name, address }));
+        }
+        problems
+    }
+
+    /// Updates the part of the status that describes the whole host, and logs new and solved problems.
+    pub(super) fn publish_host(&mut self) {
+        if self.is_stopped || self.ticks % DETAILS_TICKS != 1 {
+            return;
+        }
+        let problems = self.problems();
+        let logged = std::mem::replace(&mut self.cluster.logged, problems.clone());
+        for problem in problems
+            .iter()
+            .filter(|it| !logged.iter().any(|old| is_same(it, old)))
+        {
+            match problem {
+                _ if *problem == Problem::DiskFull => {
+                    tracing::error!("{problem}. {}", problem.remedy())
+                }
+                _ => tracing::warn!("{problem}. {}", problem.remedy()),
+            }
+        }
+        for problem in logged
+            .iter()
+            .filter(|old| !problems.iter().any(|it| is_same(it, old)))
+        {
+            tracing::info!(%problem, "a problem has ended");
+        }
+        let status = HostStatus {
+            problems,
+            wanted_members: self.cluster.members.wanted.clone(),
+            pending_changes: self.pending_changes(),
+            transfers: self.links.transfers().collect(),
+            log_bytes: self.storage.state.size_bytes,
+            max_log_bytes: self.storage.state.max_bytes,
+        };
+        self.record_metrics(&status);
+        *self.published.host.lock() = status;
+    }
+
+    fn record_metrics(&self, status: &HostStatus) {
+        let (mut led, mut apply_lag, mut writes, mut reads) = (0_u32, 0, 0, 0);
+        let mut lags: BTreeMap<NodeId, u64> =
+            self.member_ids().into_iter().map(|id| (id, 0)).collect();
+        for hosted in self.groups.values() {
+            let (node, waiting) = (hosted.group.node(), hosted.waiting_callers());
+            led += u32::from(hosted.is_leader());
+            apply_lag += node.commit_index().0.saturating_sub(hosted.applied.0);
+            (writes, reads) = (writes + waiting.0, reads + waiting.1);
+            for (&id, lag) in &mut lags {
+                *lag += node.progress(id).map_or(0, |it| {
+                    node.last_log().index.0.saturating_sub(it.match_index().0)
+                });
+            }
+        }
+        gauge!("almadia_groups").set(self.groups.len() as f64);
+        gauge!("almadia_groups_led").set(led);
+        gauge!("almadia_apply_lag_entries").set(apply_lag as f64);
+        gauge!("almadia_waiting_writes").set(writes as f64);
+        gauge!("almadia_waiting_reads").set(reads as f64);
+        gauge!("almadia_log_size_bytes").set(status.log_bytes as f64);
+        gauge!("almadia_log_limit_bytes").set(status.max_log_bytes as f64);
+        gauge!("almadia_snapshot_transfers").set(status.transfers.len() as f64);
+        gauge!("almadia_problems").set(status.problems.len() as f64);
+        let first = self.groups.get(&FIRST_GROUP).map(|it| &it.group);
+        for (id, lag) in lags {
+            if let Some(name) = first
+                .filter(|it| it.node().id() != id)
+                .and_then(|it| it.name(id))
+            {
+                gauge!("almadia_peer_lag_entries", "peer" => name).set(lag as f64);
+            }
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! The way of messages, tasks and results between a group and the other parts of the engine.
+
+use std::mem;
+use std::sync::Arc;
+
+use almadia::{Body, Message, NodeId, SnapshotStatus};
+use bytes::Bytes;
+use metrics::counter;
+
+use super::{Engine, job};
+use crate::host_engine::apply::{Applier, MachineReport, Purpose};
+use crate::host_engine::event::{Job, Outcome, Queue};
+use crate::host_engine::key::ReplicaKey;
+use crate::host_engine::links::{self, SendError};
+use crate::host_engine::settings::FIRST_GROUP;
+use crate::host_engine::shared::Summary;
+use crate::host_engine::storage::Written;
+use crate::host_engine::wire::Frame;
+use crate::log::GroupId;
+use crate::parts::group::write_bytes;
+use crate::parts::pipeline::{Task, Work};
+use crate::parts::replica::Applied;
+use crate::status::State;
+
+/// A replica that must not lead repeats this to its leader after this number of ticks.
+const UNFIT_TICKS: u64 = 10;
+
+fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> Job {
+    let applier = Arc::clone(applier);
+    job(Queue::Apply(applier.key.group.0), move |context| {
+        let report = |report| context.send(Outcome::Machine(applier.key, report).into());
+        applier.run(is_retry, &|| context.now(), &report);
+    })
+}
+
+impl Engine {
+    pub(super) fn receive(&mut self, from: NodeId, frame: Frame) {
+        self.cluster.hosts.heard(from);
+        match frame {
+            Frame::Message(id, message) => self.step(id, message),
+            Frame::Commands(id, commands) => {
+                if let Some(hosted) = self.touch(id) {
+                    hosted.group.forward(commands);
+                }
+            }
+            Frame::Candidate(id, replica, member) => self.candidate(id, replica, member),
+            Frame::Removed(id) => {
+                if let Some(hosted) = self.touch(id) {
+                    hosted.removed();
+                }
+            }
+            Frame::Unfit(id) => {
+                if let Some(hosted) = self.groups.get_mut(&id) {
+                    hosted.group.note_unfit(from);
+                }
+            }
+            Frame::Alive(life) => {
+                self.cluster.hosts.set_full(from, life.is_disk_full);
+                self.cluster.hosts.set_unfit(from, life.is_unfit);
+            }
+            Frame::Ping => {}
+        }
+    }
+
+    fn step(&mut self, id: GroupId, message: Message) {
+        let bytes = write_bytes(&message);
+        if bytes > 0 && !self.accept_entries(id, bytes) {
+            // The leader sends these entries again.
+            return;
+        }
+        let stepped = self.touch(id).map(|it| it.group.step(message));
+        self.check(id, stepped);
+    }
+
+    /// Sends the writes for the groups that this replica leads again, because some of them were lost on the way.
+    pub(super) fn reachable(&mut self, node: NodeId) {
+        for (&id, hosted) in &mut self.groups {
+            if hosted.other_leader() == Some(node) && hosted.group.has_writes() {
+                hosted.group.send_again();
+                self.touched.insert(id);
+            }
+        }
+    }
+
+    pub(super) fn tick_groups(&mut self, ticks: u32) {
+        self.cluster.hosts.tick();
+        let (mut ticked, mut failed) = (Vec::new(), Vec::new());
+        for (&id, hosted) in &mut self.groups {
+            hosted.supervise();
+            match hosted.group.tick(ticks, &self.cluster.hosts) {
+                Ok(true) => ticked.push(id),
+                Ok(false) => {}
+                Err(error) => failed.push((id, error)),
+            }
+            if hosted.takes_retry() {
+                self.jobs.push(apply_job(&hosted.applier, true));
+            }
+            if let Some(purpose) = hosted.unsaved() {
+                self.compaction.want(hosted, purpose);
+            }
+            let declines = hosted.group.declines_leadership() && self.ticks % UNFIT_TICKS == 0;
+            if let Some(leader) = hosted.other_leader().filter(|_| declines) {
+                self.links.send(leader, Frame::Unfit(id));
+            }
+        }
+        for id in ticked {
+            self.touched.insert(id);
+            self.publish(id);
+        }
+        for (id, error) in failed {
+            self.fail(id, State::Failed(error.to_string()));
+        }
+    }
+
+    pub(super) fn work_of_groups(&mut self) {
+        while let Some(id) = self.next_with_room() {
+            self.work_of(id);
+        }
+        while let Some(id) = self.touched.pop_first() {
+            self.work_of(id);
+        }
+    }
+
+    fn work_of(&mut self, id: GroupId) {
+        let mut room = self.room_of(id);
+        let Some(hosted) = self.groups.get_mut(&id) else {
+            return;
+        };
+        let work = hosted.group.work_within(&mut self.storage.batch, &mut room);
+        let Work {
+            messages,
+            forwarded,
+            tasks,
+            reads,
+            written,
+            wants_snapshot,
+        } = match work {
+            Ok(work) => work,
+            Err(error) => return self.fail(id, State::Failed(error.to_string())),
+        };
+        let key = hosted.key();
+        hosted.note_read_failure();
+        hosted.answer_reads(&reads);
+        if let Some(last) = tasks.last() {
+            let last = match last {
+                Task::Apply(runs) => runs.last().and_then(almadia::Entries::last_id),
+                Task::Restore(snapshot) => Some(snapshot.last_included),
+            };
+            hosted.handed = last.map_or(hosted.handed, |it| it.index);
+            hosted.applier.add(tasks);
+            self.jobs.push(apply_job(&hosted.applier, false));
+        }
+        if let Some(number) = written {
+            self.storage.report(Written::Ready(key, number));
+        }
+        if wants_snapshot {
+            self.compaction.want(hosted, Purpose::Host);
+        }
+        if room == 0 && hosted.is_leader() && hosted.group.has_writes() {
+            self.compaction.queue(hosted);
+        }
+        for message in messages {
+            match message.body {
+                Body::InstallSnapshot(_) => self.send_snapshot(key, message),
+                Body::RequestVote(_)
+                | Body::RequestVoteResponse(_)
+                | Body::PreVote(_)
+                | Body::PreVoteResponse(_)
+                | Body::AppendEntries(_)
+                | Body::AppendEntriesResponse(_)
+                | Body::Heartbeat(_)
+                | Body::HeartbeatResponse(_)
+                | Body::TimeoutNow
+                | Body::Propose(_)
+                | Body::ReadIndex(_)
+                | Body::ReadIndexResponse(_)
+                | Body::TransferLeader { .. } => {
+                    self.links.send(message.to, Frame::Message(id, message))
+                }
+            }
+        }
+        for (leader, commands) in forwarded {
+            self.forward(id, leader, commands);
+        }
+    }
+
+    /// Sends commands to the leader of a group, in frames of a limited size.
+    fn forward(&mut self, id: GroupId, leader: NodeId, commands: Vec<Bytes>) {
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        for command in commands {
+            bytes += command.len() as u64;
+            part.push(command);
+            if bytes >= self.settings.max_message_bytes() {
+                bytes = 0;
+                self.links
+                    .send(leader, Frame::Commands(id, mem::take(&mut part)));
+            }
+        }
+        if !part.is_empty() {
+            self.links.send(leader, Frame::Commands(id, part));
+        }
+    }
+
+    fn send_snapshot(&mut self, key: ReplicaKey, message: Message) {
+        let (Some(hosted), Body::InstallSnapshot(snapshot)) =
+            (self.groups.get_mut(&key.group), &message.body)
+        else {
+            return;
+        };
+        if hosted.has_bad_snapshot {
+            // The Raft node asks again, until the file is replaced.
+            return hosted
+                .group
+                .snapshot_sent(message.to, SnapshotStatus::Failed);
+        }
+        self.compaction
+            .hold(hosted, message.to, snapshot.last_included.index);
+        self.links.send_snapshot(key, message);
+    }
+
+    pub(super) fn snapshot_sent(&mut self, links::Outcome { key, to, result }: links::Outcome) {
+        let Some(hosted) = self.touch_run(key) else {
+            return;
+        };
+        hosted.has_bad_snapshot |= matches!(result, Err(SendError::Lost(_)));
+        let (status, outcome) = match result {
+            Ok(()) => (SnapshotStatus::Delivered, "ok"),
+            Err(_) => (SnapshotStatus::Failed, "failed"),
+        };
+        counter!("almadia_snapshots_sent", "outcome" => outcome).increment(1);
+        hosted.group.snapshot_sent(to, status);
+    }
+
+    pub(super) fn machine_reported(&mut self, key: ReplicaKey, report: MachineReport) {
+        match report {
+            MachineReport::Applied(writes, summary, is_restored) => {
+                self.applied(key, writes, summary, is_restored)
+            }
+            MachineReport::Stuck(operation, error) => {
+                if let Some(hosted) = self.touch_run(key) {
+                    hosted.apply_failed(operation, error.to_string());
+                }
+            }
+            MachineReport::Failed(error) => {
+                let failed = self.touch_run(key).map(|_| Err(error));
+                self.check(key.group, failed);
+            }
+            MachineReport::Copied(copy) => self.copied(key, *copy),
+            MachineReport::Saved(saved) => self.saved(key, saved),
+            MachineReport::Released => self.released(key.group),
+        }
+    }
+
+    fn applied(
+        &mut self,
+        key: ReplicaKey,
+        writes: Vec<Applied>,
+        summary: Summary,
+        is_restored: bool,
+    ) {
+        let Some(hosted) = self.touch_run(key) else {
+            return;
+        };
+        let results = match hosted
+            .group
+            .applied(summary.last_applied, writes, &summary.members)
+        {
+            Ok(results) => results,
+            Err(error) => return self.fail(key.group, State::Failed(error.to_string())),
+        };
+        hosted.applied(summary.last_applied);
+        if is_restored {
+            counter!("almadia_snapshots_restored").increment(1);
+            hosted.has_bad_snapshot = false;
+            // The snapshot may contain writes of this host. Their results arrive only with a repetition.
+            hosted.group.send_again();
+        }
+        if key.group == FIRST_GROUP {
+            self.learn(summary);
+            self.own_requests_finished(results);
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! One group that runs on this host: its Raft node, its callers, and the condition of its state machine.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use almadia::{LogIndex, NodeId, RoleKind};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot::Sender;
+
+use super::apply::{Applier, Purpose};
+use super::callers::{Caller, reply};
+use super::key::ReplicaKey;
+use super::settings::ELECTION_TICKS;
+use crate::error::{ReadError, WriteError};
+use crate::files::AnyFiles;
+use crate::parts::group::Group;
+use crate::problem::{Operation, Problem};
+use crate::status::{State, Status};
+
+/// The number of ticks before a state machine whose disk fails gets its task again.
+const RETRY_TICKS: u64 = 4;
+/// A state machine hangs if it finishes no task for this number of ticks.
+const HANGING_TICKS: u64 = 5 * ELECTION_TICKS;
+/// After this number of failed attempts to save its state, a replica passes its leadership on.
+const MAX_SAVE_FAILURES: u32 = 5;
+/// The leader stops keeping entries for a replica that makes no progress for this number of ticks.
+const HOLD_TICKS: u64 = 30 * ELECTION_TICKS;
+
+/// An operation of the state machine that has failed, and will be tried again.
+pub(super) struct Failure {
+    operation: Operation,
+    error: String,
+    count: u32,
+    /// The tick of the next attempt.
+    retry_at: u64,
+}
+
+/// The entries that the leader keeps for a replica that catches up from a snapshot.
+struct Hold {
+    /// The replica needs all entries after this index.
+    after: LogIndex,
+    /// The size of the snapshot, and the transferred part, in bytes.
+    size_bytes: u64,
+    done_bytes: u64,
+    /// The tick of the last progress.
+    progressed: u64,
+}
+
+pub(super) struct Hosted {
+    pub(super) group: Group<AnyFiles>,
+    pub(super) applier: Arc<Applier>,
+    pub(super) status: Arc<Mutex<Status>>,
+    /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
+    waiting: VecDeque<(Bytes, Caller)>,
+    /// The callers of the reads by their numbers, and the tick at which each began to wait.
+    readers: BTreeMap<u64, (Sender<Result<(), ReadError>>, u64)>,
+    /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
+    transfers: Vec<(String, Sender<Result<(), WriteError>>, u64)>,
+    /// The tick since which the disk is full.
+    full_since: Option<u64>,
+    /// The last entry that the state machine has received, and the last one that it has applied.
+    pub(super) handed: LogIndex,
+    pub(super) applied: LogIndex,
+    /// The tick at which the state machine has last finished a task, or has had none.
+    progressed: u64,
+    apply_failure: Option<Failure>,
+    save_failure: Option<(Failure, Purpose)>,
+    /// The last error of reading the log, and its tick.
+    read_failure: Option<(String, u64)>,
+    /// Whether the last snapshot file is missing or damaged, and must not be sent.
+    pub(super) has_bad_snapshot: bool,
+    holds: BTreeMap<NodeId, Hold>,
+    /// Whether the group is in the queue of those that wait for room in the log.
+    pub(super) is_queued: bool,
+}
+
+impl Hosted {
+    pub(super) fn new(
+        group: Group<AnyFiles>,
+        applier: Applier,
+        status: Arc<Mutex<Status>>,
+    ) -> Self {
+        let applied = group.node().last_applied();
+        Self {
+            group,
+            applier: Arc::new(applier),
+            status,
+            waiting: VecDeque::new(),
+            readers: BTreeMap::new(),
+            transfers: Vec::new(),
+            full_since: None,
+            handed: applied,
+            applied,
+            progressed: 0,
+            apply_failure: None,
+            save_failure: None,
+            read_failure: None,
+            has_bad_snapshot: false,
+            holds: BTreeMap::new(),
+            is_queued: false,
+        }
+    }
+
+    pub(super) fn key(&self) -> ReplicaKey {
+        self.applier.key
+    }
+
+    pub(super) fn is_leader(&self) -> bool {
+        self.group.node().role() == RoleKind::Leader
+    }
+
+    /// Returns the leader, if it is another replica.
+    pub(super) fn other_leader(&self) -> Option<NodeId> {
+        self.group.node().leader().filter(|_| !self.is_leader())
+    }
+
+    /// Returns whether another host leads the group, and no caller of this host waits.
+    pub(super) fn has_time(&self) -> bool {
+        self.other_leader().is_some() && self.readers.is_empty() && !self.group.has_writes()
+    }
+
+    /// Returns the numbers of the callers that wait for writes and for reads.
+    pub(super) fn waiting_callers(&self) -> (usize, usize) {
+        let writes = if self.group.has_writes() {
+            self.applier.callers.count()
+        } else {
+            0
+        };
+        (writes + self.waiting.len(), self.readers.len())
+    }
+
+    pub(super) fn write(&mut self, command: Bytes, caller: Caller) {
+        if self.group.is_removed() {
+            return;
+        }
+        if self.group.is_disk_full() {
+            return reply(caller.result, Err(WriteError::DiskFull));
+        }
+        match self.group.write(&command) {
+            Some(number) => self.applier.callers.add(number, caller),
+            // One unfinished write can block the numbers of many later ones that are finished.
+            None => self.waiting.push_back((command, caller)),
+        }
+    }
+
+    pub(super) fn read(&mut self, needs_majority: bool, reader: Sender<Result<(), ReadError>>) {
+        if self.group.is_removed() {
+            return;
+        }
+        let number = match needs_majority {
+            true => self.group.read_confirmed(),
+            false => self.group.read(),
+        };
+        self.readers.insert(number, (reader, self.group.now()));
+    }
+
+    pub(super) fn answer_reads(&mut self, reads: &[u64]) {
+        for (reader, _) in reads.iter().filter_map(|read| self.readers.remove(read)) {
+            reply(reader, Ok(()));
+        }
+    }
+
+    /// Begins to transfer leadership to the member with this name.
+    pub(super) fn transfer(&mut self, to: String, caller: Sender<Result<(), WriteError>>) {
+        if !self.group.is_removed() {
+            self.transfers.push((to, caller, self.group.now()));
+            self.continue_transfers();
+        }
+    }
+
+    /// Requests all unfinished transfers of leadership again, because the leader may have changed or given up. Answers the callers
+    /// whose transfer has succeeded or has become impossible.
+    fn continue_transfers(&mut self) {
+        for (name, caller, since) in std::mem::take(&mut self.transfers) {
+            let voters: BTreeMap<String, u64> = self.group.voters().collect();
+            match voters.get(&name).copied().and_then(NodeId::new) {
+                None => reply(caller, Err(WriteError::NoSuchMember)),
+                Some(replica) if self.group.node().leader() == Some(replica) => {
+                    reply(caller, Ok(()))
+                }
+                Some(_) if caller.is_closed() => {}
+                Some(replica) => {
+                    self.group.transfer_leader(replica);
+                    self.transfers.push((name, caller, since));
+                }
+            }
+        }
+    }
+
+    pub(super) fn set_disk_full(&mut self, is_full: bool) {
+        self.group.set_disk_full(is_full);
+        self.full_since = is_full.then(|| self.group.now());
+        self.retry_waiting();
+    }
+
+    fn retry_waiting(&mut self) {
+        for (command, caller) in std::mem::take(&mut self.waiting) {
+            self.write(command, caller);
+        }
+    }
+
+    /// Records that this replica is no longer a member of the group, and ends all calls.
+    pub(super) fn removed(&mut self) {
+        self.group.removed();
+        self.applier.callers.fail(WriteError::Stopped);
+        self.waiting.clear();
+        self.readers.clear();
+        self.transfers.clear();
+    }
+
+    /// Stops the group on this host, and ends all calls. Returns the applier, which still has the state machine.
+    pub(super) fn end(self, state: State) -> Arc<Applier> {
+        self.applier.stop();
+        self.status.lock().end(state);
+        self.applier.callers.fail(WriteError::Stopped);
+        self.applier
+    }
+
+    /// Records that the state machine has applied all entries up to `index`.
+    pub(super) fn applied(&mut self, index: LogIndex) {
+        (self.applied, self.progressed, self.apply_failure) = (index, self.group.now(), None);
+        self.retry_waiting();
+    }
+
+    pub(super) fn apply_failed(&mut self, operation: Operation, error: String) {
+        self.progressed = self.group.now();
+        let retry_at = self.group.now() + RETRY_TICKS;
+        self.apply_failure = Some(Failure {
+            operation,
+            error,
+            count: 1,
+            retry_at,
+        });
+    }
+
+    /// Returns whether a state machine whose disk has failed has to get its task again now.
+    pub(super) fn takes_retry(&mut self) -> bool {
+        let due = self
+            .apply_failure
+            .as_mut()
+            .filter(|it| self.group.now() >= it.retry_at);
+        due.map(|failure| failure.retry_at = u64::MAX).is_some()
+    }
+
+    pub(super) fn save_succeeded(&mut self, is_file: bool) {
+        self.save_failure
+            .take_if(|(_, purpose)| is_file || *purpose == Purpose::Log);
+        self.has_bad_snapshot &= !is_file;
+    }
+
+    pub(super) fn save_failed(&mut self, purpose: Purpose, operation: Operation, error: String) {
+        let (count, earlier) = self
+            .save_failure
+            .as_ref()
+            .map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
+        // The first attempts follow at once, because the log grows meanwhile.
+        let retry_at = self.group.now() + ((1 << count.min(9)) / 8);
+        let failure = Failure {
+            operation,
+            error,
+            count: count + 1,
+            retry_at,
+        };
+        self.save_failure = Some((failure, purpose.max(earlier)));
+    }
+
+    /// Returns whether the state may be saved now. After a failure, there is a pause.
+    pub(super) fn may_save(&self) -> bool {
+        self.save_failure
+            .as_ref()
+            .is_none_or(|(it, _)| self.group.now() >= it.retry_at)
+    }
+
+    /// Returns the purpose for which an earlier attempt has left the state unsaved.
+    pub(super) fn unsaved(&self) -> Option<Purpose> {
+        let failed = self.save_failure.as_ref().map(|(_, purpose)| *purpose);
+        failed.max(self.has_bad_snapshot.then_some(Purpose::Host))
+    }
+
+    /// Keeps the entries after a snapshot until the replica `to` has received the snapshot and these entries.
+    pub(super) fn hold(&mut self, to: NodeId, after: LogIndex) {
+        let new = Hold {
+            after,
+            size_bytes: 0,
+            done_bytes: 0,
+            progressed: self.group.now(),
+        };
+        let hold = self.holds.entry(to).or_insert(new);
+        hold.after = after;
+        self.group
+            .hold_after(self.holds.values().map(|it| it.after).min());
+    }
+
+    pub(super) fn transfer_progressed(&mut self, to: NodeId, done_bytes: u64, size_bytes: u64) {
+        if let Some(hold) = self
+            .holds
+            .get_mut(&to)
+            .filter(|it| done_bytes > it.done_bytes)
+        {
+            (hold.done_bytes, hold.size_bytes, hold.progressed) =
+                (done_bytes, size_bytes, self.group.now());
+        }
+    }
+
+    /// Ends the holds that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
+    pub(super) fn review_holds(&mut self, kept_bytes: u64, max_log_bytes: u64) {
+        let (node, now) = (self.group.node(), self.group.now());
+        self.holds.retain(|&to, hold| {
+            let Some(stored) = node.progress(to).map(almadia::Progress::match_index) else {
+                return false;
+            };
+            if stored > hold.after {
+                (hold.after, hold.progressed) = (stored, now);
+            }
+            // Beyond this size, the writes are almost as fast as the link, and another snapshot is cheaper.
+            let is_affordable = kept_bytes <= 4 * hold.size_bytes + 2 * max_log_bytes;
+            !self.group.has_caught_up(stored) && now - hold.progressed < HOLD_TICKS && is_affordable
+        });
+        self.group
+            .hold_after(self.holds.values().map(|it| it.after).min());
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        !self.holds.is_empty()
+    }
+
+    /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.
+    pub(super) fn supervise(&mut self) {
+        let now = self.group.now();
+        let full_for = |ticks| self.full_since.is_some_and(|since| now - since >= ticks);
+        if full_for(ELECTION_TICKS) {
+            // The remaining writes may have to wait for a long time.
+            self.applier.callers.fail(WriteError::DiskHasFilled);
+        }
+        let lacks_entries = full_for(ELECTION_TICKS) && self.other_leader().is_some();
+        let is_over = |(reader, since): &(Sender<_>, u64)| {
+            reader.is_closed() || lacks_entries && now - since >= 2 * ELECTION_TICKS
+        };
+        if self.readers.values().any(is_over) {
+            let (over, others) = std::mem::take(&mut self.readers)
+                .into_iter()
+                .partition(|(_, it)| is_over(it));
+            self.readers = others;
+            over.into_values()
+                .for_each(|(reader, _)| reply(reader, Err(ReadError::DISK_FULL)));
+            self.group
+                .retain_reads(|read| self.readers.contains_key(&read));
+        }
+        self.continue_transfers();
+        if self.applied >= self.handed {
+            self.progressed = now;
+        }
+        self.read_failure
+            .take_if(|(_, since)| now - *since > 2 * ELECTION_TICKS);
+        let cannot_save = self
+            .save_failure
+            .as_ref()
+            .is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
+        let is_unfit = self.apply_failure.is_some() || self.read_failure.is_some() || cannot_save;
+        self.group.set_unfit(is_unfit || self.is_machine_hanging());
+    }
+
+    pub(super) fn note_read_failure(&mut self) {
+        if let Some(error) = self.group.node().storage().take_failure() {
+            self.read_failure = Some((error, self.group.now()));
+        }
+    }
+
+    const fn is_machine_hanging(&self) -> bool {
+        self.group.now() - self.progressed > HANGING_TICKS
+    }
+
+    pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
+        let (group, now) = (self.key().group.0, self.group.now());
+        let failures = self
+            .apply_failure
+            .iter()
+            .chain(self.save_failure.iter().map(|it| &it.0));
+        let failures = failures.map(move |it| Problem::Machine {
+            group,
+            operation: it.operation,
+            error: it.error.clone(),
+        });
+        let unreadable = self.read_failure.iter().map(|(error, _)| Problem::Log {
+            error: error.clone(),
+        });
+        let slow = self
+            .transfers
+            .iter()
+            .filter(move |it| now - it.2 > 2 * ELECTION_TICKS);
+        let slow = slow.map(move |(to, ..)| Problem::LeadershipWaits {
+            group,
+            to: to.clone(),
+        });
+        let hanging = self
+            .is_machine_hanging()
+            .then_some(Problem::MachineHanging { group });
+        failures.chain(unreadable).chain(slow).chain(hanging)
+    }
+}

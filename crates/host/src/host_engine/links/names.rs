@@ -1,0 +1,68 @@
+//! The socket addresses behind the configured addresses of hosts.
+//!
+//! A lookup can take many seconds. So its result is kept, also while the next lookup runs or fails, and each name has at most one
+//! lookup at a time.
+
+use core::net::SocketAddr;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The minimum time between the end of a lookup and the next lookup of the same name.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Names(BTreeMap<String, Name>);
+
+#[derive(Default)]
+struct Name {
+    sockets: Vec<SocketAddr>,
+    is_looked_up: bool,
+    next_lookup: Duration,
+}
+
+impl Names {
+    /// Returns the known socket addresses for an address, in the order in which they should be tried.
+    pub(super) fn sockets(&self, address: &str) -> Vec<SocketAddr> {
+        match address.parse() {
+            Ok(socket) => vec![socket],
+            Err(_) => self
+                .0
+                .get(address)
+                .map(|it| it.sockets.clone())
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Records that the wanted host was not found at the known socket addresses. Returns whether a lookup has to begin.
+    pub(super) fn doubt(&mut self, address: &str, now: Duration) -> bool {
+        if address.parse::<SocketAddr>().is_ok() {
+            return false;
+        }
+        let name = self.0.entry(address.to_owned()).or_default();
+        // The first address may swallow connections without an answer.
+        let first = name.sockets.len().min(1);
+        name.sockets.rotate_left(first);
+        let begins = !name.is_looked_up && now >= name.next_lookup;
+        name.is_looked_up |= begins;
+        begins
+    }
+
+    /// Records the end of a lookup. `sockets` is empty if the lookup has failed.
+    pub(super) fn resolved(&mut self, address: &str, sockets: &[SocketAddr], now: Duration) {
+        let name = self.0.entry(address.to_owned()).or_default();
+        name.is_looked_up = false;
+        name.next_lookup = now + LOOKUP_INTERVAL;
+        let is_same = sockets.len() == name.sockets.len()
+            && sockets.iter().all(|it| name.sockets.contains(it));
+        if !sockets.is_empty() && !is_same {
+            name.sockets = sockets.to_vec();
+        }
+    }
+
+    /// Returns whether a lookup runs for this address, and no socket address is known yet.
+    pub(super) fn is_awaited(&self, address: &str) -> bool {
+        self.0
+            .get(address)
+            .is_some_and(|it| it.is_looked_up && it.sockets.is_empty())
+    }
+}

@@ -1,0 +1,172 @@
+//! How a group gets its state from the directory, and starts its Raft node.
+//!
+//! This work reads and writes files, so it runs as a job. Only the first group of a restarted host is opened by the caller, who
+//! then receives its errors.
+
+use std::io::Read;
+use std::sync::Arc;
+
+use almadia::{ConfState, Config, LogId, LogIndex, NodeId};
+
+use super::settings::{ELECTION_TICKS, FIRST_GROUP};
+use super::writer::Writer;
+use crate::error::OpenError;
+use crate::files::AnyFiles;
+use crate::log::{Batch, GroupLog};
+use crate::machine::Machine;
+use crate::parts::Owner;
+use crate::parts::group::Group;
+use crate::parts::members::Members;
+use crate::parts::recovery::{begin_with_state, replace_log, replay};
+use crate::parts::replica::Replica;
+use crate::parts::requests::Origin;
+use crate::parts::storage::{GroupStorage, is_to_recover, write_to_recover};
+use crate::snapshots::Snapshots;
+
+/// Opens a backup. The reader returns an error at its end if the backup is damaged.
+pub type Backup = Box<dyn FnOnce() -> Result<Box<dyn Read>, OpenError> + Send>;
+
+/// Where the first state of a group comes from.
+pub(crate) enum Beginning {
+    /// The group begins empty.
+    Empty,
+    /// The group begins with a state that no log entries contain. The flag says whether the state machine of this host has it.
+    Derived(bool),
+    /// The group begins with the state in a backup.
+    Backup(Backup),
+}
+
+/// Everything that is needed to open one group.
+pub(crate) struct Opening {
+    pub(super) beginning: Beginning,
+    /// The voters and the members with which the group was created.
+    pub(super) voters: ConfState,
+    pub(super) members: Members,
+    pub(super) owner: Owner,
+    pub(super) former_clusters: Vec<u64>,
+    pub(super) origin: Origin,
+    pub(super) log: GroupLog<AnyFiles>,
+    pub(super) snapshots: Snapshots<AnyFiles>,
+    pub(super) writer: Arc<Writer>,
+    pub(super) has_leases: bool,
+    /// The number of ticks after which a silent member can be replaced.
+    pub(super) replace_after: u64,
+    pub(super) max_message_bytes: u64,
+    pub(super) seed: u64,
+}
+
+impl Opening {
+    /// Restores the state of the group into `machine`, and starts its Raft node.
+    pub(super) fn open<M: Machine>(
+        mut self,
+        mut machine: M,
+    ) -> Result<(Replica<M>, Group<AnyFiles>), OpenError> {
+        let beginning = std::mem::replace(&mut self.beginning, Beginning::Empty);
+        let is_derived = matches!(beginning, Beginning::Derived(_));
+        if is_to_recover(&self.log) {
+            machine = self.recover(machine)?;
+        }
+        machine = match beginning {
+            Beginning::Empty => machine,
+            Beginning::Derived(has_state) => self.derive(machine, has_state)?,
+            Beginning::Backup(open) => {
+                let mut replica = self.replica(machine);
+                replica.restore_backup(open()?).map_err(OpenError::State)?;
+                self.begin_again(replica)?
+            }
+        };
+        let mut replica = self.replica(machine);
+        let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
+        let opened = replica.open(&mut storage, &self.snapshots, self.members.clone());
+        opened.map_err(OpenError::State)?;
+        let members = Arc::clone(replica.members());
+        let config = self.config(replica.last_applied())?;
+        let mut group = Group::open(config, storage, self.origin, members, self.replace_after)?;
+        if self.log.id() != FIRST_GROUP && !self.has_leases {
+            // A lease counts the ticks of all hosts of the group, so the clock must not rest.
+            group = group.resting_when_idle();
+        }
+        if is_derived {
+            group = group.with_first_state();
+        }
+        let lacks_state = is_derived && group.node().last_log() == LogId::ZERO;
+        if self.is_to_lead() && !lacks_state {
+            group.campaign();
+        }
+        Ok((replica, group))
+    }
+
+    fn replica<M: Machine>(&self, machine: M) -> Replica<M> {
+        let mut replica = Replica::new(machine);
+        replica.set_owner(self.owner, &self.former_clusters);
+        replica
+    }
+
+    fn config(&self, applied: LogId) -> Result<Config, OpenError> {
+        let node = NodeId::new(self.origin.replica).ok_or(OpenError::Identity)?;
+        let ticks = ELECTION_TICKS as u32;
+        Config::builder(node)
+            .heartbeat_interval_ticks(ticks / 10)
+            .election_timeout_ticks(ticks)
+            .max_election_timeout_ticks(2 * ticks)
+            .max_message_bytes(self.max_message_bytes)
+            .lease_reads(self.has_leases)
+            .incarnation(self.origin.start)
+            .applied(applied)
+            .seed(self.seed)
+            .build()
+            .map_err(|_| OpenError::Identity)
+    }
+
+    /// Returns whether this host starts an election at once, so that a new group does not wait for an election timeout. For each
+    /// group, exactly one of its first voters does this. The groups are distributed evenly among the voters.
+    fn is_to_lead(&self) -> bool {
+        let voters = &self.voters.voters;
+        let position = self.log.id().0.wrapping_sub(FIRST_GROUP.0) as usize % voters.len().max(1);
+        voters
+            .get(position)
+            .is_some_and(|it| it.get() == self.origin.replica)
+    }
+
+    /// Makes an empty log begin after the state that `machine` already contains.
+    fn derive<M: Machine>(&self, machine: M, has_state: bool) -> Result<M, OpenError> {
+        let mut replica = self.replica(machine);
+        replica.set_members(self.members.clone());
+        replica.continue_with(self.voters.clone());
+        if self.log.last_index() == LogIndex(0)
+            && replica.begins(has_state).map_err(OpenError::State)?
+        {
+            let batch = begin_with_state(&mut replica, &self.log, &self.snapshots);
+            self.writer.write_now(&batch.map_err(OpenError::State)?)?;
+        }
+        Ok(replica.into_machine())
+    }
+
+    /// Continues a group after the recovery of its cluster. Its state then contains all entries in the log of this host, even if
+    /// they were not known to be committed.
+    fn recover<M: Machine>(&self, machine: M) -> Result<M, OpenError> {
+        if self.log.last_index() == LogIndex(0) {
+            let mut batch = Batch::default();
+            write_to_recover(&mut batch, self.log.id(), false);
+            self.writer.write_now(&batch)?;
+            return Ok(machine);
+        }
+        let mut replica = self.replica(machine);
+        let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
+        let opened = replica.open(&mut storage, &self.snapshots, Members::default());
+        opened
+            .and_then(|()| replay(&mut replica, &self.log))
+            .map_err(OpenError::State)?;
+        self.begin_again(replica)
+    }
+
+    /// Replaces the whole log by a snapshot of the current state. From now on, the group has its new first voters.
+    fn begin_again<M: Machine>(&self, mut replica: Replica<M>) -> Result<M, OpenError> {
+        replica.continue_with(self.voters.clone());
+        let mut batch =
+            replace_log(&replica, &self.log, &self.snapshots).map_err(OpenError::State)?;
+        write_to_recover(&mut batch, self.log.id(), false);
+        self.writer.write_now(&batch)?;
+        Ok(replica.into_machine())
+    }
+}

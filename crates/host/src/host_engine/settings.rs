@@ -1,0 +1,99 @@
+//! The settings of a host, as the engine needs them.
+
+use core::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::wire::Features;
+use crate::log::{GroupId, Options};
+
+/// The id of the first group. Every cluster has this group, and its voters are the members of the cluster.
+pub(crate) const FIRST_GROUP: GroupId = GroupId(1);
+
+/// The number of ticks in one election timeout.
+pub(super) const ELECTION_TICKS: u64 = 20;
+
+/// The settings that [`HostBuilder`](crate::HostBuilder) collects.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The path of the directory, only for messages.
+    pub(crate) directory: PathBuf,
+    /// The address at which the host listens.
+    pub listening: Option<SocketAddr>,
+    pub(crate) cluster: Vec<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) advertised: Option<String>,
+    pub(crate) only_joins: bool,
+    pub(crate) election_timeout: Duration,
+    pub(crate) replace_after: Duration,
+    /// The limit of the log in bytes. The sizes of log files, messages and pieces of snapshots follow it.
+    pub max_log_bytes: u64,
+    pub(crate) snapshot_bytes_per_second: u64,
+    pub(crate) has_leases: bool,
+    pub(crate) has_tls: bool,
+    /// The features that the host announces and uses.
+    pub features: Features,
+    /// The seed of all random numbers of the engine.
+    pub seed: u64,
+}
+
+impl Settings {
+    pub(crate) fn new(directory: PathBuf) -> Self {
+        Self {
+            directory,
+            listening: None,
+            cluster: Vec::new(),
+            name: None,
+            advertised: None,
+            only_joins: false,
+            election_timeout: Duration::from_secs(1),
+            replace_after: Duration::from_secs(30),
+            max_log_bytes: Options::default().max_bytes,
+            snapshot_bytes_per_second: 128 << 20,
+            has_leases: false,
+            has_tls: false,
+            features: Features::ALL,
+            seed: 0,
+        }
+    }
+
+    pub(super) fn tick(&self) -> Duration {
+        self.election_timeout / ELECTION_TICKS as u32
+    }
+
+    /// Returns the address at which other hosts can reach this one, if the settings show it.
+    pub(super) fn address(&self) -> Option<String> {
+        let listening = self.listening.filter(|it| !it.ip().is_unspecified());
+        self.advertised
+            .clone()
+            .or_else(|| listening.map(|it| it.to_string()))
+    }
+
+    /// Returns the listed addresses that are not known to be those of this host.
+    pub(super) fn others(&self) -> impl Iterator<Item = &String> {
+        let own = [
+            self.advertised.clone(),
+            self.listening.map(|it| it.to_string()),
+        ];
+        self.cluster
+            .iter()
+            .filter(move |&listed| !own.iter().flatten().any(|own| own == listed))
+    }
+
+    pub(super) fn log_options(&self, salt: u64) -> Options {
+        let default = Options::default();
+        let segment_bytes = default.segment_bytes.min(self.max_log_bytes / 4);
+        Options {
+            segment_bytes,
+            max_bytes: self.max_log_bytes,
+            allocation_bytes: default.allocation_bytes.min(segment_bytes / 4),
+            salt,
+        }
+    }
+
+    /// Returns the size of the entries in one message, in bytes. A follower accepts whole messages, so they must be small
+    /// compared to its log.
+    pub(super) fn max_message_bytes(&self) -> u64 {
+        (self.max_log_bytes / 8).min(1 << 20)
+    }
+}

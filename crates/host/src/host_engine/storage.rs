@@ -1,0 +1,299 @@
+//! What is written to the log, when the log is cleaned, and how much room it has for further writes.
+//!
+//! All changes of one round of the engine form one batch. The log is compacted above its limit, and users' writes wait from one
+//! and a half times the limit on. The rest, up to twice the limit, is for votes, for the last accepted command, and for the
+//! entries that cleaning copies.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use almadia::LogId;
+use metrics::{counter, histogram};
+
+use super::key::ReplicaKey;
+use super::settings::ELECTION_TICKS;
+use super::writer::{LogJob, LogOutcome, LogReport, LogState, Writer};
+use crate::files::AnyFiles;
+use crate::log::{Batch, GroupId, Log, LogError, Need};
+use crate::problem::Problem;
+use crate::snapshots::Snapshots;
+
+/// The number of ticks before a failed write is tried again.
+const RETRY_TICKS: u64 = 4;
+/// The number of ticks between two attempts to clean a log that needs it.
+const CLEAN_TICKS: u64 = 10;
+/// The number of ticks between two checks that the files of the log still exist.
+const CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
+/// The maximum size of a write that the thread of the engine does itself, in bytes. This saves waking two threads, which takes up
+/// to a third of the time of the disk.
+const QUICK_BYTES: usize = 4 << 10;
+/// After a write that has taken longer than this, the engine does no writes itself for an election timeout. It sends no messages
+/// while it writes, so other hosts could think that it has failed.
+const SLOW_WRITE: Duration = Duration::from_millis(10);
+
+/// Something that waits until a batch is durable.
+#[derive(Debug)]
+pub(super) enum Written {
+    /// The `Ready` with this number.
+    Ready(ReplicaKey, u64),
+    /// The log no longer refers to snapshots before this entry.
+    Snapshot(GroupId, LogId),
+    /// Entries were removed, so files may be unneeded.
+    Cut,
+    /// The identity of this host, while the cluster forms.
+    Identity,
+    /// A higher number of starts, with which this group can be opened again.
+    Start(GroupId, u32),
+    /// The removal of a deleted group.
+    Removal(GroupId),
+    /// No work waits, but the batch has to be written.
+    Nothing,
+}
+
+/// What the engine has to do after a [`LogReport`].
+pub(super) enum Consequence {
+    Written(Vec<Written>),
+    /// The first groups keep the oldest file in the log, and the second ones have entries in kept files.
+    Cleaned(Vec<Need>, Vec<Need>),
+    /// A file of the log no longer exists.
+    Lost(LogError),
+    Nothing,
+}
+
+pub(super) struct Storage {
+    pub(super) writer: Arc<Writer>,
+    /// The changes of the current round.
+    pub(super) batch: Batch,
+    reports: Vec<Written>,
+    /// The size and the reports of each batch that the writer has received and not written yet.
+    unwritten: VecDeque<(u64, Vec<Written>)>,
+    unwritten_bytes: u64,
+    /// The size of the entries that followers have accepted in this round, and that are not in the batch yet.
+    accepted_bytes: u64,
+    pub(super) state: LogState,
+    /// Whether writes wait for room. False if they would wait forever, because the entries of stuck groups cannot be moved.
+    pub(super) is_limited: bool,
+    jobs: Vec<LogJob>,
+    now: u64,
+    /// The error of the last write, and the tick of the next attempt.
+    write_failure: Option<(LogError, u64)>,
+    clean_failure: Option<LogError>,
+    /// The tick at which the last job has ended, or at which the writer was last without work.
+    progressed: u64,
+    is_cleaning: bool,
+    is_checking: bool,
+    /// Whether cleaning may achieve something, even if the log is small.
+    is_untidy: bool,
+    /// The ticks from which the next cleaning, the next check and the next quick write are due.
+    next_clean: u64,
+    next_check: u64,
+    next_quick_write: u64,
+}
+
+impl Storage {
+    pub(super) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>) -> Self {
+        Self {
+            state: LogState::of(&log),
+            writer: Arc::new(Writer::new(log, snapshots)),
+            batch: Batch::default(),
+            reports: Vec::new(),
+            unwritten: VecDeque::new(),
+            unwritten_bytes: 0,
+            accepted_bytes: 0,
+            is_limited: true,
+            jobs: Vec::new(),
+            now: 0,
+            write_failure: None,
+            clean_failure: None,
+            progressed: 0,
+            is_cleaning: false,
+            is_checking: false,
+            is_untidy: true,
+            next_clean: 0,
+            next_check: CHECK_TICKS,
+            next_quick_write: 0,
+        }
+    }
+
+    /// Makes sure that the batch of this round is written, and that `written` is reported afterwards.
+    pub(super) fn report(&mut self, written: Written) {
+        self.reports.push(written);
+    }
+
+    /// Returns the number of bytes that the log still accepts for users' writes.
+    pub(super) fn room(&self) -> u64 {
+        if !self.is_limited {
+            return u64::MAX;
+        }
+        let waiting = self.unwritten_bytes + self.batch.size_bytes() as u64 + self.accepted_bytes;
+        (self.state.max_bytes / 2)
+            .saturating_mul(3)
+            .saturating_sub(self.state.size_bytes + waiting)
+    }
+
+    /// Records that a follower has accepted entries, which a batch will contain at the end of this round.
+    pub(super) const fn accept(&mut self, bytes: u64) {
+        self.accepted_bytes += bytes;
+    }
+
+    /// Ends a round, and returns the jobs for the writer. `has_time` is true if the engine has nothing else to do during a write.
+    pub(super) fn jobs(
+        &mut self,
+        has_time: bool,
+        stuck: impl FnOnce() -> BTreeSet<GroupId>,
+    ) -> impl Iterator<Item = LogJob> {
+        self.accepted_bytes = 0;
+        if !self.reports.is_empty() {
+            let is_quick = has_time
+                && self.batch.size_bytes() <= QUICK_BYTES
+                && self.is_idle()
+                && !self.state.is_disk_full
+                && self.now >= self.next_quick_write;
+            let bytes = self.batch.size_bytes() as u64;
+            self.unwritten_bytes += bytes;
+            self.unwritten
+                .push_back((bytes, mem::take(&mut self.reports)));
+            self.writer.add(mem::take(&mut self.batch));
+            if self.write_failure.is_none() {
+                self.jobs.push(if is_quick {
+                    LogJob::WriteQuickly
+                } else {
+                    LogJob::Write
+                });
+            }
+        }
+        let needs_cleaning = self.is_untidy
+            || self.state.is_disk_full
+            || self.state.size_bytes > self.state.max_bytes;
+        if needs_cleaning && !self.is_cleaning && self.now >= self.next_clean {
+            (self.is_cleaning, self.is_untidy) = (true, false);
+            self.next_clean = self.now + CLEAN_TICKS;
+            self.jobs.push(LogJob::Clean(stuck()));
+        }
+        self.jobs.drain(..)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.unwritten.is_empty() && !self.is_cleaning && !self.is_checking
+    }
+
+    /// Records that entries were removed from the log. If `is_urgent`, the log is cleaned in the next round.
+    pub(super) const fn was_cut(&mut self, is_urgent: bool) {
+        self.is_untidy = true;
+        if is_urgent {
+            self.next_clean = 0;
+        }
+    }
+
+    /// Advances the clock by one tick. `is_voter` is true if other hosts rely on this log.
+    pub(super) fn tick(&mut self, is_voter: bool) {
+        self.now += 1;
+        if self.is_idle() {
+            self.progressed = self.now;
+        }
+        if let Some((_, retry)) = self.write_failure.as_mut().filter(|it| self.now >= it.1) {
+            *retry = u64::MAX;
+            self.jobs.push(LogJob::Write);
+        }
+        if !is_voter {
+            self.next_check = self.now + CHECK_TICKS;
+        } else if self.now >= self.next_check && !self.is_checking {
+            (self.is_checking, self.next_check) = (true, self.now + CHECK_TICKS);
+            self.jobs.push(LogJob::Check);
+        }
+    }
+
+    /// Processes the result of a job that has taken the time `took`.
+    pub(super) fn finished(&mut self, report: LogReport, took: Duration) -> Consequence {
+        self.progressed = self.now;
+        self.state = report.state.unwrap_or(self.state);
+        let consequence = match report.outcome {
+            LogOutcome::Written(count) => self.written(count, took),
+            LogOutcome::Declined => {
+                self.jobs.push(LogJob::Write);
+                Consequence::Nothing
+            }
+            LogOutcome::WriteFailed(error) => {
+                self.write_failure = Some((error, self.now + RETRY_TICKS));
+                Consequence::Nothing
+            }
+            LogOutcome::Cleaned { blocking, kept } => self.cleaned(blocking, kept),
+            LogOutcome::Checked(checked) => {
+                self.is_checking = false;
+                checked.map_or_else(Consequence::Lost, |()| Consequence::Nothing)
+            }
+        };
+        self.state.is_disk_full |= self
+            .write_failure
+            .as_ref()
+            .is_some_and(|it| it.0.is_disk_full());
+        consequence
+    }
+
+    fn written(&mut self, count: usize, took: Duration) -> Consequence {
+        let mut all = Vec::new();
+        for (bytes, reports) in self.unwritten.drain(..count) {
+            self.unwritten_bytes -= bytes;
+            counter!("almadia_log_bytes").increment(bytes);
+            all = if all.is_empty() {
+                reports
+            } else {
+                all.into_iter().chain(reports).collect()
+            };
+        }
+        histogram!("almadia_log_write_seconds").record(took);
+        if took > SLOW_WRITE {
+            self.next_quick_write = self.now + ELECTION_TICKS;
+        }
+        if self.write_failure.take().is_some() {
+            // The batches that have arrived since the failure have no jobs.
+            self.jobs
+                .extend(self.unwritten.iter().map(|_| LogJob::Write));
+        }
+        Consequence::Written(all)
+    }
+
+    fn cleaned(&mut self, blocking: Result<Vec<Need>, LogError>, kept: Vec<Need>) -> Consequence {
+        self.is_cleaning = false;
+        self.is_untidy |= blocking.is_err() || !kept.is_empty();
+        let (blocking, failure) =
+            blocking.map_or_else(|error| (Vec::new(), Some(error)), |it| (it, None));
+        if self.state.size_bytes <= self.state.max_bytes
+            && !self.state.is_disk_full
+            && !self.is_untidy
+        {
+            // Cleaning begins as soon as the log reaches its limit again.
+            self.next_clean = 0;
+        }
+        self.clean_failure = failure;
+        Consequence::Cleaned(blocking, kept)
+    }
+
+    /// Returns whether a job has already taken longer than an election timeout.
+    pub(super) const fn is_hanging(&self) -> bool {
+        self.now - self.progressed > ELECTION_TICKS
+    }
+
+    /// Returns whether the log cannot be written at the moment.
+    pub(super) const fn is_failing(&self) -> bool {
+        self.is_hanging() || self.write_failure.is_some()
+    }
+
+    pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
+        let errors = self
+            .write_failure
+            .iter()
+            .map(|it| &it.0)
+            .chain(&self.clean_failure);
+        let errors = errors.filter(|error| !error.is_disk_full());
+        let errors = errors.map(|error| Problem::Log {
+            error: error.to_string(),
+        });
+        let full = self.state.is_disk_full.then_some(Problem::DiskFull);
+        errors
+            .chain(full)
+            .chain(self.is_hanging().then_some(Problem::DiskHanging))
+    }
+}

@@ -1,0 +1,177 @@
+//! The jobs that write and clean the log.
+//!
+//! A write combines all waiting batches, so that they share one fsync. `storage.rs` decides when these jobs run.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use parking_lot::Mutex;
+
+use crate::files::AnyFiles;
+use crate::log::{Batch, GroupId, Log, LogError, Need};
+use crate::snapshots::Snapshots;
+
+/// A write takes the next waiting batch only while it is smaller than this, in bytes.
+const MAX_WRITE_BYTES: u64 = 16 << 20;
+
+pub(super) enum LogJob {
+    /// Write the waiting batches.
+    Write,
+    /// Like `Write`, but only if this takes no longer than one fsync.
+    WriteQuickly,
+    /// Remove old files. The entries of these groups are moved out of the way.
+    Clean(BTreeSet<GroupId>),
+    /// Check that the files of the log still exist, and record where it ends.
+    Check,
+    /// Write the remaining batches, and record where the log ends.
+    Close,
+}
+
+/// The result of a [`LogJob`].
+pub(crate) struct LogReport {
+    pub(super) outcome: LogOutcome,
+    pub(super) state: Option<LogState>,
+}
+
+pub(super) enum LogOutcome {
+    /// This number of batches is durable.
+    Written(usize),
+    /// A quick write was not possible.
+    Declined,
+    WriteFailed(LogError),
+    Cleaned {
+        /// The groups that keep the oldest file in the log.
+        blocking: Result<Vec<Need>, LogError>,
+        /// The groups with entries in kept files.
+        kept: Vec<Need>,
+    },
+    Checked(Result<(), LogError>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogState {
+    pub(super) size_bytes: u64,
+    pub(super) max_bytes: u64,
+    pub(super) is_disk_full: bool,
+}
+
+impl LogState {
+    pub(super) fn of(log: &Log<AnyFiles>) -> Self {
+        Self {
+            size_bytes: log.size_bytes(),
+            max_bytes: log.max_bytes(),
+            is_disk_full: log.is_disk_full(),
+        }
+    }
+}
+
+/// The log, and the batches that wait to be written to it.
+pub(super) struct Writer {
+    log: Mutex<Log<AnyFiles>>,
+    waiting: Mutex<VecDeque<Batch>>,
+    snapshots: Snapshots<AnyFiles>,
+}
+
+impl Writer {
+    pub(super) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>) -> Self {
+        Self {
+            log: Mutex::new(log),
+            waiting: Mutex::default(),
+            snapshots,
+        }
+    }
+
+    pub(super) fn add(&self, batch: Batch) {
+        self.waiting.lock().push_back(batch);
+    }
+
+    /// Writes a batch before the waiting ones. These must not concern the same group.
+    pub(super) fn write_now(&self, batch: &Batch) -> Result<(), LogError> {
+        self.log.lock().write(batch)
+    }
+
+    pub(super) fn run(&self, job: LogJob) -> Option<LogReport> {
+        let log = match job {
+            LogJob::WriteQuickly => self.log.try_lock(),
+            LogJob::Write | LogJob::Clean(_) | LogJob::Check | LogJob::Close => {
+                Some(self.log.lock())
+            }
+        };
+        let Some(mut log) = log else {
+            return Some(LogReport {
+                outcome: LogOutcome::Declined,
+                state: None,
+            });
+        };
+        let outcome = match job {
+            LogJob::WriteQuickly if !self.waiting.lock().iter().all(|it| log.has_space_for(it)) => {
+                LogOutcome::Declined
+            }
+            LogJob::Write | LogJob::WriteQuickly => self.write(&mut log)?,
+            LogJob::Clean(stuck) => self.clean(&mut log, &stuck),
+            LogJob::Check => {
+                // The old record stays true.
+                drop(log.record_end());
+                LogOutcome::Checked(log.check_files())
+            }
+            LogJob::Close => {
+                while let Some(LogOutcome::Written(_)) = self.write(&mut log) {}
+                drop(log.record_end());
+                return None;
+            }
+        };
+        Some(LogReport {
+            outcome,
+            state: Some(LogState::of(&log)),
+        })
+    }
+
+    /// Returns `None` if an earlier job has already written all batches.
+    fn write(&self, log: &mut Log<AnyFiles>) -> Option<LogOutcome> {
+        // On a full disk, a larger batch would not fit into the reserved space.
+        let max_bytes = MAX_WRITE_BYTES.min(log.reserve_bytes() / 4) as usize;
+        let mut waiting = self.waiting.lock();
+        let mut bytes = 0;
+        let fits = |batch: &&Batch| {
+            let has_room = bytes < max_bytes;
+            bytes += batch.size_bytes();
+            has_room
+        };
+        let count = waiting.iter().take_while(fits).count();
+        let batches: Vec<Batch> = waiting.drain(..count).collect();
+        drop(waiting);
+        let written = match &batches[..] {
+            [] => return None,
+            [batch] => log.write(batch),
+            batches => {
+                let mut all = Batch::default();
+                batches.iter().for_each(|batch| all.append_batch(batch));
+                log.write(&all)
+            }
+        };
+        let Err(error) = written else {
+            return Some(LogOutcome::Written(count));
+        };
+        let mut waiting = self.waiting.lock();
+        batches
+            .into_iter()
+            .rev()
+            .for_each(|batch| waiting.push_front(batch));
+        Some(LogOutcome::WriteFailed(error))
+    }
+
+    fn clean(&self, log: &mut Log<AnyFiles>, stuck: &BTreeSet<GroupId>) -> LogOutcome {
+        let blocking = match log.is_disk_full() {
+            // Every file that can go helps. Moving entries into kept files would free nothing.
+            true => log.clean_to(2 * log.reserve_bytes(), &|_| false),
+            false => log.clean_to(log.max_bytes(), &|group| stuck.contains(&group)),
+        };
+        // A snapshot frees more space than it takes, but only when it is complete.
+        if !self.snapshots.is_writing() {
+            log.reserve();
+        }
+        LogOutcome::Cleaned {
+            blocking,
+            kept: log.kept_needs(),
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! The parts from which the engine of a host is built: the formation of a cluster, one Raft group, and its replicated state.
+//!
+//! This code uses no threads, clocks or sockets, and accesses files only through the trait [`Files`](crate::log::Files). The
+//! public items are released under the name [`engine`](crate::engine), so their types and signatures cannot change.
+
+pub mod command;
+pub mod formation;
+pub mod group;
+pub mod members;
+pub mod pace;
+mod peers;
+pub mod pipeline;
+mod reads;
+pub mod recovery;
+pub mod replica;
+pub mod requests;
+pub mod starts;
+mod state;
+pub mod storage;
+mod writes;
+
+pub(crate) use self::state::Owner;

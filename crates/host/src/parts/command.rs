@@ -1,0 +1,220 @@
+//! The commands in the log entries of a group: writes of callers, changes of the members, and the creation of groups.
+//!
+//! Defines how commands are encoded. All integers are little-endian. `replica.rs` processes the commands.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::members::NamesChange;
+use super::requests::{Origin, RequestId};
+use crate::log::GroupId;
+
+/// The kind of a command that the state machine applies.
+const WRITE: u8 = 1;
+/// The kind of a command that changes the members of the cluster. Its content is a [`NamesChange`] as JSON.
+const CHANGE_NAMES: u8 = 2;
+/// The kind of a command that creates a group. Its content is the id of the group, in 8 bytes.
+const CREATE_GROUP: u8 = 3;
+/// The kind of a command that deletes a group. Its content is the id of the group, in 8 bytes. A host sends it only if all members
+/// know this kind.
+const DELETE_GROUP: u8 = 4;
+/// The size of the fields before the content of a command, in bytes.
+const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
+
+/// The size of a block of memory, in bytes. Several small commands share one block, which saves allocations.
+const CHUNK_BYTES: usize = 4096;
+
+/// The content of a log entry: a request of a caller, and the data that identifies it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogCommand {
+    /// The id of the request. It stays the same if the host has to send the request again.
+    pub id: RequestId,
+    /// The number of the oldest request that had no result yet when the host encoded this command. The results of requests with
+    /// lower numbers are no longer needed.
+    pub oldest: u64,
+    /// The request itself.
+    pub request: Request,
+}
+
+/// A request that a caller sends to a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// Apply this command to the state machine.
+    Write(Bytes),
+    /// Add a member to the cluster, remove a member, or replace one.
+    ChangeNames(NamesChange),
+    /// Create the group with this id. Its first voters are the current voters of the group that receives this request. If the
+    /// group exists already, its first voters stay the same.
+    CreateGroup(GroupId),
+}
+
+/// The content of a log entry of any kind. [`Request`] is released, and cannot get further kinds.
+pub(super) struct Decoded {
+    pub(super) id: RequestId,
+    pub(super) oldest: u64,
+    pub(super) content: Content,
+}
+
+pub(super) enum Content {
+    Request(Request),
+    DeleteGroup(GroupId),
+}
+
+/// Returns whether these bytes are the command of a user's write. Only such commands wait when the log or the disk is full.
+pub(crate) fn is_write(command: &[u8]) -> bool {
+    command.first() == Some(&WRITE)
+}
+
+impl LogCommand {
+    /// Encodes a write.
+    ///
+    /// `oldest` is the number of the oldest unfinished request of this host. This can be the write itself, so `oldest` is at
+    /// most `id.number`. `chunk` is a block of memory that several small commands share.
+    #[must_use]
+    pub fn write(chunk: &mut BytesMut, id: RequestId, oldest: u64, data: &[u8]) -> Bytes {
+        Self::encode(chunk, WRITE, id, oldest, data)
+    }
+
+    /// Encodes a change of the members.
+    ///
+    /// `oldest` is the number of the oldest unfinished request of this host. This can be the change itself, so `oldest` is at
+    /// most `id.number`.
+    #[expect(
+        clippy::missing_panics_doc,
+        reason = "text can always be written as JSON"
+    )]
+    #[must_use]
+    pub fn change_names(id: RequestId, oldest: u64, change: &NamesChange) -> Bytes {
+        let json = serde_json::to_vec(change).expect("it is text");
+        Self::encode(&mut BytesMut::new(), CHANGE_NAMES, id, oldest, &json)
+    }
+
+    /// Encodes the creation of a group.
+    ///
+    /// `oldest` is the number of the oldest unfinished request of this host. This can be the new request itself, so `oldest` is
+    /// at most `id.number`.
+    #[must_use]
+    pub fn create_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
+        Self::encode(
+            &mut BytesMut::new(),
+            CREATE_GROUP,
+            id,
+            oldest,
+            &group.0.to_le_bytes(),
+        )
+    }
+
+    pub(super) fn delete_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
+        Self::encode(
+            &mut BytesMut::new(),
+            DELETE_GROUP,
+            id,
+            oldest,
+            &group.0.to_le_bytes(),
+        )
+    }
+
+    fn encode(chunk: &mut BytesMut, kind: u8, id: RequestId, oldest: u64, content: &[u8]) -> Bytes {
+        let unfinished = u32::try_from(id.number.saturating_sub(oldest)).unwrap_or(u32::MAX);
+        let length = HEADER_BYTES + content.len();
+        if chunk.capacity() < length {
+            *chunk = BytesMut::with_capacity(length.max(CHUNK_BYTES));
+        }
+        chunk.put_u8(kind);
+        chunk.put_u64_le(id.origin.replica);
+        chunk.put_u32_le(id.origin.start);
+        chunk.put_u64_le(id.number);
+        chunk.put_u32_le(unfinished);
+        chunk.put_slice(content);
+        chunk.split().freeze()
+    }
+
+    /// Decodes the data of a log entry. Returns `None` if [`Request`] has no variant for the entry, for example because a later
+    /// release has written it.
+    #[must_use]
+    pub fn decode(bytes: Bytes) -> Option<Self> {
+        let Decoded {
+            id,
+            oldest,
+            content,
+        } = Decoded::of(bytes)?;
+        match content {
+            Content::Request(request) => Some(Self {
+                id,
+                oldest,
+                request,
+            }),
+            Content::DeleteGroup(_) => None,
+        }
+    }
+}
+
+impl Decoded {
+    /// Decodes the data of a log entry. Returns `None` if this release does not know the format.
+    pub(super) fn of(mut bytes: Bytes) -> Option<Self> {
+        let kind = bytes.try_get_u8().ok()?;
+        let replica = bytes.try_get_u64_le().ok()?;
+        let start = bytes.try_get_u32_le().ok()?;
+        let number = bytes.try_get_u64_le().ok()?;
+        let unfinished = bytes.try_get_u32_le().ok()?;
+        let mut group = || bytes.try_get_u64_le().ok().map(GroupId);
+        let content = match kind {
+            CREATE_GROUP => Content::Request(Request::CreateGroup(group()?)),
+            DELETE_GROUP => Content::DeleteGroup(group()?),
+            WRITE => Content::Request(Request::Write(bytes)),
+            CHANGE_NAMES => {
+                Content::Request(Request::ChangeNames(serde_json::from_slice(&bytes).ok()?))
+            }
+            _ => return None,
+        };
+        Some(Self {
+            id: RequestId {
+                origin: Origin { replica, start },
+                number,
+            },
+            oldest: number.checked_sub(unfinished.into())?,
+            content,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_comes_back_from_the_log() {
+        let origin = Origin {
+            replica: 3,
+            start: 2,
+        };
+        for (number, oldest, data) in [(0, 0, ""), (9, 4, "a command"), (u64::MAX, u64::MAX, "x")] {
+            let id = RequestId { origin, number };
+            let bytes = LogCommand::write(&mut BytesMut::new(), id, oldest, data.as_bytes());
+            let data = Bytes::from_static(data.as_bytes());
+            let request = Request::Write(data);
+            let command = LogCommand {
+                id,
+                oldest,
+                request,
+            };
+            assert_eq!(LogCommand::decode(bytes.clone()), Some(command));
+            for length in 0..HEADER_BYTES {
+                assert_eq!(LogCommand::decode(bytes.slice(..length)), None);
+            }
+        }
+        let id = RequestId { origin, number: 1 };
+        let change = NamesChange {
+            add: Some("new".to_owned()),
+            remove: None,
+        };
+        let command = LogCommand::decode(LogCommand::change_names(id, 1, &change)).unwrap();
+        assert_eq!(command.request, Request::ChangeNames(change));
+        let command = LogCommand::decode(LogCommand::create_group(id, 1, GroupId(7))).unwrap();
+        assert_eq!(command.request, Request::CreateGroup(GroupId(7)));
+    }
+
+    #[test]
+    fn a_command_of_a_later_release_is_not_known() {
+        assert_eq!(LogCommand::decode(Bytes::from_static(&[200, 1, 2])), None);
+    }
+}

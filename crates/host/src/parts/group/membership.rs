@@ -1,0 +1,143 @@
+//! The members of a group on one host.
+//!
+//! Collects the information from which `members.rs` chooses the next change, and proposes this change.
+
+use std::sync::Arc;
+
+use almadia::{MemberChange, NodeId, RoleKind};
+
+use super::{Group, MOMENT};
+use crate::log::Files;
+use crate::parts::formation::{Member, ReplicaId};
+use crate::parts::members::{Members, Step, View, naming};
+
+impl<F: Files> Group<F> {
+    /// Replaces the wanted members of the cluster and the names of its replicas.
+    pub fn set_members(&mut self, members: &Arc<Members>) {
+        if !Arc::ptr_eq(&self.members, members) {
+            self.members = Arc::clone(members);
+            self.wake();
+        }
+    }
+
+    /// Records that a replica is running and wants to be a member of the group.
+    ///
+    /// Returns true if the group has removed this replica and does not want it back. In this case, the caller has to tell the
+    /// replica that it was removed, because the members no longer send it messages. Only the leader returns true.
+    pub fn candidate(&mut self, replica: ReplicaId, member: Member) -> bool {
+        let name = member.name.clone();
+        self.peers.candidate(replica, member, self.now);
+        let Some(id) = NodeId::new(replica.0) else {
+            return false;
+        };
+        let is_member = self.node.membership().contains(id);
+        let was_member = self.past.known.contains_key(&replica);
+        self.node.role() == RoleKind::Leader && was_member && !is_member && !self.has_place(&name)
+    }
+
+    /// Returns whether a voter with this name is missing: the name is one of the wanted members, but no current voter has it.
+    fn has_place(&self, name: &str) -> bool {
+        self.members.wanted.contains(name) && self.voters().all(|(voter, _)| voter != name)
+    }
+
+    /// Records that the group has removed this replica. Drops all unfinished writes and reads, because this replica no longer
+    /// receives their results.
+    pub fn removed(&mut self) {
+        self.is_removed = true;
+        self.writes.give_up();
+        self.reads.retain(|_| false);
+    }
+
+    /// Returns whether the leader has reported that this replica was removed.
+    #[must_use]
+    pub const fn is_removed(&self) -> bool {
+        self.is_removed
+    }
+
+    /// Returns whether this replica is a member of the group, as far as it knows.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        !self.is_removed && self.node.membership().contains(self.node.id())
+    }
+
+    /// Returns whether this replica has to ask the group to make it a member.
+    ///
+    /// A replica asks if it is not a member. It also asks if it knows no leader, because the group has possibly removed it. A
+    /// removed member learns about its removal only from the answer.
+    #[must_use]
+    pub fn asks_for_admission(&self) -> bool {
+        !self.is_member() || self.node.leader().is_none()
+    }
+
+    /// Returns the name and the replica id of each voter.
+    pub fn voters(&self) -> impl Iterator<Item = (String, u64)> {
+        let voters = self.node.membership().voters().into_iter();
+        voters.filter_map(|id| {
+            let member = self.members.known.get(&ReplicaId(id.get()))?;
+            Some((member.name.clone(), id.get()))
+        })
+    }
+
+    /// Returns the name of the host to which a replica belongs, if the name is known.
+    #[must_use]
+    pub fn name(&self, of: NodeId) -> Option<String> {
+        let member = self.members.known.get(&ReplicaId(of.get()));
+        member.map(|member| member.name.clone())
+    }
+
+    /// Returns whether the voters of the group are exactly the wanted members, so that no change is left to do.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.members
+            .is_complete(&self.node.membership().to_conf_state())
+    }
+
+    /// Starts the next step that is needed to reach the wanted members: a membership change, or a transfer of leadership.
+    pub(super) fn change_members(&mut self) {
+        let replicas = self.node.membership().to_conf_state();
+        self.peers
+            .tick(&replicas, self.node.commit_index(), self.now);
+        // A new leader does not know yet which members are running.
+        if self.node.has_pending_conf_change() || !self.peers.are_known() {
+            return;
+        }
+        let candidates = self.peers.candidates(self.now);
+        let has_caught_up = |peer| {
+            let progress = self.node.progress(peer);
+            progress.is_some_and(|it| self.peers.has_caught_up(it.match_index()))
+        };
+        let leader = self.node.id();
+        let view = View {
+            leader,
+            members: &self.members,
+            now: &replicas,
+            candidates: &candidates,
+            is_silent: &|peer| {
+                peer != leader && self.peers.is_silent(peer, self.now, self.replace_after)
+            },
+            is_there: &|peer| peer == leader || self.peers.is_there(peer, self.now, MOMENT),
+            has_caught_up: &has_caught_up,
+            can_lead: &|peer| self.can_lead(peer),
+        };
+        let renamed = self.renamed.as_ref();
+        let step = match renamed.filter(|it| self.name(leader).as_ref() != Some(&it.name)) {
+            Some(member) if self.members.wanted.contains(&member.name) => {
+                naming(MemberChange::AddVoter, leader, member)
+            }
+            Some(_) => None,
+            None => view.next_step(),
+        };
+        match step {
+            // If this is refused, the next tick tries it again.
+            Some(Step::Change(change)) => drop(self.node.propose_conf_change("", change)),
+            Some(Step::Transfer(to)) => drop(self.node.transfer_leader(to)),
+            None => {}
+        }
+    }
+
+    /// Makes this replica record a new name for itself as soon as it leads, and as soon as the name is wanted. Until then, it
+    /// proposes no other membership change.
+    pub(crate) fn rename(&mut self, member: Member) {
+        self.renamed = Some(member);
+    }
+}

@@ -1,0 +1,183 @@
+//! The writes and reads of callers in a group.
+//!
+//! Decides to which node a write is sent, and which commands the leader appends while its log has little room.
+
+use std::collections::VecDeque;
+
+use almadia::RoleKind;
+use bytes::Bytes;
+
+use super::Group;
+use crate::log::{Files, GroupId};
+use crate::parts::command::{Decoded, LogCommand, is_write};
+use crate::parts::members::NamesChange;
+use crate::parts::pipeline::Work;
+
+/// The maximum size of the commands of other hosts that wait for room in the log of the leader, in bytes.
+const MAX_FORWARDED_BYTES: usize = 64 << 20;
+
+/// Writes of callers on other hosts that the leader has not appended yet.
+#[derive(Debug, Default)]
+pub(super) struct Forwarded {
+    commands: VecDeque<Bytes>,
+    bytes: usize,
+    /// Whether these writes come before those of this host. This alternates, so that both get a share of the room.
+    goes_first: bool,
+}
+
+impl<F: Files> Group<F> {
+    /// Adds a write of a caller, and returns its number. Returns `None` if too many writes are unfinished.
+    ///
+    /// The group sends the write to the leader, and sends it again to each new leader until there is a result.
+    /// [`applied`](Self::applied) returns the number together with the result.
+    pub fn write(&mut self, data: &[u8]) -> Option<u64> {
+        self.wake();
+        let chunk = &mut self.chunk;
+        let encode = |id, oldest| LogCommand::write(chunk, id, oldest, data);
+        self.writes.add(encode, self.now)
+    }
+
+    /// Adds a request to add, remove or replace a member, and returns the number of the request. Returns `None` if too many
+    /// requests are unfinished. The request is processed like a [`write`](Self::write).
+    pub fn change_names(&mut self, change: &NamesChange) -> Option<u64> {
+        let encode = |id, oldest| LogCommand::change_names(id, oldest, change);
+        self.writes.add(encode, self.now)
+    }
+
+    /// Adds a request to create another group, and returns its number. The request is processed like a [`write`](Self::write).
+    ///
+    /// The result contains the first voters of the other group, also if that group exists already. Decode it with
+    /// [`first_voters`](super::replica::first_voters).
+    pub fn create_group(&mut self, group: GroupId) -> Option<u64> {
+        let encode = |id, oldest| LogCommand::create_group(id, oldest, group);
+        self.writes.add(encode, self.now)
+    }
+
+    /// Drops the unfinished reads for which `has_caller` returns false, because no caller waits for them any more.
+    pub fn retain_reads(&mut self, has_caller: impl Fn(u64) -> bool) {
+        self.reads.retain(has_caller);
+    }
+
+    /// Adds a linearizable read of a caller, and returns its number. When the read can be answered, [`Work::reads`] contains this
+    /// number.
+    pub fn read(&mut self) -> u64 {
+        self.wake();
+        self.reads.add()
+    }
+
+    /// Adds a read like [`read`](Self::read), but without the use of leases: a majority always confirms that the leader still
+    /// leads.
+    pub fn read_confirmed(&mut self) -> u64 {
+        self.wake();
+        self.reads.add_confirmed()
+    }
+
+    /// Adds a request to delete another group, and returns its number. The result is false if there is no such group.
+    pub(crate) fn delete_group(&mut self, group: GroupId) -> Option<u64> {
+        let encode = |id, oldest| LogCommand::delete_group(id, oldest, group);
+        self.writes.add(encode, self.now)
+    }
+
+    /// Sends all unfinished writes to the leader again, because they or their results were probably lost.
+    pub(crate) const fn send_again(&mut self) {
+        self.writes.begin_again(self.now);
+    }
+
+    /// Appends the commands of callers on another host to the log, if this node is the leader.
+    ///
+    /// If this node cannot append all commands, it drops the rest. The other host sends them again later.
+    pub fn propose(&mut self, commands: Vec<Bytes>) {
+        self.forward(commands);
+        self.append_forwarded(&mut if self.is_disk_full { 0 } else { u64::MAX });
+    }
+
+    /// Like [`propose`](Self::propose), but the writes wait until [`work_within`](Self::work_within) has room for them.
+    pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
+        self.wake();
+        self.requested();
+        if self.node.role() != RoleKind::Leader {
+            return;
+        }
+        // A command of a later release would stop every replica.
+        for command in commands
+            .into_iter()
+            .take_while(|it| Decoded::of(it.clone()).is_some())
+        {
+            if !is_write(&command) {
+                drop(self.node.propose("", command));
+            } else if !self.is_disk_full && self.forwarded.bytes < MAX_FORWARDED_BYTES {
+                self.forwarded.bytes += command.len();
+                self.forwarded.commands.push_back(command);
+            }
+        }
+    }
+
+    fn append_forwarded(&mut self, room: &mut u64) {
+        while let Some(command) = self.forwarded.commands.front().filter(|_| *room > 0) {
+            let bytes = command.len();
+            if self.node.propose("", command.clone()).is_err() {
+                return;
+            }
+            *room = room.saturating_sub(bytes as u64);
+            self.forwarded.bytes -= bytes;
+            self.forwarded.commands.pop_front();
+            self.requested();
+        }
+    }
+
+    fn append_own(&mut self, room: &mut u64) {
+        let node = &mut self.node;
+        self.writes.send(|command| {
+            let is_appended = *room > 0 && node.propose("", command.clone()).is_ok();
+            if is_appended {
+                *room = room.saturating_sub(command.len() as u64);
+            }
+            is_appended
+        });
+        if *room == 0 {
+            self.writes
+                .overtake(|command| node.propose("", command.clone()).is_ok());
+        }
+    }
+
+    /// Appends the waiting writes to the log if this node leads, or adds them to `work` for the leader. `room` is the number of
+    /// bytes that the log still accepts. The last appended command can exceed it.
+    pub(super) fn send_writes(&mut self, work: &mut Work, room: &mut u64) {
+        let leadership = self.node.leader().map(|it| (it, self.node.current_term()));
+        if self.node.role() != RoleKind::Leader {
+            // The other hosts send their writes to the next leader.
+            self.forwarded = Forwarded::default();
+        }
+        let Some((leader, _)) = leadership else {
+            return;
+        };
+        if self.sent_to != leadership {
+            self.sent_to = leadership;
+            self.writes.begin_again(self.now);
+        }
+        if leader == self.node.id() {
+            let room = if self.is_disk_full { &mut 0 } else { room };
+            let had_room = *room > 0;
+            if self.forwarded.goes_first {
+                self.append_forwarded(room);
+            }
+            self.append_own(room);
+            self.append_forwarded(room);
+            self.forwarded.goes_first ^= had_room && *room == 0;
+            return;
+        }
+        let mut commands = Vec::new();
+        self.writes.send(|command| {
+            commands.push(command.clone());
+            true
+        });
+        if !commands.is_empty() {
+            work.forwarded.push((leader, commands));
+        }
+    }
+
+    /// Returns whether writes of this host or of other hosts have no result yet.
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.writes.is_empty() || !self.forwarded.commands.is_empty()
+    }
+}

@@ -1,0 +1,314 @@
+//! The wanted members of a group, and the steps that lead to them.
+//!
+//! Users request changes by the names of the members. The leader compares the wanted names with the current voters, and then
+//! proposes one membership change after another. Both lists are replicated, so a new leader continues where the previous one has
+//! stopped.
+//!
+//! A member is a host with a name, and a replica is one data directory of this host. If the host loses its directory, it comes
+//! back with a new replica. The new replica first receives the log. Then a single membership change adds it as a voter and
+//! removes the old replica.
+//!
+//! This code uses no connections: the group reports which replicas answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia::{ConfState, MemberChange, MembershipChange, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::formation::{Member, Plan, ReplicaId};
+
+/// The members that a group should have, and the names of its replicas. This data is the same on all replicas of the group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Members {
+    /// The names of the members that the group will have when all requested changes are complete.
+    pub wanted: BTreeSet<String>,
+    /// All replicas that have ever been members, with the name and the address of their host.
+    pub known: BTreeMap<ReplicaId, Member>,
+}
+
+/// A request to add a member, to remove a member, or to replace a member with another one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamesChange {
+    /// The name of the new member.
+    pub add: Option<String>,
+    /// The name of the member to remove. If the request also adds a member, the old member leaves only when the new one takes
+    /// part.
+    pub remove: Option<String>,
+}
+
+/// The next step of a leader on the way to the wanted members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Propose this membership change.
+    Change(MembershipChange),
+    /// Transfer leadership to this replica, because the current leader has to leave the group. The new leader then removes the
+    /// old one.
+    Transfer(NodeId),
+}
+
+impl Members {
+    /// Creates the data for the first group of a new cluster, with the members in its plan.
+    #[must_use]
+    pub fn new(plan: &Plan) -> Self {
+        Self {
+            wanted: plan.members.values().map(|it| it.name.clone()).collect(),
+            known: plan.members.clone(),
+        }
+    }
+
+    /// Creates the data for a group that is not the first group of its cluster. `first` contains the first voters of the group.
+    /// They have no names here, because only the first group of a cluster stores names.
+    #[must_use]
+    pub fn of_group(first: &ConfState) -> Self {
+        let nameless = || Member {
+            name: String::new(),
+            address: String::new(),
+        };
+        let known = first.voters.iter();
+        Self {
+            wanted: BTreeSet::new(),
+            known: known.map(|id| (ReplicaId(id.get()), nameless())).collect(),
+        }
+    }
+
+    /// Changes the list of wanted members. Returns false and changes nothing if the member to remove does not exist, or is the
+    /// last one.
+    ///
+    /// Every replica calls this for the same log entry, so the lists are the same everywhere.
+    pub fn change_names(&mut self, change: NamesChange) -> bool {
+        let mut wanted = self.wanted.clone();
+        let is_member = change.remove.is_none_or(|name| wanted.remove(&name));
+        wanted.extend(change.add);
+        let is_possible = is_member && !wanted.is_empty();
+        if is_possible {
+            self.wanted = wanted;
+        }
+        is_possible
+    }
+
+    /// Returns whether the wanted members already include this change: the new member is wanted, and the old one was a member
+    /// before.
+    #[must_use]
+    pub fn includes(&self, change: &NamesChange) -> bool {
+        let was_member = |name: &String| self.known.values().any(|member| member.name == *name);
+        let has_left = |name: &String| !self.wanted.contains(name) && was_member(name);
+        let is_wanted = |name| self.wanted.contains(name);
+        change.add.as_ref().is_none_or(is_wanted) && change.remove.as_ref().is_none_or(has_left)
+    }
+
+    /// Adds the replicas that a committed membership change has added to the group, with their names and addresses.
+    pub fn changed(&mut self, change: &MembershipChange) {
+        if let Ok(joined) = serde_json::from_slice::<BTreeMap<ReplicaId, Member>>(&change.context) {
+            self.known.extend(joined);
+        }
+    }
+
+    /// Returns whether the voters in `members` are exactly the wanted members, so that no change is left to do.
+    #[must_use]
+    pub fn is_complete(&self, members: &ConfState) -> bool {
+        let names = members.voters.iter().map(|&id| self.name(id));
+        members.voters.len() == self.wanted.len()
+            && members.voters_outgoing.is_empty()
+            && members.learners.is_empty()
+            && names.collect::<Option<BTreeSet<_>>>() == Some(self.wanted.iter().collect())
+    }
+
+    fn name(&self, id: NodeId) -> Option<&String> {
+        self.known.get(&ReplicaId(id.get())).map(|it| &it.name)
+    }
+}
+
+/// The information from which a leader chooses the next step.
+pub(super) struct View<'a> {
+    pub(super) leader: NodeId,
+    pub(super) members: &'a Members,
+    pub(super) now: &'a ConfState,
+    /// The replicas that have recently asked to become members.
+    pub(super) candidates: &'a BTreeMap<ReplicaId, Member>,
+    /// Whether a replica has sent nothing for so long that it can be replaced.
+    pub(super) is_silent: &'a dyn Fn(NodeId) -> bool,
+    /// Whether a message from a replica has arrived very recently, so that the replica is probably running.
+    pub(super) is_there: &'a dyn Fn(NodeId) -> bool,
+    /// Whether a replica has the whole log, except for the latest entries.
+    pub(super) has_caught_up: &'a dyn Fn(NodeId) -> bool,
+    /// Whether a replica would keep the leadership, instead of passing it on.
+    pub(super) can_lead: &'a dyn Fn(NodeId) -> bool,
+}
+
+impl View<'_> {
+    /// Returns the next step on the way to the wanted members. Returns `None` if there is nothing to do, or if the leader has to
+    /// wait.
+    pub(super) fn next_step(&self) -> Option<Step> {
+        let ConfState {
+            voters, learners, ..
+        } = self.now;
+        let are_known = voters
+            .iter()
+            .chain(learners)
+            .all(|&it| self.members.name(it).is_some());
+        if !self.now.voters_outgoing.is_empty() || !are_known {
+            // The last change is not complete yet, or not applied here yet.
+            return None;
+        }
+        if let Some(&learner) = learners.first() {
+            return self.promote(learner);
+        }
+        self.admit().or_else(|| self.dismiss())
+    }
+
+    /// Returns the voters with this name.
+    fn voters_named(&self, name: Option<&String>) -> impl Iterator<Item = NodeId> {
+        let voters = self.now.voters.iter().copied();
+        voters.filter(move |&it| self.members.name(it) == name)
+    }
+
+    fn is_wanted(&self, name: Option<&String>) -> bool {
+        name.is_some_and(|name| self.members.wanted.contains(name))
+    }
+
+    /// Returns the change that makes a learner a voter, as soon as the learner has the log. If the learner replaces a voter, the
+    /// same change removes that voter.
+    ///
+    /// If the learner is no longer needed or no longer answers, returns the change that removes the learner.
+    fn promote(&self, learner: NodeId) -> Option<Step> {
+        let name = self.members.name(learner);
+        let mut rivals = self.voters_named(name);
+        let is_needed = self.is_wanted(name) && rivals.all(|it| (self.is_silent)(it));
+        if !is_needed || (self.is_silent)(learner) {
+            return change([MemberChange::Remove(learner)]);
+        }
+        if !(self.has_caught_up)(learner) {
+            return None;
+        }
+        let unwanted = self.unwanted();
+        let leaving = self.voters_named(name).next().or(unwanted);
+        match leaving {
+            // If no other voter can lead, the learner has to become a voter first.
+            Some(leaving) if leaving == self.leader => self
+                .transfer(leaving)
+                .or_else(|| change([MemberChange::AddVoter(learner)])),
+            Some(leaving) => change([
+                MemberChange::AddVoter(learner),
+                MemberChange::Remove(leaving),
+            ]),
+            None => change([MemberChange::AddVoter(learner)]),
+        }
+    }
+
+    /// Returns the change that adds a replica as a learner, if a replica has asked for this and its name is wanted.
+    ///
+    /// If a voter already has the same name, that voter must have been silent for so long that it can be replaced.
+    fn admit(&self) -> Option<Step> {
+        let voters = &self.now.voters;
+        let mut candidates = self.candidates.iter();
+        let (&id, member) = candidates.find(|(id, member)| {
+            let is_new = voters.iter().all(|it| it.get() != id.0);
+            let name = Some(&member.name);
+            let mut rivals = self.voters_named(name);
+            is_new && self.is_wanted(name) && rivals.all(|it| (self.is_silent)(it))
+        })?;
+        naming(MemberChange::AddLearner, NodeId::new(id.0)?, member)
+    }
+
+    /// Returns the step that removes a voter if its name is no longer wanted.
+    ///
+    /// Returns `None` if a wanted member is not a voter yet. Also returns `None` if a wanted member does not answer, and the
+    /// smaller group would tolerate fewer further failures.
+    fn dismiss(&self) -> Option<Step> {
+        let leaving = self.unwanted()?;
+        let wanted = || {
+            self.members
+                .wanted
+                .iter()
+                .map(|name| self.voters_named(Some(name)))
+        };
+        let are_voters = wanted().all(|mut voters| voters.next().is_some());
+        let are_there = wanted().all(|mut voters| voters.any(self.is_there));
+        // With an even number of voters, one voter fewer also makes the majority smaller.
+        let keeps_tolerance = !(self.is_there)(leaving) || self.now.voters.len() % 2 == 0;
+        let others = self.now.voters.iter().filter(|&&it| it != leaving);
+        let running = others.filter(|&&it| (self.is_there)(it)).count();
+        let keeps_majority = running > (self.now.voters.len() - 1) / 2;
+        let is_safe = are_there || keeps_tolerance && keeps_majority;
+        if !are_voters || !is_safe || self.members.wanted.is_empty() {
+            return None;
+        }
+        if leaving == self.leader {
+            return self.transfer(leaving);
+        }
+        change([MemberChange::Remove(leaving)])
+    }
+
+    /// Returns a voter whose name is no longer wanted. Prefers a voter that does not answer. Otherwise, the remaining voters could
+    /// lose their majority.
+    fn unwanted(&self) -> Option<NodeId> {
+        let voters = self.now.voters.iter().copied();
+        let unwanted = voters.filter(|&it| !self.is_wanted(self.members.name(it)));
+        unwanted.min_by_key(|&it| (self.is_there)(it))
+    }
+
+    fn transfer(&self, leaving: NodeId) -> Option<Step> {
+        let voters = self.now.voters.iter().copied();
+        let ready =
+            voters.filter(|&it| it != leaving && (self.is_there)(it) && (self.has_caught_up)(it));
+        // Two unwanted voters would pass the leadership back and forth.
+        let next =
+            ready.min_by_key(|&it| (!self.is_wanted(self.members.name(it)), !(self.can_lead)(it)));
+        next.map(Step::Transfer)
+    }
+}
+
+/// Returns the step that changes a replica, and that records the name and the address of its host.
+pub(super) fn naming(
+    kind: fn(NodeId) -> MemberChange,
+    id: NodeId,
+    member: &Member,
+) -> Option<Step> {
+    let named = BTreeMap::from([(ReplicaId(id.get()), member)]);
+    let mut change = MembershipChange::of([kind(id)]);
+    change.context = serde_json::to_vec(&named).ok()?.into();
+    Some(Step::Change(change))
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "all callers return an option")]
+fn change<const N: usize>(changes: [MemberChange; N]) -> Option<Step> {
+    Some(Step::Change(MembershipChange::of(changes)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If the running member left first, the remaining one would have no majority together with the stopped one.
+    #[test]
+    fn stopped_members_leave_before_running_ones() {
+        let known = [(1, "a"), (2, "b"), (3, "c")].map(|(id, name)| {
+            let member = Member {
+                name: name.to_owned(),
+                address: String::new(),
+            };
+            (ReplicaId(id), member)
+        });
+        let members = Members {
+            wanted: ["a".to_owned()].into(),
+            known: known.into(),
+        };
+        let node = |id| NodeId::new(id).expect("it is not zero");
+        for (voters, leaves) in [(&[1, 2, 3][..], 3), (&[1, 2], 2)] {
+            let view = View {
+                leader: node(1),
+                members: &members,
+                now: &ConfState::of_voters(voters.iter().copied().map(node)),
+                candidates: &BTreeMap::new(),
+                is_silent: &|id| id == node(3),
+                is_there: &|id| id != node(3),
+                has_caught_up: &|id| id != node(3),
+                can_lead: &|_| true,
+            };
+            assert_eq!(
+                view.next_step(),
+                change([MemberChange::Remove(node(leaves))])
+            );
+        }
+    }
+}

@@ -1,0 +1,601 @@
+//! The replicated state of a group: the state machine of the user, and the data that the host replicates together with it.
+//!
+//! Makes sure that each write is applied only once, and that stored data belongs to this group. This code does not access the
+//! Raft node.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use almadia::{
+    ConfState, Entries, Entry, LogId, LogIndex, NodeId, Payload, Snapshot, Storage, StorageError,
+};
+use almadia_proto::Decode;
+use bytes::Bytes;
+use thiserror::Error;
+
+use super::command::{Content, Decoded, Request};
+use super::formation::Plan;
+use super::members::Members;
+use super::pipeline::Task;
+use super::requests::{Admission, RequestId};
+use super::state::{Owner, State, StateError};
+use super::storage::GroupStorage;
+use crate::log::{Files, GroupId};
+use crate::machine::{Command, Machine, Output};
+use crate::snapshots::Snapshots;
+
+/// The reason why a group cannot continue on this host.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ReplicaError {
+    /// The log contains a command that this release does not know, because a later release has written it.
+    #[error("entry {0:?} requires a later release. Install the release that the other hosts use")]
+    UnknownCommand(LogId),
+    /// Entries are missing between these two entries.
+    #[error(
+        "the entries between {0:?} and {1:?} are missing. Start this host with an empty directory"
+    )]
+    Gap(LogId, LogId),
+    /// The snapshot has a format that this release does not know.
+    #[error(
+        "the snapshot has an unknown format. Use the release that has written it, or a later release"
+    )]
+    UnknownSnapshot,
+    /// The snapshot cannot be read.
+    #[error("the snapshot cannot be read: {0}")]
+    Io(#[from] io::Error),
+    /// The log cannot be read.
+    #[error(transparent)]
+    Log(#[from] StorageError),
+    /// The disk fails or is full, so the state machine cannot apply commands or restore a snapshot now.
+    #[error("the state machine cannot store its state: {0}")]
+    Disk(#[source] io::Error),
+    /// The data of the state machine does not match the log. It belongs to another host directory, or the state machine has lost
+    /// data.
+    #[error(
+        "the state machine ends with entry {0:?}, which does not match the log. Start with an empty directory and an empty \
+         state machine"
+    )]
+    OtherDirectory(LogId),
+    /// The state machine has returned a wrong number of results. The values are the number of commands and the number of results.
+    #[error("the state machine has returned {1} results for {0} commands. Correct its `apply`")]
+    Results(usize, usize),
+    /// The data of the state machine, or a snapshot, belongs to another cluster or to another group.
+    #[error(
+        "the data belongs to group {group} of cluster {cluster}. Use the data of this host, or start with an empty directory and \
+         an empty state machine"
+    )]
+    OtherOwner {
+        /// The id of the cluster that the data names.
+        cluster: u64,
+        /// The id of the group that the data names.
+        group: u64,
+    },
+    /// The state machine has panicked.
+    #[error(
+        "the state machine has panicked {place}: {message}. Correct its code, and start the host again"
+    )]
+    Panicked {
+        /// The work of the state machine, for example "at the command with index 7".
+        place: String,
+        /// The message of the panic.
+        message: String,
+    },
+}
+
+impl From<StateError> for ReplicaError {
+    fn from(error: StateError) -> Self {
+        match error {
+            StateError::Io(error) => Self::Io(error),
+            StateError::UnknownFormat => Self::UnknownSnapshot,
+        }
+    }
+}
+
+/// The outcome of a write in a committed log entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Applied {
+    /// The id of the write.
+    pub id: RequestId,
+    /// The result of the write.
+    ///
+    /// `None` if the write was not applied. The log can contain the same write twice. The replicas remember that they have
+    /// applied a write until its host stops waiting for it. After that, they apply no entry with this write.
+    pub result: Option<Bytes>,
+}
+
+/// The replicated state of a group on one host.
+#[derive(Debug, Default)]
+pub struct Replica<M> {
+    machine: M,
+    state: State,
+    /// Requests whose outcomes were not reported yet. `state` already includes their log entries, but `machine` may still have to
+    /// apply their commands.
+    pending: Vec<Pending>,
+    /// The cluster and the group of this replica. Without an owner, the replica accepts all data.
+    owner: Option<Owner>,
+    /// The clusters from which this one was recovered. Their data is accepted too.
+    former_clusters: Vec<u64>,
+    /// The last entry that the position on the disk of the state machine includes.
+    stored: LogId,
+}
+
+/// A request from a committed log entry. Its outcome was not reported to the caller yet.
+#[derive(Debug)]
+struct Pending {
+    id: RequestId,
+    outcome: Outcome,
+}
+
+#[derive(Debug)]
+enum Outcome {
+    /// The state machine still has to apply this command.
+    Apply(LogIndex, Bytes),
+    /// An earlier log entry contains the same request, which is still pending. The state machine applies the request only once,
+    /// and both entries get the same result.
+    Repeated,
+    Known(Option<Bytes>),
+}
+
+impl<M: Machine> Replica<M> {
+    /// Creates the state of a group that has not applied any entries yet.
+    pub fn new(machine: M) -> Self {
+        Self {
+            machine,
+            state: State::default(),
+            pending: Vec::new(),
+            owner: None,
+            former_clusters: Vec::new(),
+            stored: LogId::ZERO,
+        }
+    }
+
+    /// Makes this replica write its owner into positions and snapshots, and refuse those of other owners.
+    pub(crate) fn set_owner(&mut self, owner: Owner, former_clusters: &[u64]) {
+        self.owner = Some(owner);
+        self.state.extras.owner = self.owner;
+        self.former_clusters = former_clusters.to_vec();
+    }
+
+    /// Checks the owner that stored data names. Data of the first release names none, and is accepted.
+    fn check_owner(&self, named: Option<Owner>) -> Result<(), ReplicaError> {
+        let Some((own, Owner { cluster, group })) = self.owner.zip(named) else {
+            return Ok(());
+        };
+        let is_cluster = cluster == own.cluster || self.former_clusters.contains(&cluster);
+        match is_cluster && group == own.group {
+            true => Ok(()),
+            false => Err(ReplicaError::OtherOwner { cluster, group }),
+        }
+    }
+
+    /// Restores the state that this host had before it stopped. A new group begins with `members`.
+    ///
+    /// A state machine with its own disk continues at the position that it has stored. A state machine in memory is restored from
+    /// the last snapshot.
+    ///
+    /// # Errors
+    ///
+    /// If the disk cannot be read, or if the data of the state machine does not match the log.
+    pub fn open<F: Files>(
+        &mut self,
+        storage: &mut GroupStorage<F>,
+        snapshots: &Snapshots<F>,
+        members: Members,
+    ) -> Result<(), ReplicaError> {
+        self.state.replicas.clone_from(storage.first_members());
+        self.state.members = Arc::new(members);
+        if let Some(position) = self.machine.stored_position()? {
+            let position = Snapshot::decode(position).map_err(|_| ReplicaError::UnknownSnapshot)?;
+            self.state.read(&mut &*position.data)?;
+            self.check_owner(self.state.extras.owner)?;
+            self.state.extras.owner = self.owner;
+            self.state.replicas = position.conf_state;
+            self.stored = self.state.last_applied;
+        }
+        let snapshot = storage.last_snapshot()?;
+        if let Some(snapshot) = snapshot.filter(|it| it.last_included > self.last_applied()) {
+            let content = snapshots.read(storage.id(), snapshot.last_included)?;
+            self.restore(&snapshot, content)?;
+        }
+        let LogId { index, .. } = self.last_applied();
+        if index.next() < storage.first_index()? || index > storage.last_index()? {
+            return Err(ReplicaError::OtherDirectory(self.last_applied()));
+        }
+        storage.begin_with(self.state.replicas.clone());
+        Ok(())
+    }
+
+    /// Returns the [wanted](Members::wanted) members, and the names of all replicas. This data changes only when an entry is
+    /// applied or a snapshot is restored.
+    pub const fn members(&self) -> &Arc<Members> {
+        &self.state.members
+    }
+
+    /// Returns the state machine, to read from it.
+    pub const fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    /// Returns the state machine, and drops the other data.
+    pub fn into_machine(self) -> M {
+        self.machine
+    }
+
+    /// Returns the ids of the other groups that the cluster has created.
+    pub fn groups(&self) -> impl Iterator<Item = u64> {
+        self.state.groups.keys().copied()
+    }
+
+    /// Returns the ids of the groups that the cluster has deleted.
+    pub(crate) const fn deleted_groups(&self) -> &BTreeSet<u64> {
+        &self.state.extras.deleted
+    }
+
+    /// Returns a number that changes whenever [`groups`](Self::groups) changes.
+    pub(crate) const fn group_changes(&self) -> u64 {
+        self.state.group_changes
+    }
+
+    /// Returns the indexes of the first and of the last command that the state machine is applying.
+    pub(crate) fn pending_commands(&self) -> Option<(LogIndex, LogIndex)> {
+        let mut indexes = self.pending.iter().filter_map(|it| match it.outcome {
+            Outcome::Apply(index, _) => Some(index),
+            Outcome::Repeated | Outcome::Known(_) => None,
+        });
+        let first = indexes.next()?;
+        Some((first, indexes.next_back().unwrap_or(first)))
+    }
+
+    /// Removes the other groups for which `keep` returns false from the list of the cluster.
+    pub fn retain_groups(&mut self, keep: impl Fn(u64) -> bool) {
+        self.state.groups.retain(|&id, _| keep(id));
+    }
+
+    /// Returns the current members of the Raft group, by their replica ids.
+    pub const fn replicas(&self) -> &ConfState {
+        &self.state.replicas
+    }
+
+    /// Returns the term and the index of the last applied entry.
+    pub const fn last_applied(&self) -> LogId {
+        self.state.last_applied
+    }
+
+    /// Carries out a task of the group. Calls `report` with the outcome of each write, in the order of the log.
+    ///
+    /// # Errors
+    ///
+    /// If this release does not know an entry, or if a snapshot cannot be read.
+    ///
+    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. To continue after [`Task::Apply`], call
+    /// [`complete`](Self::complete) until it succeeds. To continue after [`Task::Restore`], perform the same task again.
+    pub fn perform<F: Files>(
+        &mut self,
+        task: &Task,
+        (group, snapshots): (GroupId, &Snapshots<F>),
+        report: impl FnMut(Applied),
+    ) -> Result<(), ReplicaError> {
+        match task {
+            Task::Apply(runs) => self.apply(runs, report),
+            Task::Restore(snapshot) => {
+                let file = snapshots.read(group, snapshot.last_included);
+                let is_gone = |error: &io::Error| {
+                    let kind = error.kind();
+                    matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::InvalidData)
+                };
+                let file = file.map_err(|error| match is_gone(&error) {
+                    true => ReplicaError::Io(error),
+                    false => ReplicaError::Disk(error),
+                });
+                self.restore(snapshot, file?)
+            }
+        }
+    }
+
+    /// Applies committed entries. Calls `report` with the outcome of each write, in the order of the log.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`perform`](Self::perform). If this release does not know an entry, all entries before it are applied.
+    pub fn apply(
+        &mut self,
+        runs: &[Entries],
+        report: impl FnMut(Applied),
+    ) -> Result<(), ReplicaError> {
+        let mut entries = runs.iter().flatten();
+        let known = entries.try_for_each(|entry| self.take(entry));
+        self.complete(report)?;
+        known
+    }
+
+    /// Processes an entry, except for the part that needs the state machine. [`complete`](Self::complete) does that part.
+    fn take(&mut self, entry: &Entry) -> Result<(), ReplicaError> {
+        if entry.id.index != self.state.last_applied.index.next() {
+            return Err(ReplicaError::Gap(self.state.last_applied, entry.id));
+        }
+        match &entry.payload {
+            Payload::Data(data) if data.is_empty() => {}
+            Payload::Data(data) => {
+                let command = Decoded::of(data.clone());
+                let command = command.ok_or(ReplicaError::UnknownCommand(entry.id))?;
+                let id = command.id;
+                let outcome = match self.state.requests.admit(id, command.oldest) {
+                    Admission::New => self.request(id, entry.id.index, command.content),
+                    Admission::Pending => Outcome::Repeated,
+                    Admission::Applied(result) => Outcome::Known(Some(result)),
+                    Admission::Forgotten => Outcome::Known(None),
+                };
+                self.pending.push(Pending { id, outcome });
+            }
+            Payload::Change(change) => self.state.change(change),
+        }
+        self.state.last_applied = entry.id;
+        Ok(())
+    }
+
+    /// Changes the wanted members or the list of groups, and returns the result. For a write, only returns the command, because
+    /// the state machine has to apply it.
+    fn request(&mut self, id: RequestId, index: LogIndex, content: Content) -> Outcome {
+        let result = match content {
+            Content::Request(Request::Write(data)) => return Outcome::Apply(index, data),
+            Content::Request(Request::ChangeNames(change)) => {
+                let members = Arc::make_mut(&mut self.state.members);
+                members.change_names(change).into_bytes()
+            }
+            Content::Request(Request::CreateGroup(group)) => self.state.create_group(group),
+            Content::DeleteGroup(group) => self.state.delete_group(group).into_bytes(),
+        };
+        self.state.requests.applied(id, result.clone());
+        Outcome::Known(Some(result))
+    }
+
+    /// Makes the state machine apply all pending requests. Calls `report` with the outcome of each request.
+    ///
+    /// # Errors
+    ///
+    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. The requests then remain pending.
+    /// [`ReplicaError::Results`] if the state machine returns a wrong number of results.
+    pub fn complete(&mut self, mut report: impl FnMut(Applied)) -> Result<(), ReplicaError> {
+        let Self {
+            machine,
+            state,
+            pending,
+            stored,
+            ..
+        } = self;
+        let (mut commands, mut ids) = (Vec::new(), Vec::new());
+        for Pending { id, outcome } in &*pending {
+            if let Outcome::Apply(index, data) = outcome {
+                commands.push(Command::new(*index, data));
+                ids.push(*id);
+            }
+        }
+        let mut results = Vec::with_capacity(ids.len());
+        if !commands.is_empty() {
+            let finish = |outputs: Vec<M::Output>| {
+                results.extend(outputs.into_iter().map(Output::into_bytes));
+                for (&id, result) in ids.iter().zip(&results) {
+                    state.requests.applied(id, result.clone());
+                }
+                match M::HAS_DISK {
+                    true => state.position(),
+                    false => Bytes::new(),
+                }
+            };
+            let applied = machine.apply_all(&commands, finish);
+            applied.map_err(ReplicaError::Disk)?;
+            if results.len() != ids.len() {
+                return Err(ReplicaError::Results(ids.len(), results.len()));
+            }
+            *stored = state.last_applied;
+        }
+        let mut results = results.into_iter();
+        for Pending { id, outcome } in pending.drain(..) {
+            let result = match outcome {
+                Outcome::Apply(..) => results.next(),
+                Outcome::Repeated => state.requests.result(id).cloned(),
+                Outcome::Known(result) => result,
+            };
+            report(Applied { id, result });
+        }
+        Ok(())
+    }
+
+    /// Makes all applied changes durable, if the state machine has its own disk. Returns the position of the last change. The log
+    /// entries up to this position are no longer needed.
+    ///
+    /// Returns `None` if the state machine keeps its state in memory. In this case, only a snapshot can replace log entries.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails. No change is lost, because the log still contains the commands.
+    pub fn flush(&self) -> io::Result<Option<Snapshot>> {
+        if !M::HAS_DISK {
+            return Ok(None);
+        }
+        self.machine.make_durable()?;
+        let position = self.machine.stored_position()?;
+        let position = position.map(Snapshot::decode).transpose();
+        position.map_err(io::Error::other)
+    }
+
+    /// Returns a snapshot of the current state in two parts.
+    ///
+    /// The first part contains only the position in the log and the members. The second part is a reader for the data of the
+    /// snapshot, which another thread can use.
+    ///
+    /// # Errors
+    ///
+    /// If the state machine cannot create a snapshot now.
+    pub fn snapshot(&self) -> io::Result<(Snapshot, impl Read + Send + use<M>)> {
+        if !self.pending.is_empty() {
+            return Err(io::Error::other(
+                "the state machine is waiting for its disk",
+            ));
+        }
+        let machine = self.machine.save()?;
+        let snapshot = Snapshot {
+            last_included: self.state.last_applied,
+            conf_state: self.state.replicas.clone(),
+            data: Bytes::new(),
+        };
+        let header = io::Cursor::new(self.state.to_bytes());
+        Ok((snapshot, header.chain(machine)))
+    }
+
+    /// Replaces the whole state with the state in a snapshot. Reads the data of the snapshot from `from`.
+    ///
+    /// # Errors
+    ///
+    /// If the data cannot be read. The state may then be incomplete, and must not be used.
+    ///
+    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. In this case, the old state is unchanged.
+    pub fn restore(&mut self, snapshot: &Snapshot, from: impl Read) -> Result<(), ReplicaError> {
+        self.load(from, &snapshot.conf_state, Some(snapshot.last_included))
+    }
+
+    /// Replaces the state with the data of a backup. The members of the Raft group stay the same, because a backup does not
+    /// contain them.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`restore`](Self::restore).
+    pub fn restore_backup(&mut self, from: impl Read) -> Result<(), ReplicaError> {
+        let replicas = self.state.replicas.clone();
+        self.load(from, &replicas, None)
+    }
+
+    fn load(
+        &mut self,
+        mut from: impl Read,
+        replicas: &ConfState,
+        last: Option<LogId>,
+    ) -> Result<(), ReplicaError> {
+        let mut state = State {
+            replicas: replicas.clone(),
+            group_changes: self.state.group_changes,
+            ..State::default()
+        };
+        state.read(&mut from)?;
+        if last.is_some_and(|last| last != state.last_applied) {
+            return Err(ReplicaError::UnknownSnapshot);
+        }
+        if last.is_some() {
+            // Only a backup can move to another cluster.
+            self.check_owner(state.extras.owner)?;
+        }
+        state.extras.owner = self.owner;
+        let loaded = self.machine.load(&mut from, &state.position());
+        // A disk can be full for a while. In that case, the old state is still there.
+        loaded.map_err(|error| match M::HAS_DISK {
+            true => ReplicaError::Disk(error),
+            false => ReplicaError::Io(error),
+        })?;
+        // Reading to the end of a file shows whether the file has changed.
+        io::copy(&mut from, &mut io::sink())?;
+        self.stored = state.last_applied;
+        self.state = state;
+        self.pending.clear();
+        Ok(())
+    }
+
+    /// Prepares the data from a backup for a new cluster. Removes the members and the list of groups of the old cluster. Keeps
+    /// the state machine and the results of writes.
+    pub fn forget_cluster(&mut self) {
+        self.state.members = Arc::default();
+        self.state.groups.clear();
+        self.state.extras.deleted.clear();
+    }
+
+    /// Makes this state the first state of a new cluster, whose first members are in `plan`.
+    pub fn continue_in(&mut self, plan: &Plan) {
+        let members = Arc::make_mut(&mut self.state.members);
+        members.known.extend(plan.members.clone());
+        let names = plan.members.values().map(|member| member.name.clone());
+        members.wanted.extend(names);
+        let replicas = plan.conf_state();
+        for voters in self.state.groups.values_mut() {
+            voters.clone_from(&replicas.voters);
+        }
+        self.continue_with(replicas);
+    }
+
+    /// Returns whether the group has to begin with the state that its state machine already contains. Call this only while the
+    /// log of the group is empty.
+    ///
+    /// The result depends on the position that the state machine has stored on its own disk:
+    ///
+    /// * No position: the result is `has_state`. The caller sets `has_state` to true if the state machine already contains the
+    ///   first state of the group.
+    /// * The first position of the group: the result is true. The host crashed after it stored this position, but before it wrote
+    ///   the log. So it has to repeat both steps.
+    /// * Any other position: the result is false.
+    ///
+    /// # Errors
+    ///
+    /// If the position cannot be read.
+    pub fn begins(&self, has_state: bool) -> Result<bool, ReplicaError> {
+        let Some(position) = self.machine.stored_position()? else {
+            return Ok(has_state);
+        };
+        let position = Snapshot::decode(position).map_err(|_| ReplicaError::UnknownSnapshot)?;
+        Ok(position.last_included == self.last_applied())
+    }
+
+    /// Makes a state machine with its own disk store its first position. The group then begins with the state that the state
+    /// machine already contains. Does nothing for a state machine in memory.
+    ///
+    /// # Errors
+    ///
+    /// If the state machine cannot store its position.
+    pub(super) fn begin(&mut self) -> Result<(), ReplicaError> {
+        if M::HAS_DISK {
+            self.store_position()?;
+            self.machine.make_durable().map_err(ReplicaError::Disk)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the position on the disk of the state machine lacks applied entries. Only commands update this position.
+    /// So without [`store_position`](Self::store_position), other entries at the end of the log could never be removed.
+    pub(crate) fn is_position_old(&self) -> bool {
+        M::HAS_DISK && self.pending.is_empty() && self.stored < self.state.last_applied
+    }
+
+    /// Makes a state machine with its own disk store the current position, in a transaction without commands.
+    pub(crate) fn store_position(&mut self) -> Result<(), ReplicaError> {
+        let position = self.state.position();
+        let stored = self.machine.apply_all(&[], |_| position);
+        stored.map_err(ReplicaError::Disk)?;
+        self.stored = self.state.last_applied;
+        Ok(())
+    }
+
+    /// Replaces the wanted members and the names of the replicas.
+    pub fn set_members(&mut self, members: Members) {
+        self.state.members = Arc::new(members);
+    }
+
+    /// Changes the members of the Raft group to `replicas`, and increases the log position of this state by one.
+    ///
+    /// The increase matters for a state machine with its own disk, because this disk may still contain the old members. Suppose
+    /// that the caller stores this state in a snapshot. At the next start, the host compares the position of the snapshot with
+    /// the position on that disk. It restores the snapshot, and with it the new members, only if the snapshot has the higher
+    /// position.
+    pub fn continue_with(&mut self, replicas: ConfState) {
+        self.state.replicas = replicas;
+        let LogId { term, index } = self.state.last_applied;
+        // No entry has the term 0.
+        self.state.last_applied = LogId::new(term.0.max(1), index.0 + 1);
+    }
+}
+
+/// Decodes the result of [`Request::CreateGroup`], which contains the first voters of the group.
+#[must_use]
+pub fn first_voters(result: &[u8]) -> ConfState {
+    let ids = result.chunks_exact(8);
+    let ids = ids.filter_map(|id| NodeId::new(u64::from_le_bytes(id.try_into().ok()?)));
+    ConfState::of_voters(ids)
+}

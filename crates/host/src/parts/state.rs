@@ -1,0 +1,197 @@
+//! The data that a host replicates together with a state machine, and its format in snapshots and positions.
+//!
+//! The format begins with [`MAGIC`] and five integers of 8 bytes, all little-endian: the version, the term and the index of the
+//! last applied entry, and the sizes of the two parts that follow. The first part contains the results of writes. The second part
+//! contains up to three JSON values in a row: the members, the groups, and [`Extras`]. Older releases ignore the third value.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use almadia::{ConfState, LogId, Membership, MembershipChange, NodeId, Snapshot};
+use almadia_proto::Encode;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::members::Members;
+use super::requests::Requests;
+use crate::log::GroupId;
+
+/// The bytes at the beginning of each snapshot. They identify the format, and are followed by its version.
+const MAGIC: [u8; 8] = *b"almadia\0";
+/// The version of the snapshot format.
+const VERSION: u64 = 1;
+/// The maximum size of the results of writes in a snapshot, in bytes. The list of members has the same limit.
+const MAX_PART_BYTES: u64 = 1 << 32;
+
+/// The cluster and the group to which stored data belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Owner {
+    pub(crate) cluster: u64,
+    pub(crate) group: u64,
+}
+
+/// The data that the host replicates together with the state machine. It is the same on all hosts.
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) requests: Requests,
+    pub(super) last_applied: LogId,
+    /// The current members of the Raft group, by their replica ids.
+    pub(super) replicas: ConfState,
+    /// The wanted members, and the names of all replicas. `Group` also uses this value, so it is shared.
+    pub(super) members: Arc<Members>,
+    /// All groups of the cluster except the first one, by their ids. Each value contains the first voters of its group.
+    pub(super) groups: Groups,
+    pub(super) extras: Extras,
+    /// How often `groups` has changed on this host. This number is not stored.
+    pub(super) group_changes: u64,
+}
+
+/// The fields that the first release of the format lacks.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Extras {
+    #[serde(default)]
+    pub(super) owner: Option<Owner>,
+    /// The ids of the deleted groups. They cannot be used again, because a host that was away may still have the old data.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) deleted: BTreeSet<u64>,
+}
+
+/// Why a state cannot be read.
+pub(super) enum StateError {
+    Io(io::Error),
+    UnknownFormat,
+}
+
+impl From<io::Error> for StateError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
+}
+
+impl State {
+    /// Creates a group unless it exists, and returns its first voters. A deleted group has none.
+    pub(super) fn create_group(&mut self, group: GroupId) -> Bytes {
+        if self.extras.deleted.contains(&group.0) {
+            return Bytes::new();
+        }
+        let voters = self.groups.entry(group.0).or_insert_with(|| {
+            self.group_changes += 1;
+            self.replicas.voters.clone()
+        });
+        voters
+            .iter()
+            .flat_map(|id| id.get().to_le_bytes())
+            .collect()
+    }
+
+    /// Deletes a group. Returns false if the cluster never had this group.
+    pub(super) fn delete_group(&mut self, group: GroupId) -> bool {
+        if self.groups.remove(&group.0).is_some() {
+            self.extras.deleted.insert(group.0);
+            self.group_changes += 1;
+        }
+        self.extras.deleted.contains(&group.0)
+    }
+
+    pub(super) fn change(&mut self, change: &MembershipChange) {
+        let replicas = Membership::try_from(&self.replicas);
+        // An impossible change has no effect. The Raft node ignores it too.
+        if let Ok(new) = replicas.and_then(|it| it.changed(change)) {
+            let is_member = |id| NodeId::new(id).is_some_and(|id| new.contains(id));
+            self.requests.forget_former(is_member);
+            self.replicas = new.to_conf_state();
+        }
+        Arc::make_mut(&mut self.members).changed(change);
+    }
+
+    /// Returns the encoded position that a state machine with its own disk stores with each transaction. In addition to the log
+    /// position, it contains all other data in `self`.
+    pub(super) fn position(&self) -> Bytes {
+        let position = Snapshot {
+            last_included: self.last_applied,
+            conf_state: self.replicas.clone(),
+            data: self.to_bytes().into(),
+        };
+        position.encode()
+    }
+
+    /// Returns the first part of a snapshot, which contains the data in `self`. The data of the state machine follows it.
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
+        let mut requests = Vec::new();
+        self.requests.encode(&mut requests);
+        let mut members = serde_json::to_vec(&*self.members).expect("all keys are text");
+        let groups = self.groups.iter();
+        let groups: BTreeMap<_, Vec<u64>> = groups
+            .map(|(id, voters)| (id, voters.iter().map(|it| it.get()).collect()))
+            .collect();
+        serde_json::to_writer(&mut members, &groups).expect("all keys are text");
+        if self.extras != Extras::default() {
+            serde_json::to_writer(&mut members, &self.extras).expect("all keys are text");
+        }
+        let mut header = MAGIC.to_vec();
+        let LogId { term, index } = self.last_applied;
+        let sizes = [requests.len() as u64, members.len() as u64];
+        for number in [VERSION, term.0, index.0].into_iter().chain(sizes) {
+            header.extend_from_slice(&number.to_le_bytes());
+        }
+        header.append(&mut requests);
+        header.append(&mut members);
+        header
+    }
+
+    /// Reads the data that [`to_bytes`](Self::to_bytes) has written.
+    pub(super) fn read(&mut self, from: &mut impl Read) -> Result<(), StateError> {
+        let mut magic = MAGIC;
+        from.read_exact(&mut magic)?;
+        let mut number = || {
+            let mut bytes = [0; 8];
+            from.read_exact(&mut bytes)?;
+            io::Result::Ok(u64::from_le_bytes(bytes))
+        };
+        if (magic, number()?) != (MAGIC, VERSION) {
+            return Err(StateError::UnknownFormat);
+        }
+        let last_applied = LogId::new(number()?, number()?);
+        let lengths = [number()?, number()?];
+        let mut part = |length: u64| {
+            // The memory grows with the data that exist, not with the claimed length.
+            let mut part = Vec::new();
+            let mut read = from.by_ref().take(length.min(MAX_PART_BYTES));
+            match read.read_to_end(&mut part)? as u64 == length {
+                true => Ok(part),
+                false => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
+            }
+        };
+        let requests = Requests::decode(part(lengths[0])?.into());
+        self.requests = requests.ok_or(StateError::UnknownFormat)?;
+        let (members, groups, extras) =
+            read_members(&part(lengths[1])?).map_err(|_| StateError::UnknownFormat)?;
+        self.members = Arc::new(members);
+        self.groups = groups;
+        self.group_changes += 1;
+        self.extras = extras;
+        self.last_applied = last_applied;
+        Ok(())
+    }
+}
+
+type Groups = BTreeMap<u64, Vec<NodeId>>;
+
+/// Reads the JSON values. The last two can be missing.
+fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
+    let mut json = serde_json::Deserializer::from_slice(json);
+    let members = Members::deserialize(&mut json)?;
+    let groups = match json.end() {
+        Ok(()) => BTreeMap::new(),
+        Err(_) => BTreeMap::<u64, Vec<u64>>::deserialize(&mut json)?,
+    };
+    let extras = match json.end() {
+        Ok(()) => Extras::default(),
+        Err(_) => Extras::deserialize(&mut json)?,
+    };
+    let groups = groups
+        .into_iter()
+        .map(|(id, voters)| (id, voters.into_iter().filter_map(NodeId::new).collect()));
+    Ok((members, groups.collect(), extras))
+}

@@ -1,0 +1,269 @@
+//! The problems that a host reports, and what an operator can do about them.
+
+use std::fmt;
+
+/// A current problem of a host. The host continues, and the problem leaves the [status](crate::Status::problems) when its cause is
+/// gone. `Display` describes the problem, and [`remedy`](Self::remedy) says what to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Problem {
+    /// The disk is full, so the host rejects writes.
+    DiskFull,
+    /// An operation on the log has already taken longer than an election timeout.
+    DiskHanging,
+    /// The log cannot be written, read or cleaned.
+    #[non_exhaustive]
+    Log {
+        /// The error of the disk.
+        error: String,
+    },
+    /// Writes have waited for longer than an election timeout, because the log is at its limit.
+    #[non_exhaustive]
+    LogFull {
+        /// The groups whose entries cannot be removed yet.
+        groups: Vec<u64>,
+    },
+    /// A state machine returns an error. The host tries again.
+    #[non_exhaustive]
+    Machine {
+        /// The id of the group.
+        group: u64,
+        /// The operation that fails.
+        operation: Operation,
+        /// The error of the state machine or of the disk.
+        error: String,
+    },
+    /// A state machine has not finished its current commands within five election timeouts.
+    #[non_exhaustive]
+    MachineHanging {
+        /// The id of the group.
+        group: u64,
+    },
+    /// A group has stopped on this host.
+    #[non_exhaustive]
+    GroupFailed {
+        /// The id of the group.
+        group: u64,
+        /// The reason.
+        error: String,
+    },
+    /// A snapshot cannot be sent to another replica, or cannot be received from it.
+    #[non_exhaustive]
+    Transfer {
+        /// The id of the group.
+        group: u64,
+        /// The id of the other replica.
+        replica: u64,
+        /// The reason.
+        error: String,
+    },
+    /// A call of [`transfer_leader`](crate::Replicated::transfer_leader) has waited for longer than two election timeouts.
+    #[non_exhaustive]
+    LeadershipWaits {
+        /// The id of the group.
+        group: u64,
+        /// The name of the member that has to become the leader.
+        to: String,
+    },
+    /// Nothing has arrived from a member for some time.
+    #[non_exhaustive]
+    Unreachable {
+        /// The name of the member.
+        name: String,
+        /// The last known address of the member.
+        address: String,
+    },
+    /// The name in an address cannot be resolved.
+    #[non_exhaustive]
+    Dns {
+        /// The address.
+        address: String,
+        /// The error of the resolver.
+        error: String,
+    },
+    /// A TLS handshake has failed.
+    #[non_exhaustive]
+    Tls {
+        /// The address of the other host, or "incoming connection".
+        address: String,
+        /// The error of the handshake.
+        error: String,
+    },
+    /// The TLS files have changed, but cannot be used. The host continues with the old ones.
+    #[non_exhaustive]
+    Certificates {
+        /// The file and the reason.
+        error: String,
+    },
+    /// Another host refuses connections from this one.
+    #[non_exhaustive]
+    Refused {
+        /// The address of the other host.
+        address: String,
+        /// The reason that the other host gives.
+        reason: String,
+    },
+    /// A host in the list of the cluster belongs to another cluster.
+    #[non_exhaustive]
+    OtherCluster {
+        /// The address of the other host.
+        address: String,
+        /// The id of its cluster.
+        cluster: u64,
+    },
+}
+
+/// An operation of a state machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Operation {
+    /// Applying commands.
+    Apply,
+    /// Replacing the state with a snapshot.
+    Restore,
+    /// Writing a snapshot.
+    Snapshot,
+    /// Making the transactions of a [`DiskStateMachine`](crate::DiskStateMachine) durable.
+    Flush,
+}
+
+/// What a [change of the members](crate::PendingChange) waits for. `Display` also says what to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// No host with the name of the new member has asked to join.
+    HostMissing,
+    /// The new member is receiving the data of the cluster.
+    CatchingUp,
+    /// The member with this name has to be added first.
+    Addition(String),
+    /// These remaining members do not answer. Without them, the smaller cluster would tolerate fewer failures.
+    Unreachable(Vec<String>),
+    /// These groups are not open on this host, so it cannot see their members.
+    ClosedGroups(Vec<u64>),
+    /// The leaders of these groups have not completed the change yet.
+    Groups(Vec<u64>),
+}
+
+impl Problem {
+    /// Returns what an operator can do.
+    #[must_use]
+    pub const fn remedy(&self) -> &'static str {
+        match self {
+            Self::DiskFull => "Free some space on the disk",
+            Self::DiskHanging | Self::Log { .. } => {
+                "Check the disk. If it is broken, replace the host"
+            }
+            Self::LogFull { .. } => {
+                "Check the other problems of these groups. If their snapshots only take long, raise `max_log_bytes`"
+            }
+            Self::Machine { .. } => "Repair the state machine or its disk. The host tries again",
+            Self::MachineHanging { .. } => {
+                "Check the disk of the state machine, and the closures that read it"
+            }
+            Self::GroupFailed { .. } => {
+                "Remove the cause. Then start the host again, or close and open the group"
+            }
+            Self::Transfer { .. } => {
+                "Check the connection, and the disks of both hosts. The host tries again"
+            }
+            Self::LeadershipWaits { .. } => "Check the status of that member, or drop the call",
+            Self::Unreachable { .. } => "Start the host, check the network, or remove the member",
+            Self::Dns { .. } => "Correct the address or its DNS record",
+            Self::Tls { .. } => {
+                "Give each host a certificate of the same authority that is valid for its address"
+            }
+            Self::Certificates { .. } => "Correct the file. The host reads it again",
+            Self::Refused { .. } => "Correct the settings of one of the two hosts",
+            Self::OtherCluster { .. } => {
+                "Correct the list, or start the hosts of the wrong cluster with empty directories"
+            }
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::DiskFull => f.write_str("the disk is full, so this host rejects writes"),
+            Self::DiskHanging => f.write_str("the disk does not answer"),
+            Self::Log { error } => write!(f, "the log does not work: {error}"),
+            Self::LogFull { groups } => {
+                write!(
+                    f,
+                    "writes wait until the groups {groups:?} have compacted the log"
+                )
+            }
+            Self::Machine {
+                group,
+                operation,
+                error,
+            } => {
+                let operation = match operation {
+                    Operation::Apply => "apply commands",
+                    Operation::Restore => "restore a snapshot",
+                    Operation::Snapshot => "write a snapshot",
+                    Operation::Flush => "make its state durable",
+                };
+                write!(f, "group {group} cannot {operation}: {error}")
+            }
+            Self::MachineHanging { group } => {
+                write!(
+                    f,
+                    "the state machine of group {group} does not finish its commands"
+                )
+            }
+            Self::GroupFailed { group, error } => write!(f, "group {group} has stopped: {error}"),
+            Self::Transfer {
+                group,
+                replica,
+                error,
+            } => write!(
+                f,
+                "the transfer of a snapshot of group {group} with replica {replica} has failed: {error}"
+            ),
+            Self::LeadershipWaits { group, to } => {
+                write!(f, "{to} does not become the leader of group {group}")
+            }
+            Self::Unreachable { name, address } => write!(f, "{name} does not answer at {address}"),
+            Self::Dns { address, error } => write!(f, "{address} cannot be resolved: {error}"),
+            Self::Tls { address, error } => write!(f, "TLS has failed for {address}: {error}"),
+            Self::Certificates { error } => write!(f, "the new TLS files cannot be used: {error}"),
+            Self::Refused { address, reason } => {
+                write!(f, "{address} refuses connections: {reason}")
+            }
+            Self::OtherCluster { address, cluster } => {
+                write!(
+                    f,
+                    "the listed host at {address} belongs to another cluster, {cluster}"
+                )
+            }
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::HostMissing => f.write_str(
+                "no host with this name has asked to join. Start it, or cancel the change with `remove_member`",
+            ),
+            Self::CatchingUp => f.write_str("the host is receiving the data of the cluster"),
+            Self::Addition(name) => {
+                write!(f, "{name} has to be added first. Start it, or cancel its addition")
+            }
+            Self::Unreachable(names) => write!(
+                f,
+                "{} must answer, because the cluster would tolerate fewer failures. Start or remove them first",
+                names.join(", ")
+            ),
+            Self::ClosedGroups(groups) => {
+                write!(f, "the groups {groups:?} are not open on this host. Open or delete them")
+            }
+            Self::Groups(groups) => write!(
+                f,
+                "the groups {groups:?} have not completed the change. Open them on all hosts, and check their status"
+            ),
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! A real directory in the file system.
+//!
+//! The directory is held by its descriptor. So it stays the same if the process changes its working directory, or if the
+//! directory is renamed.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags, flock, openat, renameat, unlinkat};
+use rustix::io::Errno;
+
+use crate::files::{File, Files};
+
+/// If the file system cannot reserve space for a file, the file is filled with zeros in pieces of this size, in bytes.
+const ZEROS_BYTES: u64 = 1 << 20;
+
+/// Returns whether this error means that the file system does not have the operation. POSIX specifies `EINVAL` for this.
+fn is_unsupported(error: &io::Error) -> bool {
+    let unsupported = [Errno::INVAL, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS];
+    Errno::from_io_error(error).is_some_and(|error| unsupported.contains(&error))
+}
+
+fn sync_directory(directory: &fs::File) -> io::Result<()> {
+    match directory.sync_all() {
+        Err(error) if is_unsupported(&error) => Ok(()),
+        synced => synced,
+    }
+}
+
+/// Makes the name of a file or a directory durable: after it was created, renamed or removed.
+///
+/// # Errors
+///
+/// If the disk fails. Does nothing and returns no error if this process may not read the parent directory, or if its file
+/// system cannot sync directories.
+pub fn sync_name(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    match fs::File::open(parent.unwrap_or(Path::new("."))).and_then(|it| sync_directory(&it)) {
+        Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// A real directory in the file system.
+#[derive(Clone, Debug)]
+pub struct Directory(Arc<fs::File>);
+
+/// Keeps other hosts out of a directory until it is dropped, or until the process ends for any reason.
+pub(crate) struct Lock([fs::File; 2]);
+
+impl Directory {
+    /// Opens the directory at `path`. Creates the directory and its parents if they do not exist. They are durable when this
+    /// function returns.
+    ///
+    /// # Errors
+    ///
+    /// If the directory cannot be created.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let folders = path.ancestors().filter(|it| !it.as_os_str().is_empty());
+        let missing: Vec<&Path> = folders.take_while(|it| !it.is_dir()).collect();
+        for folder in missing.into_iter().rev() {
+            match fs::create_dir(folder) {
+                // Another process was faster. Its directory has the same parent.
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => {}
+                created => created?,
+            }
+            sync_name(folder)?;
+        }
+        // An earlier process may have ended between the two steps.
+        sync_name(path)?;
+        Ok(Self(Arc::new(fs::File::open(Path::new(".").join(path))?)))
+    }
+
+    /// Locks the directory. Returns `None` if another host has locked it.
+    ///
+    /// Locks the directory itself, because a file can be deleted. Also locks the file `lock`, because older releases look only
+    /// there, and some network file systems cannot lock directories.
+    pub(crate) fn lock(&self) -> io::Result<Option<Lock>> {
+        let directory = self.open_with(".", OFlags::RDONLY)?;
+        let file = self.open_with("lock", OFlags::WRONLY | OFlags::CREATE)?;
+        let lock = Lock([directory, file]);
+        let take = |file| flock(file, FlockOperation::NonBlockingLockExclusive);
+        match lock.0.each_ref().map(take) {
+            [Err(Errno::WOULDBLOCK), _] | [_, Err(Errno::WOULDBLOCK)] => Ok(None),
+            [_, Err(error)] => Err(error.into()),
+            [_, Ok(())] => Ok(Some(lock)),
+        }
+    }
+
+    fn open_with(&self, name: &str, flags: OFlags) -> io::Result<fs::File> {
+        let mode = Mode::from_raw_mode(0o666);
+        Ok(openat(&self.0, name, flags | OFlags::CLOEXEC, mode)?.into())
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        for file in &self.0 {
+            // Closing is not enough while a new child process still has a copy of the descriptor.
+            let _ = flock(file, FlockOperation::Unlock);
+        }
+    }
+}
+
+impl Files for Directory {
+    type File = fs::File;
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in Dir::new(self.open_with(".", OFlags::RDONLY)?)? {
+            let name = entry?.file_name().to_str().map(str::to_owned);
+            names.extend(name.ok().filter(|name| name != "." && name != ".."));
+        }
+        Ok(names)
+    }
+
+    fn open(&self, name: &str) -> io::Result<fs::File> {
+        self.open_with(name, OFlags::RDWR)
+    }
+
+    fn create(&self, name: &str) -> io::Result<fs::File> {
+        self.open_with(name, OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        Ok(renameat(&self.0, from, &self.0, to)?)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        Ok(unlinkat(&self.0, name, AtFlags::empty())?)
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        sync_directory(&self.0)
+    }
+}
+
+/// Reserves space without writing it.
+#[cfg(any(
+    target_os = "linux",
+    target_os = "android",
+    target_os = "freebsd",
+    target_vendor = "apple"
+))]
+fn reserve(file: &fs::File, bytes: u64) -> io::Result<()> {
+    rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
+    file.set_len(bytes)
+}
+
+#[cfg(not(any(
+    target_os = "linux",
+    target_os = "android",
+    target_os = "freebsd",
+    target_vendor = "apple"
+)))]
+fn reserve(_: &fs::File, _: u64) -> io::Result<()> {
+    Err(Errno::NOSYS.into())
+}
+
+impl File for fs::File {
+    fn size_bytes(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.len())
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(buffer, offset)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_all_at(bytes, offset)
+    }
+
+    fn allocate(&self, bytes: u64) -> io::Result<()> {
+        match reserve(self, bytes) {
+            Err(error) if is_unsupported(&error) => {}
+            reserved => return reserved,
+        }
+        let zeros = vec![0; ZEROS_BYTES.min(bytes) as usize];
+        for start in (0..bytes).step_by(ZEROS_BYTES as usize) {
+            let length = ZEROS_BYTES.min(bytes - start) as usize;
+            self.write_all_at(&zeros[..length], start)?;
+        }
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.sync_data()
+    }
+}

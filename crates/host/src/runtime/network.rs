@@ -1,0 +1,251 @@
+//! Sockets and DNS.
+//!
+//! Each connection has a task that reads it. The engine's task writes directly, and leaves to the connection's task only what the
+//! system does not accept at once.
+
+use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+use std::{io, thread};
+
+use bytes::{Buf, Bytes, BytesMut};
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::task::AbortHandle;
+
+use super::tls::{Stream, Tls, is_tls_error};
+use crate::host_engine::{ConnectionId, Event, NetEffect, NetEvent};
+
+/// The size of the blocks into which connections are read, in bytes.
+const READ_BYTES: usize = 64 << 10;
+/// The pause after an error of `accept`, for example because the process has too many open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Clone)]
+pub(super) struct Network {
+    runtime: Handle,
+    events: UnboundedSender<Event>,
+    tls: Option<Tls>,
+    connections: Arc<Mutex<HashMap<ConnectionId, Served>>>,
+}
+
+/// A connection and its task.
+type Served = (Arc<Mutex<Connection>>, AbortHandle);
+
+struct Connection {
+    id: ConnectionId,
+    events: UnboundedSender<Event>,
+    /// `None` until the connection is open.
+    stream: Option<Stream>,
+    unwritten: VecDeque<(Bytes, Option<u64>)>,
+    buffer: BytesMut,
+    is_reading: bool,
+    /// An error that the engine's task has received while it wrote.
+    error: Option<io::Error>,
+    task: Waker,
+}
+
+fn report(events: &UnboundedSender<Event>, event: NetEvent) {
+    // The engine may have ended.
+    drop(events.send(Event::Net(event)));
+}
+
+impl Connection {
+    fn poll_write(&mut self) -> Poll<io::Result<()>> {
+        let Some(stream) = &mut self.stream else {
+            return Poll::Pending;
+        };
+        let context = &mut Context::from_waker(&self.task);
+        while let Some((bytes, receipt)) = self.unwritten.front_mut() {
+            while !bytes.is_empty() {
+                match ready!(Pin::new(&mut *stream).poll_write(context, bytes))? {
+                    0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                    written => bytes.advance(written),
+                }
+            }
+            ready!(Pin::new(&mut *stream).poll_flush(context))?;
+            if let Some(receipt) = *receipt {
+                report(&self.events, NetEvent::Sent(self.id, receipt));
+            }
+            self.unwritten.pop_front();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Reads and writes until the connection fails.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.task.clone_from(context.waker());
+        // Reading comes first, because the other host may have sent the reason for an error.
+        while let Some(stream) = self.stream.as_mut().filter(|_| self.is_reading) {
+            if self.buffer.capacity() < READ_BYTES / 8 {
+                self.buffer = BytesMut::with_capacity(READ_BYTES);
+            }
+            let read = pin!(stream.read_buf(&mut self.buffer)).poll(context)?;
+            match read {
+                Poll::Ready(0) => return Poll::Ready(Ok(())),
+                Poll::Ready(_) => report(
+                    &self.events,
+                    NetEvent::Received(self.id, self.buffer.split()),
+                ),
+                Poll::Pending => break,
+            }
+        }
+        self.error.take().map_or(Ok(()), Err)?;
+        ready!(self.poll_write())?;
+        Poll::Pending
+    }
+}
+
+impl Network {
+    pub(super) fn new(runtime: Handle, events: UnboundedSender<Event>, tls: Option<Tls>) -> Self {
+        Self {
+            runtime,
+            events,
+            tls,
+            connections: Arc::default(),
+        }
+    }
+
+    pub(super) fn listen(&self, listener: std::net::TcpListener) -> io::Result<()> {
+        listener.set_nonblocking(true)?;
+        let _entered = self.runtime.enter();
+        let (listener, network) = (TcpListener::from_std(listener)?, self.clone());
+        self.runtime.spawn(async move {
+            for number in 0.. {
+                match listener.accept().await {
+                    Ok((stream, _)) => network.accept(ConnectionId::accepted(number), stream),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept connections. The host tries again");
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                    }
+                }
+            }
+        });
+        Ok(())
+    }
+
+    fn accept(&self, id: ConnectionId, stream: TcpStream) {
+        report(&self.events, NetEvent::Accepted(id));
+        let tls = self.tls.clone();
+        self.serve(id, async move {
+            stream.set_nodelay(true)?;
+            match tls {
+                Some(tls) => tls.accept(stream).await,
+                None => Ok(Box::new(stream) as Stream),
+            }
+        });
+    }
+
+    fn connect(&self, id: ConnectionId, address: String, sockets: Vec<SocketAddr>) {
+        let tls = self.tls.clone();
+        self.serve(id, async move {
+            let stream = TcpStream::connect(&sockets[..]).await?;
+            stream.set_nodelay(true)?;
+            match tls {
+                Some(tls) => tls.connect(&address, stream).await,
+                None => Ok(Box::new(stream) as Stream),
+            }
+        });
+    }
+
+    fn serve(
+        &self,
+        id: ConnectionId,
+        open: impl Future<Output = io::Result<Stream>> + Send + 'static,
+    ) {
+        let connection = Arc::new(Mutex::new(Connection {
+            id,
+            events: self.events.clone(),
+            stream: None,
+            unwritten: VecDeque::new(),
+            buffer: BytesMut::new(),
+            is_reading: true,
+            error: None,
+            task: Waker::noop().clone(),
+        }));
+        let (shared, events) = (Arc::clone(&connection), self.events.clone());
+        let task = self.runtime.spawn(async move {
+            let served = async {
+                let stream = open.await?;
+                shared.lock().stream = Some(stream);
+                poll_fn(|context| shared.lock().poll(context)).await
+            };
+            let tls_error = served.await.err().filter(is_tls_error);
+            report(
+                &events,
+                NetEvent::Closed(id, tls_error.map(|it| it.to_string())),
+            );
+        });
+        self.connections
+            .lock()
+            .insert(id, (connection, task.abort_handle()));
+    }
+
+    fn with(&self, id: ConnectionId, change: impl FnOnce(&mut Connection)) {
+        if let Some((connection, _)) = self.connections.lock().get(&id) {
+            change(&mut connection.lock());
+        }
+    }
+
+    pub(super) fn carry_out(&self, effect: NetEffect) {
+        match effect {
+            NetEffect::Resolve(address) => self.resolve(address),
+            NetEffect::Connect(id, address, sockets) => self.connect(id, address, sockets),
+            NetEffect::Send(id, bytes, receipt) => self.with(id, |connection| {
+                connection.unwritten.push_back((bytes, receipt));
+                if let Poll::Ready(Err(error)) = connection.poll_write() {
+                    connection.error = Some(error);
+                    connection.task.wake_by_ref();
+                }
+            }),
+            NetEffect::Read(id, is_reading) => self.with(id, |connection| {
+                connection.is_reading = is_reading;
+                connection.task.wake_by_ref();
+            }),
+            NetEffect::Close(id) => self
+                .connections
+                .lock()
+                .remove(&id)
+                .into_iter()
+                .for_each(|(_, task)| task.abort()),
+            NetEffect::ReloadCertificates => {
+                let (tls, events) = (self.tls.clone(), self.events.clone());
+                self.runtime.spawn_blocking(move || {
+                    let reloaded = tls.as_ref().map_or(Ok(()), Tls::reload);
+                    report(
+                        &events,
+                        NetEvent::Certificates(reloaded.map_err(|it| it.to_string())),
+                    );
+                });
+            }
+        }
+    }
+
+    /// Looks up an address on a thread of its own, because the end of the host must not wait for a lookup.
+    fn resolve(&self, address: String) {
+        let (name, events) = (address.clone(), self.events.clone());
+        let look_up = move || {
+            let sockets = name.to_socket_addrs().map(Iterator::collect);
+            report(
+                &events,
+                NetEvent::Resolved(name, sockets.map_err(|it| it.to_string())),
+            );
+        };
+        if let Err(error) = thread::Builder::new()
+            .name("almadia-dns".to_owned())
+            .spawn(look_up)
+        {
+            report(
+                &self.events,
+                NetEvent::Resolved(address, Err(error.to_string())),
+            );
+        }
+    }
+}

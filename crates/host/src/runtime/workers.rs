@@ -1,0 +1,90 @@
+//! The threads that run the jobs of the engine.
+
+use std::io;
+use std::num::NonZero;
+use std::thread::{Builder, JoinHandle, available_parallelism};
+use std::time::Instant;
+
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::queue::{self, Sender};
+use crate::host_engine::{Event, Job, JobContext, Queue};
+
+/// The maximum number of threads that apply entries. On a machine with fewer processors, there is one for each processor.
+const MAX_APPLIERS: usize = 4;
+
+#[derive(Clone)]
+struct Context(UnboundedSender<Event>);
+
+impl JobContext for Context {
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn send(&self, event: Event) {
+        // The engine may have ended.
+        drop(self.0.send(event));
+    }
+}
+
+/// Dropping this value waits until the threads have run their remaining jobs.
+pub(super) struct Workers {
+    /// The queue of the log, and then those of the appliers.
+    queues: Vec<Sender<Job>>,
+    threads: Vec<JoinHandle<()>>,
+    /// Its pool of blocking threads runs the background jobs.
+    runtime: Handle,
+    context: Context,
+}
+
+impl Workers {
+    pub(super) fn start(runtime: Handle, events: UnboundedSender<Event>) -> io::Result<Self> {
+        let mut workers = Self {
+            queues: Vec::new(),
+            threads: Vec::new(),
+            runtime,
+            context: Context(events),
+        };
+        let appliers = available_parallelism()
+            .map_or(1, NonZero::get)
+            .min(MAX_APPLIERS);
+        for name in ["almadia-log"]
+            .into_iter()
+            .chain(["almadia-apply"].repeat(appliers))
+        {
+            let ((sender, receiver), context) = (queue::channel::<Job>(), workers.context.clone());
+            workers.queues.push(sender);
+            workers
+                .threads
+                .push(Builder::new().name(name.to_owned()).spawn(move || {
+                    while let Some(jobs) = receiver.receive() {
+                        jobs.into_iter().for_each(|job| (job.run)(&context));
+                    }
+                })?);
+        }
+        Ok(workers)
+    }
+
+    pub(super) fn run(&self, job: Job) {
+        match job.queue {
+            Queue::Inline | Queue::Log => self.queues[0].send(job),
+            Queue::Apply(group) => {
+                self.queues[1 + group as usize % (self.queues.len() - 1)].send(job)
+            }
+            Queue::Background => {
+                let context = self.context.clone();
+                self.runtime.spawn_blocking(move || (job.run)(&context));
+            }
+        }
+    }
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        self.queues.clear();
+        for thread in self.threads.drain(..) {
+            drop(thread.join());
+        }
+    }
+}

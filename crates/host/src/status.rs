@@ -1,0 +1,218 @@
+//! The status that a host reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Instant;
+
+use crate::error::OUTDATED;
+use crate::problem::{Obstacle, Problem};
+
+/// The status of a host, and of one group on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Status {
+    /// The id of this replica. It belongs to the directory, so a host with a new directory has a new id.
+    pub replica: u64,
+    /// The id of the cluster. `None` if the host belongs to no cluster yet.
+    pub cluster: Option<u64>,
+    /// Whether the host takes part in its cluster, or why it does not.
+    pub state: State,
+    /// The id of the replica that is the leader, or `None` if this host knows no leader.
+    pub leader: Option<u64>,
+    /// The reason why this host knows no leader. `None` if it knows one.
+    pub no_leader: Option<String>,
+    /// The ids of the replicas that vote, by the names of their members. While a new replica replaces a lost one, both can be
+    /// voters with the same member name. In this case, the map contains only one of the two.
+    pub members: BTreeMap<String, u64>,
+    /// Whether this replica is the leader.
+    pub is_leader: bool,
+    /// The current Raft term of this replica.
+    pub term: u64,
+    /// The index of the last entry that the state machine of this host has applied.
+    pub last_applied: u64,
+    /// The index of the last entry that is known to be committed.
+    pub committed: u64,
+    /// The index of the last entry in the log of this host.
+    pub last_entry: u64,
+    /// The number of entries in the log of this host. This does not count the older entries that were removed from it.
+    pub log_entries: u64,
+    /// Whether the group is idle, because nothing has happened to it for a while. The hosts of an idle group send fewer
+    /// messages.
+    pub is_idle: bool,
+    /// Whether the disk has already needed longer than an election timeout for the current write or another operation.
+    pub is_disk_hanging: bool,
+    /// The time at which the host last updated this status. With the default election timeout, the host does this about every
+    /// half second, or more often. If the last update is older, the disk or the processor of the host may be stuck.
+    pub updated: Instant,
+    /// All replicas of the group, by their ids, including those that do not vote yet. The list is updated about twice a second.
+    pub replicas: BTreeMap<u64, ReplicaStatus>,
+    /// The current problems of this host and of all its groups. Empty on a healthy host.
+    pub problems: Vec<Problem>,
+    /// The names of the members that the cluster will have when all requested changes are complete.
+    pub wanted_members: BTreeSet<String>,
+    /// The changes of the members that are not complete yet.
+    pub pending_changes: Vec<PendingChange>,
+    /// The snapshots that this host is sending or receiving, in any group.
+    pub transfers: Vec<SnapshotTransfer>,
+    /// The size of the log that all groups of this host share, in bytes.
+    pub log_bytes: u64,
+    /// The size above which the host compacts its log, in bytes.
+    pub max_log_bytes: u64,
+}
+
+/// A requested change of the members that is not complete yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PendingChange {
+    /// The name of the member.
+    pub name: String,
+    /// Whether the member is added. If not, it is removed.
+    pub is_addition: bool,
+    /// What the change waits for.
+    pub obstacle: Obstacle,
+}
+
+/// A snapshot on its way between this host and another one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SnapshotTransfer {
+    /// The id of the group.
+    pub group: u64,
+    /// The id of the other replica.
+    pub replica: u64,
+    /// Whether this host sends the snapshot. If not, it receives the snapshot.
+    pub is_sending: bool,
+    /// The number of bytes that were transferred.
+    pub done_bytes: u64,
+    /// The size of the snapshot in bytes, or 0 while the transfer waits for its turn.
+    pub size_bytes: u64,
+}
+
+/// The information that this host has about one replica of the group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaStatus {
+    /// The name of the member to which the replica belongs.
+    pub name: String,
+    /// The address at which other hosts reach the replica. Empty if this is not known.
+    pub address: String,
+    /// Whether the replica votes. A new replica first receives all data, and votes only after that.
+    pub is_voter: bool,
+    /// Whether this host has recently received something from the replica.
+    pub is_reachable: bool,
+    /// The index of the last entry that the replica is known to have stored. `None` if this host is not the leader, because only
+    /// the leader knows this.
+    pub last_entry: Option<u64>,
+    /// The reason why this host cannot connect to the replica, although its host is running. For example, that host refuses the
+    /// certificate of this one. While there is a problem, this host can receive messages from the replica, but cannot send any.
+    pub problem: Option<String>,
+}
+
+/// Whether a host takes part in its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum State {
+    /// The host does not take part in a cluster yet, for this reason.
+    Waiting(String),
+    /// The host takes part in its cluster.
+    Running,
+    /// The host was removed from its cluster, or another replica has taken its place. To use the host again, start it with an
+    /// empty directory.
+    Removed,
+    /// The directory of the host is an old copy, and lacks data on which the other hosts rely. To use the host again, start it
+    /// with an empty directory.
+    Outdated,
+    /// The host has stopped, for this reason. Writes and reads return an error.
+    Failed(String),
+    /// The group was closed or deleted, or the host was shut down. Writes and reads return an error.
+    Closed,
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Waiting(reason) => write!(f, "waiting: {reason}"),
+            Self::Running => f.write_str("running"),
+            Self::Removed => f.write_str(
+                "removed from its cluster. To use this host again, start it with an empty directory",
+            ),
+            Self::Outdated => write!(f, "stopped: {OUTDATED}"),
+            Self::Failed(reason) => write!(f, "stopped: {reason}"),
+            Self::Closed => f.write_str("closed"),
+        }
+    }
+}
+
+impl Status {
+    pub(crate) fn new(replica: u64, now: Instant) -> Self {
+        Self {
+            replica,
+            cluster: None,
+            state: State::Waiting("the host has just started".to_owned()),
+            leader: None,
+            no_leader: Some("this host does not take part in a cluster yet".to_owned()),
+            members: BTreeMap::new(),
+            is_leader: false,
+            term: 0,
+            last_applied: 0,
+            committed: 0,
+            last_entry: 0,
+            log_entries: 0,
+            is_idle: false,
+            is_disk_hanging: false,
+            updated: now,
+            replicas: BTreeMap::new(),
+            problems: Vec::new(),
+            wanted_members: BTreeSet::new(),
+            pending_changes: Vec::new(),
+            transfers: Vec::new(),
+            log_bytes: 0,
+            max_log_bytes: 0,
+        }
+    }
+
+    /// Returns the first status of another group on the same host. The group has no leader and no entries yet.
+    pub(crate) fn of_new_group(&self, now: Instant) -> Self {
+        let reason = "the group was just opened";
+        Self {
+            cluster: self.cluster,
+            state: State::Waiting(reason.to_owned()),
+            no_leader: Some(reason.to_owned()),
+            members: self.members.clone(),
+            replicas: self.replicas.clone(),
+            ..Self::new(self.replica, now)
+        }
+    }
+
+    /// Records that the group no longer runs on this host.
+    pub(crate) fn end(&mut self, state: State) {
+        self.state = state;
+        // The group no longer learns which replica leads it.
+        self.leader = None;
+        self.is_leader = false;
+    }
+
+    /// Returns this status of a group together with the fields that describe the whole host.
+    pub(crate) fn with_host(self, host: HostStatus) -> Self {
+        Self {
+            problems: host.problems,
+            wanted_members: host.wanted_members,
+            pending_changes: host.pending_changes,
+            transfers: host.transfers,
+            log_bytes: host.log_bytes,
+            max_log_bytes: host.max_log_bytes,
+            ..self
+        }
+    }
+}
+
+/// The fields of [`Status`] that are the same for all groups of a host.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HostStatus {
+    pub(crate) problems: Vec<Problem>,
+    pub(crate) wanted_members: BTreeSet<String>,
+    pub(crate) pending_changes: Vec<PendingChange>,
+    pub(crate) transfers: Vec<SnapshotTransfer>,
+    pub(crate) log_bytes: u64,
+    pub(crate) max_log_bytes: u64,
+}
