@@ -1,8 +1,12 @@
 //! Simulated runs of whole services that use `almadia-host`.
 //!
-//! Each run has up to five hosts. They run the production code of `almadia-host` on simulated disks and connections.
-//! Processes crash at any disk operation, messages are lost, and members change. Disks hang, become full or damaged, and
-//! directories are deleted. No result depends on time or threads, so a seed always produces the same run.
+//! Each run has up to five hosts with several groups. They run the shipped engine and the shipped handles of `almadia-host`, on
+//! simulated disks, clocks and connections. Processes crash at any disk operation, connections stall and die, and members change.
+//! Disks hang, become full or damaged, and directories are deleted. No result depends on the real time or on threads, so a seed
+//! always produces the same run.
+//!
+//! Each run checks that reads and writes are linearizable, that each write is applied once, and that everything heals when the
+//! faults end.
 //!
 //! Use [`simulate`] to test your own state machine:
 //!
@@ -41,65 +45,41 @@
 mod chain;
 mod disk;
 mod formation;
-mod host;
+mod history;
+mod network;
 mod observed;
+mod totals;
 mod world;
 
-use std::fmt;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use almadia_host::{DiskStateMachine, StateMachine};
+use almadia_host::{DiskStateMachine, OnDisk, StateMachine};
 
 use self::chain::{Chain, Disks};
-use self::observed::{InMemory, Kind, Stored};
+use self::observed::Subject;
+pub use self::totals::Totals;
 use self::world::{Service, World};
 use crate::Dice;
-
-/// The number of random events in each run before the recovery.
-const STEPS: usize = 400;
-
-/// The statistics of one or several runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Totals {
-    /// The number of writes that are in the log twice, because the response to the first attempt was lost. The hosts apply
-    /// only one of the two.
-    pub repeated: u64,
-    /// The number of processes that have crashed and started again.
-    pub restarts: u64,
-    /// The number of reads that were answered.
-    pub reads: u64,
-    /// The number of snapshots that a host has received from another host and restored.
-    pub snapshots: u64,
-    /// The number of directories that were deleted.
-    pub replaced: u64,
-    /// The number of membership changes that were requested.
-    pub changed: u64,
-    /// The number of times that a disk became full. It has free space again later.
-    pub filled: u64,
-    /// The number of damaged disks that a host has detected when it started.
-    pub damaged: u64,
-    /// The number of backups that were compared with the state of their host.
-    pub backups: u64,
-    /// The number of clusters that were recovered from a single host.
-    pub recovered: u64,
-}
 
 /// Tests a state machine on simulated hosts, with one random run for each seed.
 ///
 /// `new` creates an empty state machine, and `command` creates a random command. More seeds find rarer faults. 100
 /// seeds take a few seconds.
 ///
+/// The runs compare the results of commands and the snapshots. So they cannot find a field that `snapshot` omits if only reads
+/// use this field.
+///
 /// # Panics
 ///
-/// Panics if two hosts have different states or results. The message describes the error in the state machine, and the
-/// output contains the seed. To repeat a run, pass only this seed.
+/// Panics if two hosts have different states or results. The message describes the error in the state machine, and
+/// contains the seed and the events of the run. To repeat a run, pass only this seed.
 pub fn simulate<M: StateMachine>(
     seeds: Range<u64>,
     new: impl Fn() -> M,
     command: impl Fn(&mut Dice) -> Vec<u8>,
 ) -> Totals {
-    run_all::<_, InMemory>(seeds, |_| new(), &command)
+    run_in_memory(seeds, &|_| Box::new(new()), &command)
 }
 
 /// Tests a state machine that keeps its state on a disk, with one random run for each seed.
@@ -116,144 +96,115 @@ pub fn simulate_on_disk<M: DiskStateMachine>(
     open: impl Fn(u64) -> M,
     command: impl Fn(&mut Dice) -> Vec<u8>,
 ) -> Totals {
-    run_all::<_, Stored>(seeds, open, &command)
+    run_on_disk(seeds, &|disk| Box::new(OnDisk(open(disk))), &command)
+}
+
+type Open<'a> = &'a dyn Fn(u64) -> Box<dyn Subject>;
+type NewCommand<'a> = &'a dyn Fn(&mut Dice) -> Vec<u8>;
+
+// These two functions are not generic, so the world is compiled only once, with the settings of this crate.
+fn run_in_memory(seeds: Range<u64>, open: Open<'_>, command: NewCommand<'_>) -> Totals {
+    run_all::<false>(seeds, open, command)
+}
+
+fn run_on_disk(seeds: Range<u64>, open: Open<'_>, command: NewCommand<'_>) -> Totals {
+    run_all::<true>(seeds, open, command)
 }
 
 /// Makes one random run for each seed. Calls `open` with a different number for each new disk.
-fn run_all<M, K: Kind<M>>(
-    seeds: Range<u64>,
-    open: impl Fn(u64) -> M,
-    command: &dyn Fn(&mut Dice) -> Vec<u8>,
-) -> Totals {
+fn run_all<const DISK: bool>(seeds: Range<u64>, open: Open<'_>, command: NewCommand<'_>) -> Totals {
     let mut totals = Totals::default();
     for seed in seeds {
         println!("seed {seed}");
-        let new = &|disk| open(seed << 32 | disk);
-        totals.add(run::<M, K>(seed, Service { new, command }));
+        let service = Service {
+            new: &|disk| open(seed << 32 | disk),
+            command,
+        };
+        let repetition = format!("pass the seeds {seed}..{}", seed + 1);
+        totals.add(run::<DISK>(seed, service, &repetition, None));
     }
     totals
 }
 
-fn run<M, K: Kind<M>>(seed: u64, service: Service<'_, M>) -> Totals {
-    // Some runs start with one or two members, because small clusters change their members in other ways. For example, a
-    // single member cannot leave before another member has a vote.
-    let members = if seed % 4 == 0 { 1 + seed / 4 % 3 } else { 3 };
-    let mut world = World::<M, K>::new(seed, members as usize, service);
-    for _ in 0..STEPS {
-        world.step();
+/// Makes a random run, or the run for the promise with this number. If it fails, adds its events and the way to repeat it to the message.
+fn run<const DISK: bool>(
+    seed: u64,
+    service: Service<'_>,
+    repetition: &str,
+    promise: Option<usize>,
+) -> Totals {
+    // Small clusters change their members in other ways. For example, a single member cannot leave before another member has a
+    // vote.
+    let members = [3, 3, 1, 3, 5, 3, 2, 3, 4][(seed % 9) as usize];
+    let mut world = World::<DISK>::new(seed, members, service);
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| match promise {
+        Some(number) => world.check_promise(number),
+        None => world.run(),
+    })) {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let message = text
+            .or(panic.downcast_ref().copied())
+            .unwrap_or("a check has failed");
+        panic!(
+            "{message}\n\nThe events of seed {seed}:\n{}\n\nTo repeat this run, {repetition}",
+            world.events.join("\n")
+        );
     }
-    world.recover();
-    if seed % 6 == 5 {
-        world.lose_all_but_one();
-        for _ in 0..STEPS / 4 {
-            world.step();
-        }
-        world.recover();
-    }
+    world.finish();
     world.totals
 }
 
-/// Tests `almadia-host` itself with two random runs. In the first run, hosts with empty directories form a cluster. In the
-/// second run, a cluster replicates a simple state machine.
+/// Tests `almadia-host` itself with two random runs. The first one tests only the decisions with which hosts form a cluster. In
+/// the second run, a cluster replicates a simple state machine. For every fifth seed, the second run has a fixed course, and checks
+/// a promise that other faults would hide. For example, a large command on a slow link must not cause an election.
 ///
 /// # Panics
 ///
-/// Panics if a check fails.
+/// Panics if a check fails. The message contains the events of the run, and the command that repeats it.
 #[must_use]
 pub fn check_engine(seed: u64) -> Totals {
     formation::check(seed);
     let command = &|dice: &mut Dice| dice.below(u64::MAX).to_le_bytes().to_vec();
+    let repetition = &format!("run `almadia-harness host --seeds 1 --from {seed}`");
+    let promise = (seed % 5 == 3).then_some((seed / 5) as usize);
     if seed % 4 == 1 {
         let disks = Disks::default();
-        let new = &|disk| disks.open(disk);
-        return run::<_, Stored>(seed, Service { new, command });
+        let new = &|disk| -> Box<dyn Subject> { Box::new(OnDisk(disks.open(disk))) };
+        return run::<true>(seed, Service { new, command }, repetition, promise);
     }
-    let new = &|_| Chain::default();
-    run::<_, InMemory>(seed, Service { new, command })
+    run::<false>(
+        seed,
+        Service {
+            new: CHAIN.new,
+            command,
+        },
+        repetition,
+        promise,
+    )
 }
 
+/// A simple state machine with empty commands.
+const CHAIN: Service<'static> = Service {
+    new: &|_| Box::new(Chain::default()),
+    command: &|_| Vec::new(),
+};
+
 /// Starts a cluster, and makes the disk of its leader hang. Returns the number of ticks until another host becomes the
-/// leader, or `None` if this does not happen within 1000 ticks.
+/// leader, or `None` if this does not happen within 1000 ticks. Here, an election timeout has 10 ticks.
 #[must_use]
 pub fn ticks_until_leadership_moves(seed: u64) -> Option<usize> {
-    let mut world = world(seed);
-    let leader = world.elect();
-    world.hang_leader();
-    (0..1000).position(|_| {
-        world.tick_without_loss();
-        world.other_leader(leader).is_some()
-    })
+    World::<false>::new(seed, 3, CHAIN).time_until_leadership_moves()
 }
 
 /// Makes the disks of all hosts full, and crashes the leader. Returns whether the cluster still answers reads after that.
 #[must_use]
 pub fn reads_with_full_disks(seed: u64) -> bool {
-    world(seed).reads_with_full_disks()
+    World::<false>::new(seed, 3, CHAIN).reads_with_full_disks()
 }
 
 /// Replaces a member of a cluster, and then crashes all members of the new membership. Returns whether they still know this
 /// membership after their restart.
 #[must_use]
 pub fn remembers_change_of_members(seed: u64) -> bool {
-    world(seed).remembers_change()
-}
-
-/// Creates simulated hosts with a simple state machine. There are no random events: the caller decides what happens.
-fn world(seed: u64) -> World<'static, Chain, InMemory> {
-    let service = Service {
-        new: &|_| Chain::default(),
-        command: &|_| Vec::new(),
-    };
-    World::new(seed, 3, service)
-}
-
-impl Totals {
-    /// Adds the statistics of other runs.
-    pub const fn add(&mut self, other: Self) {
-        let Self {
-            repeated,
-            restarts,
-            reads,
-            snapshots,
-            replaced,
-            changed,
-            filled,
-            damaged,
-            backups,
-            recovered,
-        } = other;
-        self.repeated += repeated;
-        self.restarts += restarts;
-        self.reads += reads;
-        self.snapshots += snapshots;
-        self.replaced += replaced;
-        self.changed += changed;
-        self.filled += filled;
-        self.damaged += damaged;
-        self.backups += backups;
-        self.recovered += recovered;
-    }
-}
-
-impl fmt::Display for Totals {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            repeated,
-            restarts,
-            reads,
-            snapshots,
-            replaced,
-            changed,
-            filled,
-            damaged,
-            backups,
-            recovered,
-        } = self;
-        write!(
-            f,
-            "{restarts} crashes, {replaced} deleted directories, {filled} full disks, {damaged} damaged disks, {changed} changes \
-             of the members, {snapshots} snapshots restored, {backups} backups, {recovered} recoveries from one host, \
-             {repeated} writes repeated, {reads} reads answered"
-        )
-    }
+    World::<false>::new(seed, 3, CHAIN).remembers_change()
 }

@@ -55,3 +55,5 @@ pub(crate) use self::start::find_cluster;
 pub use self::start::{Started, found, open, restore};
 pub use self::wire::Features;
 pub use crate::files::AnyFiles;
+pub use crate::parts::formation;
+pub use crate::parts::replica::Replica;

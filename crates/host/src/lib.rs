@@ -27,5 +27,6 @@ pub use error::{MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
 pub use host::{FirstMember, Host, HostBuilder, Replicated};
 pub use host_engine::RecoveredGroup;
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
+pub use parts::replica::ReplicaError;
 pub use problem::{Obstacle, Operation, Problem};
 pub use status::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};

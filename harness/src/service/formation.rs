@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia_host::engine::formation::{
+use almadia_host::host_engine::formation::{
     ClusterId, Formation, Greeting, Identity, Next, Plan, ReplicaId,
 };
 

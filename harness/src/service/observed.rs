@@ -1,186 +1,253 @@
-//! Wrappers around the state machines of all hosts. They compare the commands, results and states between the hosts.
+//! The wrapper around the state machines of all hosts. It reports to the history, and fails when the world wants it to.
 //!
-//! Owns the facts on which all hosts must agree: the command at each index, and its result. Checks that every command is
-//! applied only once.
+//! The wrapper counts the applied commands, and stores this count in front of snapshots and positions. It also adds padding to
+//! snapshots, so that even a tiny state needs a transfer in several pieces.
 
-use std::collections::BTreeMap;
-use std::io::{self, Read};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::io::{self, Cursor, Read};
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use almadia::LogIndex;
-use almadia_host::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
-use bytes::Bytes;
+use almadia_host::{Command, Machine, Output};
+use bytes::{Buf, BufMut, Bytes};
 
-/// The advice for the author of a state machine, which is shown if two hosts differ.
-const ADVICE: &str = "`apply` must depend only on the state and the command, and `snapshot` must contain the whole state. \
-    Common causes are the time, random numbers, the order of a `HashMap`, and a forgotten field";
+use super::history::History;
 
-/// The commands that at least one host has applied.
-#[derive(Debug, Default)]
-struct Commands {
-    /// The number of the command and its result, by index.
-    applied: BTreeMap<LogIndex, (u64, Bytes)>,
-    /// The index and the result of each command, by the number of the command.
-    results: BTreeMap<u64, (LogIndex, Bytes)>,
-}
-
-/// The record of all applied commands. All hosts of a run share it.
-#[derive(Clone, Debug, Default)]
-pub(super) struct History(Arc<Mutex<Commands>>);
-
-impl History {
-    fn with<T>(&self, use_it: impl FnOnce(&mut Commands) -> T) -> T {
-        use_it(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Returns the result of the command with the given number, or `None` if it was not applied.
-    pub(super) fn result_of(&self, number: u64) -> Option<Bytes> {
-        self.with(|commands| Some(commands.results.get(&number)?.1.clone()))
-    }
-
-    /// Returns the number of commands in the log up to the given index.
-    pub(super) fn count(&self, last: LogIndex) -> u64 {
-        self.with(|commands| commands.applied.range(..=last).count() as u64)
-    }
-
-    /// Records that a host has applied a command. Panics if the command or its result differs from those of the other
-    /// hosts.
-    fn applied(&self, index: LogIndex, number: u64, result: &Bytes) {
-        self.with(|commands| {
-            let first = commands.applied.entry(index);
-            let (first, expected) = &*first.or_insert_with(|| (number, result.clone()));
-            assert_eq!(
-                *first, number,
-                "two hosts have applied different commands at {index:?}"
-            );
-            assert_eq!(
-                expected, result,
-                "two hosts have different results for the same command. {ADVICE}"
-            );
-            let first = commands.results.entry(number);
-            let (first, _) = first.or_insert_with(|| (index, result.clone()));
-            assert_eq!(*first, index, "command {number} was applied twice");
-        });
-    }
-}
-
-/// Splits a command into its number, which is in the first 8 bytes, and the command of the state machine under test.
-fn split<'a>(command: &Command<'a>) -> (u64, Command<'a>) {
-    let (number, data) = command.data.split_at(8);
-    let number = u64::from_le_bytes(number.try_into().expect("the number has 8 bytes"));
-    (number, Command::new(command.index, data))
-}
-
-/// Selects the wrapper for a state machine: [`InMemory`] for a [`StateMachine`], which keeps its state in memory, or
-/// [`Stored`] for a [`DiskStateMachine`], which keeps its state on a disk.
-pub(super) trait Kind<M> {
-    /// The wrapper around the state machine. It reports each applied command to the `History`, which all hosts share.
-    /// The first 8 bytes of a command contain its number.
-    type Observed: Machine<Output = Bytes>;
-
-    fn observe(machine: M, history: History) -> Self::Observed;
-}
-
-/// Selects the wrapper for a [`StateMachine`], which keeps its state in memory.
-pub(super) struct InMemory;
-
-/// Selects the wrapper for a [`DiskStateMachine`], which keeps its state on a disk.
-pub(super) struct Stored;
-
-/// The state machine of one host, and the history to which it reports.
-pub(super) struct Observed<M> {
-    machine: M,
-    history: History,
-}
-
-impl<M: StateMachine> Kind<M> for InMemory {
-    type Observed = Observed<M>;
-
-    fn observe(machine: M, history: History) -> Observed<M> {
-        Observed { machine, history }
-    }
-}
-
-impl<M: DiskStateMachine> Kind<M> for Stored {
-    type Observed = OnDisk<Observed<M>>;
-
-    fn observe(machine: M, history: History) -> OnDisk<Observed<M>> {
-        OnDisk(Observed { machine, history })
-    }
-}
-
-impl<M: StateMachine> StateMachine for Observed<M> {
-    type Output = Bytes;
-
-    fn apply(&mut self, command: &Command<'_>) -> Bytes {
-        let (number, command) = split(command);
-        let result = self.machine.apply(&command).into_bytes();
-        self.history.applied(command.index, number, &result);
-        result
-    }
-
-    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-        self.machine.snapshot()
-    }
-
-    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.machine.restore(from)
-    }
-}
-
-impl<M: DiskStateMachine> DiskStateMachine for Observed<M> {
-    type Output = Bytes;
-
+/// A state machine of any type.
+pub(super) trait Subject: Send + Sync {
     fn apply(
         &mut self,
         commands: &[Command<'_>],
-        finish: impl FnOnce(Vec<Bytes>) -> Bytes,
+        finish: &mut dyn FnMut(Vec<Bytes>) -> Bytes,
+    ) -> io::Result<()>;
+    fn position(&self) -> io::Result<Option<Bytes>>;
+    fn flush(&self) -> io::Result<()>;
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>>;
+    fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
+}
+
+impl<M: Machine> Subject for M {
+    fn apply(
+        &mut self,
+        commands: &[Command<'_>],
+        finish: &mut dyn FnMut(Vec<Bytes>) -> Bytes,
     ) -> io::Result<()> {
-        let (numbers, commands): (Vec<_>, Vec<_>) = commands.iter().map(split).unzip();
-        let history = &self.history;
-        self.machine.apply(&commands, |results| {
-            let results: Vec<_> = results.into_iter().map(Output::into_bytes).collect();
-            assert_eq!(
-                results.len(),
-                commands.len(),
-                "`apply` must return one result for each command"
-            );
-            for ((number, command), result) in numbers.into_iter().zip(&commands).zip(&results) {
-                history.applied(command.index, number, result);
-            }
-            finish(results)
+        self.apply_all(commands, |results| {
+            finish(results.into_iter().map(Output::into_bytes).collect())
         })
     }
 
     fn position(&self) -> io::Result<Option<Bytes>> {
-        self.machine.position()
+        self.stored_position()
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.machine.flush()
+        self.make_durable()
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-        self.machine.snapshot()
+        self.save()
     }
 
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
-        self.machine.restore(from, position)
+        self.load(from, position)
     }
 }
 
-/// Panics if two hosts have different states, although they have applied the same commands.
-pub(super) fn assert_same<M: Machine>(first: &M, other: &M) {
-    let [first, other] = [first, other].map(|machine| {
+/// The operations that fail in all state machines of a host.
+#[derive(Debug, Default)]
+pub(super) struct Breakdown {
+    /// Transactions and flushes return errors. This concerns only state machines on a disk.
+    pub(super) disk: AtomicBool,
+    /// The readers of snapshots return an error, or panic.
+    pub(super) snapshot_error: AtomicBool,
+    pub(super) snapshot_panic: AtomicBool,
+}
+
+impl Breakdown {
+    pub(super) fn end(&self) {
+        for flag in [&self.disk, &self.snapshot_error, &self.snapshot_panic] {
+            flag.store(false, Relaxed);
+        }
+    }
+
+    fn check_disk(&self, has_disk: bool) -> io::Result<()> {
+        match has_disk && self.disk.load(Relaxed) {
+            true => Err(io::Error::other("the simulated database is out of order")),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Encodes a command: its number, the command of the state machine under test, and padding.
+pub(super) fn encode(number: u64, command: &[u8], padding: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(12 + command.len() + padding);
+    bytes.put_u64_le(number);
+    bytes.put_u32_le(command.len() as u32);
+    bytes.put_slice(command);
+    bytes.put_bytes(b'.', padding);
+    bytes
+}
+
+fn decode<'a>(command: &Command<'a>) -> (u64, Command<'a>) {
+    let mut data = command.data;
+    let (number, length) = (data.get_u64_le(), data.get_u32_le() as usize);
+    (number, Command::new(command.index, &data[..length]))
+}
+
+fn with_count(count: u64, rest: &[u8]) -> Bytes {
+    [&count.to_le_bytes(), rest].concat().into()
+}
+
+/// The state machine of one group on one host. `DISK` is true if it keeps its state on a disk.
+pub(super) struct Observed<const DISK: bool> {
+    subject: Box<dyn Subject>,
+    /// The number of commands in the state.
+    pub(super) count: u64,
+    group: u64,
+    padding: u64,
+    history: History,
+    breakdown: Arc<Breakdown>,
+}
+
+impl<const DISK: bool> Observed<DISK> {
+    pub(super) fn new(
+        subject: Box<dyn Subject>,
+        group: u64,
+        padding: u64,
+        history: History,
+        breakdown: Arc<Breakdown>,
+    ) -> Self {
+        let position = subject
+            .position()
+            .expect("the state machine must return its position");
+        let count = position.map_or(0, |mut it| it.get_u64_le());
+        Self {
+            subject,
+            count,
+            group,
+            padding,
+            history,
+            breakdown,
+        }
+    }
+
+    /// Returns the snapshot of the state machine under test.
+    pub(super) fn content(&self) -> io::Result<Vec<u8>> {
         let mut content = Vec::new();
-        let snapshot = machine
-            .save()
-            .and_then(|mut it| it.read_to_end(&mut content));
-        snapshot.expect("the state machine must be able to create a snapshot");
-        content
-    });
-    assert!(
-        first == other,
-        "two hosts have applied the same commands, but their snapshots differ. {ADVICE}"
-    );
+        self.subject.snapshot()?.read_to_end(&mut content)?;
+        Ok(content)
+    }
+
+    fn check_position(&self, given: &[u8]) {
+        if DISK
+            && self
+                .subject
+                .position()
+                .is_ok_and(|it| it.as_deref() != Some(given))
+        {
+            let advice =
+                "`position` must return the position that the last transaction has received";
+            self.history.lock().violate(advice.to_owned());
+        }
+    }
+}
+
+impl<const DISK: bool> Machine for Observed<DISK> {
+    type Output = Bytes;
+
+    const HAS_DISK: bool = DISK;
+
+    fn apply_all(
+        &mut self,
+        commands: &[Command<'_>],
+        finish: impl FnOnce(Vec<Bytes>) -> Bytes,
+    ) -> io::Result<()> {
+        self.breakdown.check_disk(DISK)?;
+        let (numbers, commands): (Vec<_>, Vec<_>) = commands.iter().map(decode).unzip();
+        let (mut finish, mut position) = (Some(finish), Bytes::new());
+        let after = self.count + commands.len() as u64;
+        self.subject.apply(&commands, &mut |results| {
+            let mut facts = self.history.lock();
+            if results.len() != commands.len() {
+                facts.violate("`apply` must return one result for each command".to_owned());
+            }
+            for ((before, &number), result) in (self.count..).zip(&numbers).zip(&results) {
+                facts.applied(self.group, before, number, result);
+            }
+            position = with_count(
+                after,
+                &finish.take().map(|it| it(results)).unwrap_or_default(),
+            );
+            position.clone()
+        })?;
+        self.check_position(&position);
+        self.count = after;
+        Ok(())
+    }
+
+    fn stored_position(&self) -> io::Result<Option<Bytes>> {
+        Ok(self.subject.position()?.map(|it| it.slice(8..)))
+    }
+
+    fn make_durable(&self) -> io::Result<()> {
+        self.breakdown.check_disk(DISK)?;
+        self.subject.flush()
+    }
+
+    fn save(&self) -> io::Result<Box<dyn Read + Send>> {
+        let late = LateReader {
+            reader: self.subject.snapshot()?,
+            expected: self.content()?,
+            read: Vec::new(),
+            history: self.history.clone(),
+            breakdown: Arc::clone(&self.breakdown),
+        };
+        let head = with_count(self.count, &vec![b'.'; self.padding as usize]);
+        Ok(Box::new(Read::chain(Cursor::new(head), late)))
+    }
+
+    fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
+        self.breakdown.check_disk(DISK)?;
+        let mut head = vec![0; 8 + self.padding as usize];
+        from.read_exact(&mut head)?;
+        let count = (&head[..]).get_u64_le();
+        let position = with_count(count, position);
+        self.subject.restore(from, &position)?;
+        self.check_position(&position);
+        self.count = count;
+        self.history.lock().restores += 1;
+        Ok(())
+    }
+}
+
+/// A snapshot that the host reads after further commands. It must still contain the state at which it was taken.
+struct LateReader {
+    reader: Box<dyn Read + Send>,
+    expected: Vec<u8>,
+    read: Vec<u8>,
+    history: History,
+    breakdown: Arc<Breakdown>,
+}
+
+impl Read for LateReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.breakdown.snapshot_panic.load(Relaxed) {
+            // Unlike `panic!`, this prints nothing.
+            resume_unwind(Box::new("the simulated snapshot has panicked"));
+        }
+        if self.breakdown.snapshot_error.load(Relaxed) {
+            return Err(io::Error::other("the simulated snapshot is out of order"));
+        }
+        let length = self.reader.read(buffer)?;
+        self.read.extend_from_slice(&buffer[..length]);
+        if length == 0 && !buffer.is_empty() && self.read != self.expected {
+            self.history.lock().violate(
+                "two snapshots of the same state differ. `snapshot` must return a copy that later commands do not change, and \
+                 must not depend on the time or on the order of a new `HashMap`"
+                    .to_owned(),
+            );
+        }
+        Ok(length)
+    }
 }

@@ -1,523 +1,430 @@
-//! Simulated hosts, the messages between them, and the results that their callers must receive.
+//! The simulated world: machines with disks and clocks, and the network between them.
 //!
-//! Owns the events of a run, such as requests, crashes and lost messages, and their order. The production code of
-//! `almadia-host` decides how the hosts react to these events.
+//! The world takes the place of the runtime of `almadia-host`. It runs the shipped engine and the shipped handles, carries out
+//! their effects, and runs their jobs at random times. The submodules contain the rest:
+//!
+//! * `process` starts, drives and ends the processes of hosts.
+//! * `clients` makes calls, and checks their results.
+//! * `faults` breaks things, and `losses` destroys data as far as the cluster can bear it.
+//! * `operator` restarts hosts, opens groups and changes members. `disasters` recovers and restores whole clusters.
+//! * `healing` checks that everything heals, and `scenarios` and `promises` contain runs with a fixed course.
 
-mod disk;
+mod clients;
+mod disasters;
 mod faults;
-mod recovery;
+mod healing;
+mod losses;
+mod operator;
+mod process;
+mod promises;
+mod scenarios;
 
-use std::collections::BTreeSet;
-use std::io::Read;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use almadia::{Body, LogId, Message, NodeId, RoleKind, SnapshotStatus};
-use almadia_host::engine::formation::{ClusterId, Member, Plan, ReplicaId};
-use almadia_host::engine::members::NamesChange;
-use almadia_host::engine::pace::Liveness;
-use almadia_host::engine::pipeline::Task;
-use almadia_host::engine::replica::{Replica, ReplicaError};
-use almadia_host::log::Batch;
-use bytes::Bytes;
+use almadia_host::Replicated;
+use almadia_host::host_engine::{Features, NetEffect, NetEvent};
 
-use super::Totals;
-use super::host::{GROUP, Host, Saved, Start, Written};
-use super::observed::{History, Kind, assert_same};
+use self::disasters::Backups;
+use self::operator::{Change, Group};
+use self::process::{JobQueue, Running};
+use super::history::History;
+use super::network::{Direction, MACHINES, MILLISECOND, Network, ProcessId, SECOND, Time};
+use super::observed::{Breakdown, Observed, Subject};
+use super::totals::Totals;
 use crate::Dice;
 use crate::storage::SimDisk;
 
-/// The number of entries after which a host creates a snapshot.
-const SNAPSHOT_AFTER: u64 = 12;
-/// The number of hosts. A member has the index of its host as its name.
-const HOSTS: usize = 5;
+/// The id of the first group.
+const FIRST: u64 = 1;
+/// The limit of the logs in most runs, in bytes. The minimum of the builder would make runs much slower.
+const SMALL_LOG_BYTES: u64 = 32 << 10;
 
-fn node_id(id: usize) -> NodeId {
-    NodeId::new(id as u64).expect("a node id must not be 0")
-}
-
-fn member(at: usize) -> Member {
-    Member {
-        name: at.to_string(),
-        address: String::new(),
-    }
-}
-
-/// Returns the position of the last entry in the snapshot that the message contains. Returns `None` if the message
-/// contains no snapshot.
-const fn last_included(message: &Message) -> Option<LogId> {
-    if let Body::InstallSnapshot(snapshot) = &message.body {
-        Some(snapshot.last_included)
-    } else {
-        None
-    }
-}
-
-enum Mail {
-    Message(Message),
-    /// A snapshot message, with the content of the snapshot file.
-    Snapshot(Message, Vec<u8>),
-    Forwarded(NodeId, Vec<Bytes>),
-}
+type Handle<const DISK: bool> = Replicated<Observed<DISK>>;
 
 /// The state machine under test, and its commands.
-pub(super) struct Service<'a, M> {
-    /// Opens the state machine on the disk with this number. A state machine that keeps its state in memory starts
-    /// empty.
-    pub(super) new: &'a dyn Fn(u64) -> M,
+#[derive(Clone, Copy)]
+pub(super) struct Service<'a> {
+    /// Opens the state machine on the disk with this number. A state machine in memory starts empty.
+    pub(super) new: &'a dyn Fn(u64) -> Box<dyn Subject>,
     /// Creates a random command.
     pub(super) command: &'a dyn Fn(&mut Dice) -> Vec<u8>,
 }
 
-pub(super) struct World<'a, M, K: Kind<M>> {
-    service: Service<'a, M>,
+/// Something that happens at a given time.
+enum Happening {
+    /// A process has events, or has reached its deadline.
+    Wake(ProcessId),
+    /// The next job of a queue ends.
+    Job(ProcessId, JobQueue),
+    Deliver(Direction),
+    Resolve(ProcessId, String),
+}
+
+/// A machine, which runs at most one host.
+struct Machine<const DISK: bool> {
+    disk: SimDisk,
+    /// The number of the directory on the disk. It changes when the directory is deleted.
+    directory: u64,
+    running: Option<Running<DISK>>,
+    /// The time at which the operator starts the host. `None` if the machine is not used.
+    starts_at: Option<Time>,
+    /// Whether the host may form the cluster with an empty directory. Otherwise it only joins.
+    may_form: bool,
+    /// The name in the settings of the host, if it is not that of the machine.
+    alias: Option<&'static str>,
+    socket: SocketAddr,
+    features: Features,
+    /// The speed of the clock, in thousandths of the true speed.
+    clock_speed: u64,
+    /// The times until which the process is paused, the disk hangs, is full or fails, and state machines are slow or fail.
+    paused_until: Time,
+    hangs_until: Time,
+    full_until: Time,
+    fails_until: Time,
+    slow_until: Time,
+    broken_until: Time,
+    breakdown: Arc<Breakdown>,
+    /// Whether the world has damaged the directory, so that the host may refuse it.
+    is_damaged: bool,
+    /// Whether the directory is an old copy.
+    is_old_copy: bool,
+}
+
+/// The properties of one run.
+struct Climate {
+    /// The machines in the list of the cluster.
+    listed: usize,
+    has_names: bool,
+    has_leases: bool,
+    /// The limit of the logs, or `None` for the minimum of the builder.
+    max_log_bytes: Option<u64>,
+    snapshot_padding: u64,
+    /// The longest usual time of a job.
+    job_time: Time,
+    /// Whether all hosts have always had the features of this release.
+    is_upgraded: bool,
+}
+
+pub(super) struct World<'a, const DISK: bool> {
+    service: Service<'a>,
     history: History,
     dice: Dice,
-    /// The number of directories that were created in this run.
-    directories: u64,
-    /// Whether the Raft groups receive fewer ticks while they are idle.
-    rests: bool,
-    alive: Liveness,
-    hosts: Vec<Host<K::Observed>>,
-    plan: Plan,
-    starts: u32,
-    replicas: usize,
-    /// The names of the members after the last requested change.
-    wanted: BTreeSet<String>,
-    /// The minimum number of members after a random membership change. If it is less than three, no random event
-    /// deletes the directory of a member. In a cluster with one or two members, this would remove the majority.
-    min_members: usize,
-    mail: Vec<Mail>,
-    /// The highest number of commands that any host has applied.
-    longest: u64,
-    /// The number of writes that callers have requested.
-    written: u64,
+    climate: Climate,
+    /// The instant that stands for the time 0.
+    epoch: Instant,
+    now: Time,
+    agenda: BTreeMap<(Time, u64), Happening>,
+    /// The source of the numbers of happenings, runs, directories and writes.
+    counter: u64,
+    machines: Vec<Machine<DISK>>,
+    network: Network,
+    /// The time until which DNS is slow, and whether its lookups then fail.
+    dns_fault: (Time, bool),
+    /// The lookups that have not ended yet.
+    lookups: BTreeSet<(ProcessId, String)>,
+    /// The events for the process that prepares a directory, while there is one.
+    tool: Option<(ProcessId, Vec<NetEvent>)>,
+    /// The number of each disk of a state machine, by its directory and its group.
+    machine_disks: BTreeMap<(u64, u64), u64>,
+    cluster: Option<u64>,
+    /// The machines that the operator wants as members.
+    members: BTreeSet<usize>,
+    change: Option<Change>,
+    groups: BTreeMap<u64, Group>,
+    deleted: BTreeSet<u64>,
+    backups: Backups,
+    /// The time since which all members have been voters in all groups.
+    whole_since: Option<Time>,
+    /// A machine, an earlier copy of its disk, and the number of the run before which the copy was taken.
+    old_copy: Option<(usize, SimDisk, u64)>,
+    /// The writes that have returned an error that promises that they are never applied, by their groups.
+    refused: Vec<(u64, u64)>,
+    largest_command: u64,
+    /// Whether processes crash in the middle of jobs.
+    is_stormy: bool,
+    /// Whether closed groups stay closed for their whole time.
+    is_patient: bool,
+    next_look: Time,
+    pub(super) events: Vec<String>,
     pub(super) totals: Totals,
 }
 
-impl<'a, M, K: Kind<M>> World<'a, M, K> {
-    /// Starts all hosts. The first `members` hosts are the members of the cluster.
-    pub(super) fn new(seed: u64, members: usize, service: Service<'a, M>) -> Self {
-        let first = (0..members).map(|at| (ReplicaId(at as u64 + 1), member(at)));
-        let plan = Plan {
-            cluster: ClusterId(1),
-            members: first.collect(),
+impl<'a, const DISK: bool> World<'a, DISK> {
+    /// Creates a world in which the first `members` machines are about to form a cluster.
+    pub(super) fn new(seed: u64, members: usize, service: Service<'a>) -> Self {
+        let mut dice = Dice::new(seed);
+        let climate = Climate {
+            listed: members,
+            has_names: dice.chance(500),
+            has_leases: dice.chance(250),
+            max_log_bytes: (!dice.chance(10)).then_some(SMALL_LOG_BYTES),
+            snapshot_padding: [0, 3 << 10, 40 << 10][dice.position(3)],
+            job_time: [MILLISECOND, 5 * MILLISECOND, 30 * MILLISECOND][dice.position(3)],
+            is_upgraded: true,
         };
-        let mut world = Self {
+        let machines = (0..MACHINES).map(|at| Machine::new(at, at < members, 980 + dice.below(41)));
+        let machines = machines.collect();
+        let mut network = Network::default();
+        network.latency = [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)];
+        let mut totals = Totals::default();
+        totals.lease_runs = climate.has_leases.into();
+        Self {
             service,
             history: History::default(),
-            dice: Dice::new(seed),
-            directories: 0,
-            rests: seed % 3 == 0,
-            alive: Liveness::default(),
-            hosts: Vec::new(),
-            plan,
-            starts: 1,
-            replicas: HOSTS,
-            wanted: (0..members).map(|at| at.to_string()).collect(),
-            min_members: if seed % 4 == 0 { 1 } else { members },
-            mail: Vec::new(),
-            longest: 0,
-            written: 0,
-            totals: Totals::default(),
-        };
-        for id in 1..=HOSTS {
-            let host = world.start_anew(node_id(id));
-            world.hosts.push(host);
-        }
-        world
-    }
-
-    /// Starts a host with an empty directory.
-    fn start_anew(&mut self, id: NodeId) -> Host<K::Observed> {
-        self.directories += 1;
-        self.start(id, self.directories, SimDisk::default())
-    }
-
-    /// Starts a host with the data on the given disk.
-    fn start(&self, id: NodeId, directory: u64, disk: SimDisk) -> Host<K::Observed> {
-        let host = self.try_start(id, directory, disk);
-        host.expect("a host must start after a crash")
-    }
-
-    /// Starts a host with the data on a disk that may be damaged. Returns an error if the host detects the damage.
-    fn try_start(
-        &self,
-        id: NodeId,
-        directory: u64,
-        disk: SimDisk,
-    ) -> Result<Host<K::Observed>, ReplicaError> {
-        let machine = K::observe((self.service.new)(directory), self.history.clone());
-        let start = Start {
-            id,
-            directory,
-            start: self.starts,
-            rests: self.rests,
-        };
-        Host::start(start, disk, &self.plan, machine)
-    }
-
-    /// Returns the number of commands that a host has applied.
-    fn count(&self, host: &Host<K::Observed>) -> u64 {
-        self.count_of(&host.replica)
-    }
-
-    fn count_of(&self, replica: &Replica<K::Observed>) -> u64 {
-        self.history.count(replica.last_applied().index)
-    }
-
-    fn position(&self, id: NodeId) -> Option<usize> {
-        self.hosts.iter().position(|host| host.id == id)
-    }
-
-    /// Returns the leader, if it has completed all membership changes that it knows.
-    fn leader(&self) -> Option<&Host<K::Observed>> {
-        let leads = |host: &&Host<K::Observed>| host.group.node().role() == RoleKind::Leader;
-        let leaders = self.hosts.iter().filter(leads);
-        let leader = leaders.max_by_key(|host| host.group.node().current_term());
-        leader.filter(|host| host.group.is_complete())
-    }
-
-    /// Returns the leader, if all membership changes that were requested in this run are complete.
-    fn settled_leader(&self) -> Option<&Host<K::Observed>> {
-        let leader = self.leader();
-        leader.filter(|host| host.replica.members().wanted == self.wanted)
-    }
-
-    /// Causes a random event on a random host.
-    pub(super) fn step(&mut self) {
-        let at = self.dice.position(HOSTS);
-        match self.dice.position(200) {
-            0 | 1 => self.crash(at, true),
-            2 => self.lose_directory(at),
-            3 => self.change_members(at),
-            4 => self.hang(at),
-            5 => self.fill_disk(at),
-            6 | 7 => self.back_up(at),
-            8..60 => self.write(at),
-            60..90 => self.read(at),
-            _ => self.tick(),
-        }
-        for _ in 0..self.dice.position(12) {
-            self.deliver(10);
+            dice,
+            climate,
+            epoch: Instant::now(),
+            now: 0,
+            agenda: BTreeMap::new(),
+            counter: MACHINES as u64,
+            machines,
+            network,
+            dns_fault: (0, false),
+            lookups: BTreeSet::new(),
+            tool: None,
+            machine_disks: BTreeMap::new(),
+            cluster: None,
+            members: (0..members).collect(),
+            change: None,
+            groups: BTreeMap::new(),
+            deleted: BTreeSet::new(),
+            backups: Backups::default(),
+            whole_since: None,
+            old_copy: None,
+            refused: Vec::new(),
+            largest_command: 0,
+            is_stormy: false,
+            is_patient: false,
+            next_look: 0,
+            events: Vec::new(),
+            totals,
         }
     }
 
-    /// Ends the faults, and checks that all callers receive their results. Then compares the states of all members.
-    pub(super) fn recover(&mut self) {
-        for host in &mut self.hosts {
-            host.full_until = 0;
+    /// Makes a whole run: faults under load, and then a time without either. Sometimes the cluster is then lost and replaced.
+    pub(super) fn run(&mut self) {
+        if self.dice.chance(150) {
+            self.begin_with_older_release();
         }
-        for _ in 0..5000 {
-            self.tick_without_loss();
-            let is_idle = |host: &Host<K::Observed>| {
-                let is_served = host.unfinished.is_empty() && host.reads.is_empty();
-                // A host that is not a member answers its callers only after it has become a member.
-                !host.group.is_member() || is_served && host.changes.is_empty()
-            };
-            if self.hosts.iter().all(is_idle) && self.leader().is_some() {
-                return self.compare();
+        if self.dice.chance(700) {
+            self.begin_calmly();
+        }
+        self.storm(6 * SECOND);
+        self.heal();
+        match self.dice.below(10) {
+            0 | 1 => self.lose_majority(),
+            2 => self.restore_backups(),
+            _ => return,
+        }
+        self.storm(2 * SECOND);
+        self.heal();
+    }
+
+    /// Lets the cluster form without faults, and gives it some data. Losses and changes of the members are then possible at once.
+    fn begin_calmly(&mut self) {
+        (0..self.dice.below(3)).for_each(|_| self.create_group());
+        for _ in 0..30 {
+            self.pass(SECOND / 20);
+            self.call_something();
+        }
+    }
+
+    fn storm(&mut self, duration: Time) {
+        (self.is_stormy, self.is_patient) = (true, true);
+        let end = self.now + duration;
+        // Few faults let the operator complete changes, and many faults overlap.
+        let fault_chance = [25, 60, 150][self.dice.position(3)];
+        while self.now < end {
+            let pause = self.dice.below(100 * MILLISECOND);
+            self.pass(pause);
+            self.call_something();
+            if self.dice.chance(fault_chance) {
+                self.break_something();
             }
-        }
-        panic!(
-            "some callers never receive their results, or some members are missing: {:#?}",
-            self.describe()
-        );
-    }
-
-    /// Describes the hosts for the error message of a failed run.
-    fn describe(&self) -> Vec<String> {
-        let describe = |host: &Host<K::Observed>| {
-            let node = host.group.node();
-            let progress = node.status().progress.into_iter();
-            let progress: Vec<_> = progress.map(|(id, it)| (id, it.match_index())).collect();
-            format!(
-                "host {} is {:?} in term {} of {:?}; wanted {:?}; log {:?}, commit {:?}, progress {progress:?}; {} writes and \
-                 {} reads wait",
-                host.id,
-                node.role(),
-                node.current_term().0,
-                node.membership().to_conf_state(),
-                host.replica.members().wanted,
-                node.last_log(),
-                node.commit_index(),
-                host.unfinished.len(),
-                host.reads.len(),
-            )
-        };
-        self.hosts.iter().map(describe).collect()
-    }
-
-    /// Requests a random membership change: adds a member, removes a member, or replaces a member.
-    fn change_members(&mut self, at: usize) {
-        let Some(leader) = self.settled_leader() else {
-            return;
-        };
-        let mut wanted = leader.replica.members().wanted.clone();
-        let name = self.dice.position(HOSTS).to_string();
-        let other = self.dice.position(HOSTS).to_string();
-        let mut change = NamesChange::default();
-        if wanted.insert(name.clone()) {
-            change.add = Some(name.clone());
-        }
-        if other != name && wanted.len() > self.min_members && wanted.remove(&other) {
-            change.remove = Some(other);
-        }
-        self.wanted = wanted;
-        self.request(at, &change);
-    }
-
-    fn request(&mut self, at: usize, change: &NamesChange) {
-        self.totals.changed += 1;
-        let host = &mut self.hosts[at];
-        let number = host.group.change_names(change);
-        host.changes
-            .insert(number.expect("the host accepts another request"));
-        self.work(at);
-    }
-
-    /// Advances all clocks by one tick, and delivers all messages immediately. No message is lost.
-    pub(super) fn tick_without_loss(&mut self) {
-        self.tick();
-        while !self.mail.is_empty() {
-            self.deliver(0);
-        }
-    }
-
-    /// Advances the time until there is a leader, and returns the id of the leader.
-    pub(super) fn elect(&mut self) -> NodeId {
-        for _ in 0..1000 {
-            self.tick_without_loss();
-            if let Some(leader) = self.leader() {
-                return leader.id;
+            if self.dice.chance(40) {
+                self.operate();
             }
-        }
-        panic!("the hosts have not elected a leader");
-    }
-
-    /// Returns the id of the leader, if the leader is not the host `than`.
-    pub(super) fn other_leader(&self, than: NodeId) -> Option<NodeId> {
-        self.leader().map(|host| host.id).filter(|&id| id != than)
-    }
-
-    fn write(&mut self, at: usize) {
-        self.written += 1;
-        let mut data = self.written.to_le_bytes().to_vec();
-        data.extend((self.service.command)(&mut self.dice));
-        let host = &mut self.hosts[at];
-        let number = host
-            .group
-            .write(&data)
-            .expect("the host accepts another request");
-        host.unfinished.insert(number, self.written);
-        self.work(at);
-    }
-
-    fn read(&mut self, at: usize) {
-        let must_see = self.longest;
-        let host = &mut self.hosts[at];
-        let number = host.group.read();
-        host.reads.insert(number, must_see);
-        self.work(at);
-    }
-
-    fn tick(&mut self) {
-        self.alive.tick();
-        for host in &self.hosts {
-            self.alive.heard(host.id);
-            self.alive.set_full(host.id, host.group.is_disk_full());
-        }
-        for at in 0..HOSTS {
-            self.hosts[at].look_for_room();
-            if self.hosts[at].group.asks_for_admission() {
-                let id = ReplicaId(self.hosts[at].id.get());
-                let mut hosts = self.hosts.iter_mut();
-                if hosts.any(|host| host.group.candidate(id, member(at))) {
-                    let host = &mut self.hosts[at];
-                    host.group.removed();
-                    host.unfinished.clear();
-                    host.changes.clear();
-                    host.reads.clear();
+            if self.whole_since.is_some() {
+                match self.dice.below(20) {
+                    0 | 1 => self.lose_something(),
+                    2 => self.begin_random_change(),
+                    _ => {}
                 }
             }
-            self.hosts[at].group.tick(1, &self.alive).unwrap();
-            self.work(at);
-            for _ in 0..self.dice.position(4) {
-                self.write_log(at);
+        }
+    }
+
+    const fn next_number(&mut self) -> u64 {
+        self.counter += 1;
+        self.counter
+    }
+
+    /// Records an event for the report of a failed run.
+    fn note(&mut self, event: impl std::fmt::Display) {
+        self.events.push(format!(
+            "{:8.3} s  {event}",
+            self.now as f64 / SECOND as f64
+        ));
+    }
+
+    fn schedule(&mut self, time: Time, happening: Happening) {
+        let number = self.next_number();
+        self.agenda.insert((time.max(self.now), number), happening);
+    }
+
+    /// Returns what the clock of a machine shows.
+    fn clock(&self, machine: usize) -> Instant {
+        self.epoch + Duration::from_micros(self.now * self.machines[machine].clock_speed / 1000)
+    }
+
+    /// Returns the first time at which the clock of a machine shows at least `instant`.
+    fn time_of(&self, machine: usize, instant: Instant) -> Time {
+        let shown = instant.duration_since(self.epoch).as_nanos().div_ceil(1000) as u64;
+        (shown * 1000).div_ceil(self.machines[machine].clock_speed)
+    }
+
+    /// Lets this time pass.
+    fn pass(&mut self, duration: Time) {
+        let end = self.now + duration;
+        while self.step(end) {}
+    }
+
+    /// Lets the next thing happen, unless this is after the time `end`. Returns false if the world has reached `end`.
+    fn step(&mut self, end: Time) -> bool {
+        let until = end.min(self.next_look);
+        match self.agenda.first_entry().filter(|it| it.key().0 <= until) {
+            Some(next) => {
+                let ((time, _), happening) = next.remove_entry();
+                self.now = time;
+                self.happen(happening);
             }
-            for _ in 0..self.dice.position(4) {
-                self.perform(at);
+            None if until == self.next_look => {
+                self.now = self.now.max(until);
+                self.next_look = self.now + 250 * MILLISECOND;
+                self.look();
             }
-            if self.dice.chance(50) {
-                self.compact(at);
+            None => {
+                self.now = self.now.max(end);
+                return false;
+            }
+        }
+        self.settle_network();
+        true
+    }
+
+    fn happen(&mut self, happening: Happening) {
+        match happening {
+            Happening::Wake(process) => self.wake(process),
+            Happening::Job(process, queue) => self.run_job(process, queue),
+            Happening::Deliver(direction) => {
+                self.network.deliver(self.now, direction, &mut self.dice)
+            }
+            Happening::Resolve(process, address) => {
+                self.lookups.remove(&(process, address.clone()));
+                let at = (0..MACHINES).find(|&at| self.address(at) == address);
+                let found = at.filter(|_| self.now >= self.dns_fault.0 || !self.dns_fault.1);
+                let sockets = found
+                    .map(|at| vec![self.machines[at].socket])
+                    .ok_or("no such name".to_owned());
+                self.network
+                    .events
+                    .push((process, NetEvent::Resolved(address, sockets)));
             }
         }
     }
 
-    /// Delivers or loses a random message. `lost_of_hundred` is the probability of a loss in percent.
-    fn deliver(&mut self, lost_of_hundred: usize) {
-        if self.mail.is_empty() {
-            return;
+    /// Schedules the new deliveries of the network, and passes its events to the processes.
+    fn settle_network(&mut self) {
+        while let Some((time, direction)) = self.network.due.pop() {
+            self.schedule(time, Happening::Deliver(direction));
         }
-        let at = self.dice.position(self.mail.len());
-        let mail = self.mail.swap_remove(at);
-        let is_lost = self.dice.position(100) < lost_of_hundred;
-        if let Mail::Snapshot(Message { from, to, .. }, _) = &mail {
-            let status = match is_lost {
-                true => SnapshotStatus::Failed,
-                false => SnapshotStatus::Delivered,
-            };
-            let (from, to) = (self.position(*from), *to);
-            if let Some(from) = from {
-                self.hosts[from].group.snapshot_sent(to, status);
+        for (process, event) in std::mem::take(&mut self.network.events) {
+            match &mut self.tool {
+                Some((tool, events)) if *tool == process => events.push(event),
+                Some(_) | None => self.receive(process, event),
             }
-        }
-        if is_lost {
-            return;
-        }
-        let to = match &mail {
-            Mail::Message(message) | Mail::Snapshot(message, _) => message.to,
-            Mail::Forwarded(to, _) => *to,
-        };
-        // The receiver may no longer exist, because its directory was deleted.
-        let Some(at) = self.position(to) else {
-            return;
-        };
-        match mail {
-            Mail::Message(message) => self.hosts[at].group.step(message).unwrap(),
-            Mail::Snapshot(message, content) => {
-                return self.receive_snapshot(at, message, &content);
-            }
-            Mail::Forwarded(_, commands) => self.hosts[at].group.propose(commands),
-        }
-        self.work(at);
-    }
-
-    fn send(&mut self, from: usize, message: Message) {
-        let mail = match last_included(&message) {
-            Some(id) => {
-                let mut content = Vec::new();
-                let file = self.hosts[from].snapshots.read(GROUP, id);
-                file.unwrap().read_to_end(&mut content).unwrap();
-                Mail::Snapshot(message, content)
-            }
-            None => Mail::Message(message),
-        };
-        self.mail.push(mail);
-    }
-
-    /// Collects the output of the host. Its disk and its state machine process this output later.
-    fn work(&mut self, at: usize) {
-        let host = &mut self.hosts[at];
-        let mut batch = Batch::default();
-        let work = host.group.work(&mut batch).unwrap();
-        match work.written {
-            Some(number) => host.writes.push_back((batch, Written::Ready(number))),
-            None => assert!(batch.is_empty(), "a batch without a number must be empty"),
-        }
-        host.tasks.extend(work.tasks);
-        let count = self.history.count(host.replica.last_applied().index);
-        for read in work.reads {
-            let must_see = host
-                .reads
-                .remove(&read)
-                .expect("each read must have one result");
-            assert!(count >= must_see, "a read returned an old state");
-            self.totals.reads += 1;
-        }
-        for (leader, commands) in work.forwarded {
-            self.mail.push(Mail::Forwarded(leader, commands));
-        }
-        for message in work.messages {
-            self.send(at, message);
-        }
-        if work.wants_snapshot {
-            self.save(at);
         }
     }
 
-    /// Lets the state machine of a host do its next task.
-    fn perform(&mut self, at: usize) {
-        let host = &mut self.hosts[at];
-        let Some(task) = host.tasks.pop_front() else {
-            return;
-        };
-        let before = self.history.count(host.replica.last_applied().index);
-        let mut writes = Vec::new();
-        let mut report = |write| writes.push(write);
-        let files = (GROUP, &host.snapshots);
-        let mut performed = host.replica.perform(&task, files, &mut report);
-        while matches!(performed, Err(ReplicaError::Disk(_))) {
-            performed = match &task {
-                Task::Apply(_) => host.replica.complete(&mut report),
-                Task::Restore(_) => host.replica.perform(&task, files, &mut report),
-            };
-        }
-        performed.unwrap();
-        self.follow(at, &task);
-        let host = &mut self.hosts[at];
-        let index = host.replica.last_applied().index;
-        let after = self.history.count(index);
-        match task {
-            Task::Apply(_) => self.totals.repeated += writes.len() as u64 - (after - before),
-            Task::Restore(snapshot) => {
-                let id = snapshot.last_included;
-                host.snapshots.remove_older(GROUP, id).unwrap();
-                self.totals.snapshots += 1;
+    fn carry_out(&mut self, process: ProcessId, effect: NetEffect) {
+        match effect {
+            NetEffect::Resolve(address) => {
+                assert!(
+                    self.lookups.insert((process, address.clone())),
+                    "a host collects lookups of {address}"
+                );
+                let delay = if self.now < self.dns_fault.0 {
+                    5 * SECOND
+                } else {
+                    MILLISECOND
+                };
+                self.schedule(self.now + delay, Happening::Resolve(process, address));
             }
-        }
-        self.longest = self.longest.max(after);
-        let members = Arc::clone(host.replica.members());
-        host.group.set_members(&members);
-        for (number, result) in host.group.applied(index, writes, &members).unwrap() {
-            if host.changes.remove(&number) {
-                continue;
+            NetEffect::Connect(id, _, sockets) => {
+                // An address that no machine has swallows the connection.
+                if let Some(to) = self
+                    .machines
+                    .iter()
+                    .position(|it| sockets.first() == Some(&it.socket))
+                {
+                    self.network.connect(self.now, process, id, to);
+                }
             }
-            let written = host.unfinished.remove(&number);
-            let written = written.expect("each write must have one result");
-            assert!(result.is_some(), "a waiting caller must receive the result");
-            assert_eq!(
-                result,
-                self.history.result_of(written),
-                "a caller received a wrong result"
-            );
-        }
-        let log_start = host.log.group(GROUP).first_index();
-        if index.0 >= log_start.0 + SNAPSHOT_AFTER {
-            match host.replica.flush().unwrap() {
-                Some(position) => host.saved.push_back(Saved::OnDisk(position)),
-                None => self.save(at),
+            NetEffect::Send(id, bytes, receipt) => {
+                self.network.send(self.now, (process, id), bytes, receipt)
             }
-        }
-        self.work(at);
-    }
-
-    /// Checks that all members have applied the same commands, and have the same state.
-    fn compare(&mut self) {
-        for _ in 0..5000 {
-            if self.members().is_some() {
-                break;
-            }
-            self.tick_without_loss();
-        }
-        let Some(members) = self.members() else {
-            panic!("a member has not caught up: {:#?}", self.describe());
-        };
-        for other in &members[1..] {
-            assert_same(members[0], other);
+            NetEffect::Read(id, is_reading) => self.network.set_reading((process, id), is_reading),
+            NetEffect::Close(id) => self.network.close(self.now, (process, id), false),
+            NetEffect::ReloadCertificates => self
+                .network
+                .events
+                .push((process, NetEvent::Certificates(Ok(())))),
         }
     }
 
-    /// Returns the state machines of all members. Returns `None` if there is no leader, or if a member has not
-    /// applied all commands yet. Membership changes do not count as commands, so a member can still lack the latest
-    /// change.
-    fn members(&self) -> Option<Vec<&K::Observed>> {
-        let wanted = &self.leader()?.replica.members().wanted;
-        let hosts = wanted
-            .iter()
-            .filter_map(|name| self.hosts.get(name.parse::<usize>().ok()?));
-        let hosts: Vec<_> = hosts.collect();
-        let are_complete = hosts.iter().all(|it| self.count(it) == self.longest);
-        let machines = hosts.iter().map(|host| host.replica.machine());
-        (are_complete && !hosts.is_empty()).then(|| machines.collect())
+    /// Returns the address under which the other hosts know a machine.
+    fn address(&self, machine: usize) -> String {
+        match self.climate.has_names {
+            true => format!("{}.invalid:7000", name(machine)),
+            false => self.machines[machine].socket.to_string(),
+        }
+    }
+}
+
+/// Returns the name of the member on a machine.
+fn name(machine: usize) -> String {
+    ["a", "b", "c", "d", "e"][machine].to_owned()
+}
+
+impl<const DISK: bool> Machine<DISK> {
+    fn new(at: usize, is_member: bool, clock_speed: u64) -> Self {
+        Self {
+            disk: SimDisk::default(),
+            directory: at as u64,
+            running: None,
+            starts_at: is_member.then_some(0),
+            may_form: is_member,
+            alias: None,
+            socket: SocketAddr::from(([127, 0, 0, at as u8 + 1], 7000)),
+            features: Features::ALL,
+            clock_speed,
+            paused_until: 0,
+            hangs_until: 0,
+            full_until: 0,
+            fails_until: 0,
+            slow_until: 0,
+            broken_until: 0,
+            breakdown: Arc::default(),
+            is_damaged: false,
+            is_old_copy: false,
+        }
+    }
+
+    /// Returns the first time at which neither the disk nor a state machine returns errors.
+    fn works_from(&self) -> Time {
+        self.full_until.max(self.fails_until).max(self.broken_until)
     }
 }

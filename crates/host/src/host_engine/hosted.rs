@@ -359,6 +359,9 @@ impl Hosted {
             .is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
         let is_unfit = self.apply_failure.is_some() || self.read_failure.is_some() || cannot_save;
         self.group.set_unfit(is_unfit || self.is_machine_hanging());
+        if self.apply_failure.is_some() || self.is_machine_hanging() {
+            self.group.follow_without_machine(self.handed);
+        }
     }
 
     pub(super) fn note_read_failure(&mut self) {

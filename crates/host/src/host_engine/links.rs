@@ -480,18 +480,15 @@ impl Links {
 
     fn sent(&mut self, link: Link) {
         match self.roles.get(&link) {
-            Some(&Role::Lane(peer, kind)) if self.connections.backlog(link) == 0 => {
-                self.regain(peer, kind)
+            Some(&Role::Lane(peer, kind)) => {
+                self.lane(peer, kind).drained = self.connections.now;
+                if self.connections.backlog(link) == 0 {
+                    self.regain(peer, kind);
+                }
             }
             Some(Role::Sending(_)) => self.sending.sent(link, &self.connections),
             Some(Role::Comparing) => self.comparing.sent(link, &mut self.connections),
-            Some(
-                Role::Lane(..)
-                | Role::Greeting(_)
-                | Role::Fetching(..)
-                | Role::Inbound(_)
-                | Role::Receiving,
-            )
+            Some(Role::Greeting(_) | Role::Fetching(..) | Role::Inbound(_) | Role::Receiving)
             | None => {}
         }
     }

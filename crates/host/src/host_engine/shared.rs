@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use almadia::{LogIndex, Snapshot};
+use bytes::Bytes;
 
 use super::opening::Opening;
 use crate::error::OpenError;
@@ -55,6 +56,8 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn flush(&self) -> io::Result<Option<Snapshot>>;
     /// Returns a copy of the state.
     fn copy(&self) -> io::Result<StateCopy>;
+    /// Returns the first voters of another group, if this state lists it and is not being changed.
+    fn first_voters(&self, group: GroupId) -> Option<Bytes>;
     /// Drops the state machine, so that the user can open its data again.
     fn release(&self);
 }
@@ -134,7 +137,16 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> 
 
 fn copy_of<M: Machine>(slot: &Slot<M>) -> io::Result<StateCopy> {
     let (snapshot, content) = slot.get().ok_or_else(stopped)?.snapshot()?;
-    Ok((snapshot, Box::new(content)))
+    Ok((snapshot, Box::new(Guarded(content))))
+}
+
+/// A reader of a state machine, whose panic becomes an error.
+struct Guarded<R>(R);
+
+impl<R: Read> Read for Guarded<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        guarded(|| self.0.read(buffer))
+    }
 }
 
 impl<M: Machine> SharedReplica<M> {
@@ -149,6 +161,11 @@ impl<M: Machine> SharedReplica<M> {
     /// Calls `read` with the state machine, after waiting for a change in progress. Returns `None` if the group has stopped.
     pub(crate) fn read<R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
         self.0.read().get().map(|replica| read(replica.machine()))
+    }
+
+    /// Returns the number of entries that were not applied, because they repeat an earlier request.
+    pub fn repeated_writes(&self) -> u64 {
+        self.0.read().get().map_or(0, Replica::repeated)
     }
 
     /// Like [`read`](Self::read), but does not block the thread.
@@ -215,6 +232,10 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
 
     fn copy(&self) -> io::Result<StateCopy> {
         guarded(|| copy_of(&self.0.read()))
+    }
+
+    fn first_voters(&self, group: GroupId) -> Option<Bytes> {
+        self.0.try_read()?.get()?.first_voters_of(group)
     }
 
     fn release(&self) {

@@ -276,6 +276,11 @@ impl Frame {
         }
     }
 
+    /// Returns whether only a host with [`Features::SUPERVISION`] knows this frame.
+    pub(super) const fn needs_supervision(&self) -> bool {
+        matches!(self, Self::Ping | Self::Unfit(_) | Self::Alive(Life { is_unfit: true, .. }))
+    }
+
     /// Decodes a frame that arrives on a connection of the replica `sender`. Refuses a Raft message that names another sender.
     pub(super) fn decode_from(content: Bytes, sender: NodeId) -> Result<Self, Malformed> {
         let mut frame = Self::decode(content)?;

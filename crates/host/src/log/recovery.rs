@@ -68,8 +68,14 @@ impl<F: Files> Log<F> {
         log.check_for_gaps()?;
         log.find_reserve().map_err(io_error(0))?;
         log.reserve();
+        let is_recorded = log
+            .end
+            .extent
+            .is_some_and(|it| it.last_write == log.next_sequence - 1);
         // On a full disk, the log has to continue in its last file.
-        if let Some(last) = last.filter(|last| last.may_be_lost || log.is_disk_full()) {
+        if let Some(last) =
+            last.filter(|last| last.may_be_lost && !is_recorded || log.is_disk_full())
+        {
             log.repeat(&last)?;
         }
         log.note_last_write();

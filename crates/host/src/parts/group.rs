@@ -436,7 +436,7 @@ impl<F: Files> Group<F> {
         writes: Vec<Applied>,
         members: &Arc<Members>,
     ) -> Result<Vec<(u64, Option<Bytes>)>, AcknowledgeError> {
-        self.node.applied(index)?;
+        self.node.applied(index.max(self.node.last_applied()))?;
         self.applied = self.applied.max(index);
         self.past = Arc::clone(members);
         let now = self.now;

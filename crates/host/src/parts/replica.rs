@@ -119,6 +119,8 @@ pub struct Replica<M> {
     former_clusters: Vec<u64>,
     /// The last entry that the position on the disk of the state machine includes.
     stored: LogId,
+    /// The number of entries whose request an earlier entry had already contained.
+    repeated: u64,
 }
 
 /// A request from a committed log entry. Its outcome was not reported to the caller yet.
@@ -148,6 +150,7 @@ impl<M: Machine> Replica<M> {
             owner: None,
             former_clusters: Vec::new(),
             stored: LogId::ZERO,
+            repeated: 0,
         }
     }
 
@@ -226,6 +229,15 @@ impl<M: Machine> Replica<M> {
     /// Returns the ids of the other groups that the cluster has created.
     pub fn groups(&self) -> impl Iterator<Item = u64> {
         self.state.groups.keys().copied()
+    }
+
+    /// Returns the result that a request to create this group would have, if the group exists.
+    pub(crate) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
+        self.state.first_voters(group)
+    }
+
+    pub(crate) const fn repeated(&self) -> u64 {
+        self.repeated
     }
 
     /// Returns the ids of the groups that the cluster has deleted.
@@ -321,7 +333,9 @@ impl<M: Machine> Replica<M> {
                 let command = Decoded::of(data.clone());
                 let command = command.ok_or(ReplicaError::UnknownCommand(entry.id))?;
                 let id = command.id;
-                let outcome = match self.state.requests.admit(id, command.oldest) {
+                let admission = self.state.requests.admit(id, command.oldest);
+                self.repeated += u64::from(admission != Admission::New);
+                let outcome = match admission {
                     Admission::New => self.request(id, entry.id.index, command.content),
                     Admission::Pending => Outcome::Repeated,
                     Admission::Applied(result) => Outcome::Known(Some(result)),

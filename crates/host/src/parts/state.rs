@@ -72,17 +72,16 @@ impl From<io::Error> for StateError {
 impl State {
     /// Creates a group unless it exists, and returns its first voters. A deleted group has none.
     pub(super) fn create_group(&mut self, group: GroupId) -> Bytes {
-        if self.extras.deleted.contains(&group.0) {
-            return Bytes::new();
-        }
-        let voters = self.groups.entry(group.0).or_insert_with(|| {
+        if !self.extras.deleted.contains(&group.0) && !self.groups.contains_key(&group.0) {
+            self.groups.insert(group.0, self.replicas.voters.clone());
             self.group_changes += 1;
-            self.replicas.voters.clone()
-        });
-        voters
-            .iter()
-            .flat_map(|id| id.get().to_le_bytes())
-            .collect()
+        }
+        self.first_voters(group).unwrap_or_default()
+    }
+
+    pub(super) fn first_voters(&self, group: GroupId) -> Option<Bytes> {
+        let voters = self.groups.get(&group.0)?.iter();
+        Some(voters.flat_map(|id| id.get().to_le_bytes()).collect())
     }
 
     /// Deletes a group. Returns false if the cluster never had this group.

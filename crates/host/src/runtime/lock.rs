@@ -73,7 +73,7 @@ impl<T> StateLock<T> {
         }
     }
 
-    fn try_read(&self) -> Option<RwLockReadGuard<'_, T>> {
+    pub(crate) fn try_read(&self) -> Option<RwLockReadGuard<'_, T>> {
         match self.is_held_long.load(Ordering::Relaxed) {
             true => self.state.try_read_recursive(),
             false => self.state.try_read(),

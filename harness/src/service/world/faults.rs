@@ -1,232 +1,273 @@
-//! The faults of simulated hosts.
-//!
-//! Owns the faults of processes and disks. The production code of `almadia-host` decides how the other
-//! hosts react.
+//! The faults that end by themselves, and that destroy no durable data.
 
-use almadia_host::engine::members::NamesChange;
-use almadia_host::engine::pipeline::Task;
-use almadia_host::engine::replica::{Replica, ReplicaError};
-use almadia_host::log::Files;
+use std::sync::atomic::Ordering::Relaxed;
 
-use super::{HOSTS, Host, World, node_id};
-use crate::service::observed::{Kind, assert_same};
-use crate::storage::{Place, SimDisk};
+use almadia_host::host_engine::Features;
 
-impl<M, K: Kind<M>> World<'_, M, K> {
-    /// Makes the disk of a host hang for a random time.
-    pub(super) fn hang(&mut self, at: usize) {
-        let host = &mut self.hosts[at];
-        host.hangs_until = host.group.now() + self.dice.below(200);
-    }
+use super::clients::Outcome;
+use super::{FIRST, World, name};
+use crate::service::network::{MACHINES, SECOND, Time};
+use crate::storage::Place;
 
-    /// Makes the disk of the host at position `at` full, and also the disks of all hosts after it. All
-    /// these disks stay full for the same random number of ticks.
-    pub(super) fn fill_disk(&mut self, at: usize) {
-        let ticks = self.dice.below(200);
-        for host in &mut self.hosts[at..] {
-            self.totals.filled += 1;
-            host.fill_disk(ticks);
+impl<const DISK: bool> World<'_, DISK> {
+    /// Lets the hosts begin without the features of this release. Each of them is upgraded at one of its later starts.
+    pub(super) fn begin_with_older_release(&mut self) {
+        self.climate.is_upgraded = false;
+        for machine in &mut self.machines {
+            machine.features = Features::NONE;
         }
     }
 
-    /// Returns whether the cluster can lose one member and still have a majority.
-    fn is_whole(&self) -> bool {
-        self.min_members > 2 && self.are_members_there()
+    /// Returns the machine that leads the first group, if there is one.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let statuses = (0..MACHINES).filter_map(|at| Some((at, self.handle(at, FIRST)?.status())));
+        statuses
+            .filter(|it| it.1.is_leader)
+            .max_by_key(|it| it.1.term)
+            .map(|it| it.0)
     }
 
-    /// Returns whether all members are running, and know the last membership change.
-    fn are_members_there(&self) -> bool {
-        self.settled_leader().is_some_and(|leader| {
-            let voters = leader.group.node().membership().voters();
-            // A host in a joint configuration may still need members that no longer exist.
-            let knows = |at: usize| !self.hosts[at].group.node().membership().is_joint();
-            let is_there = |&id| self.position(id).is_some_and(knows);
-            voters.iter().all(is_there)
-        })
+    pub(super) fn break_something(&mut self) {
+        let used: Vec<usize> = (0..MACHINES)
+            .filter(|&at| self.machines[at].starts_at.is_some())
+            .collect();
+        let at = used[self.dice.position(used.len())];
+        let at = if self.dice.chance(300) {
+            self.leader().unwrap_or(at)
+        } else {
+            at
+        };
+        let longest = if self.dice.chance(250) {
+            8 * SECOND
+        } else {
+            3 * SECOND
+        };
+        let until = self.now + self.dice.below(longest);
+        // An old copy could be restarted until it looks new.
+        let may_restart = !self.machines[at].is_old_copy;
+        let fault = match self.dice.below(21) {
+            0 | 1 if may_restart => return self.crash(at),
+            2 if may_restart => self.take_down(at, until + 3 * SECOND),
+            3 => self.leave_together(at, until),
+            4 if may_restart => self.restart_differently(at),
+            5..12 => self.break_network(at, until),
+            _ => self.break_machine(at, until),
+        };
+        self.note(format_args!(
+            "{} {fault}, until {:.3} s",
+            name(at),
+            until as f64 / SECOND as f64
+        ));
     }
 
-    /// Replaces a host by a new one with an empty directory, if the cluster can lose a member. The other
-    /// hosts must continue to work.
-    pub(super) fn lose_directory(&mut self, at: usize) {
-        if self.is_whole() {
-            self.begin_anew(at);
-        }
+    fn take_down(&mut self, at: usize, until: Time) -> &'static str {
+        self.crash(at);
+        self.machines[at].starts_at = self.machines[at].starts_at.map(|_| until);
+        self.totals.outages += 1;
+        "stays down for 3 s more"
     }
 
-    fn begin_anew(&mut self, at: usize) {
-        self.totals.replaced += 1;
-        self.replicas += 1;
-        let id = node_id(self.replicas);
-        self.hosts[at] = self.start_anew(id);
+    fn leave_together(&mut self, at: usize, until: Time) -> &'static str {
+        let other = self.dice.position(MACHINES);
+        let count = [at, other]
+            .into_iter()
+            .filter(|&it| self.shut_down(it, until))
+            .count();
+        self.totals.departures += u64::from(count > 1);
+        "shuts down, perhaps with another host"
     }
 
-    /// Damages the log of a host:
-    ///
-    /// 1. Crashes the host after its most recent write.
-    /// 2. Changes one byte of its log. This byte was already durable before that write.
-    /// 3. Restarts the host.
-    ///
-    /// If the host detects the damage, it is replaced by a new host. Otherwise it continues, and all checks
-    /// of the run must still succeed.
-    ///
-    /// Does nothing and returns false if the cluster cannot lose a member, or if there is no byte to change.
-    pub(super) fn damage(&mut self, at: usize) -> bool {
-        if !self.is_whole() {
-            return false;
-        }
-        let disk = &self.hosts[at].disk;
-        let before = disk
-            .crash(0, &[])
-            .expect("a crash is always possible")
-            .place;
-        let last = disk.crashes(&[]) - 1;
-        let after = disk
-            .crash(last, &[])
-            .expect("a crash is always possible")
-            .place;
-        let Some((name, offset, byte)) = self.choose_byte(&before) else {
+    /// Calls `shutdown` on a machine, whose host then starts again at the time `until`. Returns false if this is not possible.
+    pub(super) fn shut_down(&mut self, at: usize, until: Time) -> bool {
+        let machine = &mut self.machines[at];
+        let Some(running) = machine
+            .running
+            .as_mut()
+            .filter(|it| !it.is_leaving && !machine.is_old_copy)
+        else {
             return false;
         };
-        // The host may already have removed the file.
-        if let Ok(file) = after.open(&name) {
-            file.write_at(offset, &[byte ^ 1 << self.dice.position(8)])
-                .expect("the file contains this byte");
-        }
-        self.starts += 1;
-        // The old process must end before the files can be opened again.
-        let Host { id, directory, .. } = self.hosts.remove(at);
-        let host = self.try_start(id, directory, after);
-        let is_noticed = host.is_err();
-        let host = host.unwrap_or_else(|_| self.start_anew(id));
-        self.hosts.insert(at, host);
-        if is_noticed {
-            self.totals.damaged += 1;
-            // The operator replaces the damaged host by a new one.
-            self.begin_anew(at);
-        }
+        running.is_leaving = true;
+        machine.starts_at = machine.starts_at.map(|_| until);
+        let handle = running.first.clone();
+        self.call(at, ("shutdown", FIRST), async move {
+            handle.shutdown().await;
+            Outcome::Nothing
+        });
         true
     }
 
-    /// Chooses a random byte in the log that is not zero. Returns the name of the file, the offset of the
-    /// byte, and its value.
-    fn choose_byte(&mut self, disk: &SimDisk) -> Option<(String, u64, u8)> {
-        let mut names = Files::names(disk).expect("reads do not fail");
-        names.retain(|name| name.ends_with(".log"));
-        if names.is_empty() {
-            return None;
+    fn restart_differently(&mut self, at: usize) -> &'static str {
+        self.crash(at);
+        if !self.climate.has_names {
+            return "restarts";
         }
-        let name = names.swap_remove(self.dice.position(names.len()));
-        let file = disk.open(&name).expect("the file exists");
-        let size = file.size_bytes().expect("reads do not fail");
-        let mut bytes = vec![0; size as usize];
-        file.read_at(0, &mut bytes).expect("reads do not fail");
-        let used: Vec<usize> = (0..bytes.len()).filter(|&at| bytes[at] != 0).collect();
-        let offset = *used.get(self.dice.position(used.len().max(1)))?;
-        Some((name, offset as u64, bytes[offset]))
+        let socket = &mut self.machines[at].socket;
+        socket.set_port(socket.port() + 1);
+        self.totals.moves += 1;
+        "moves to another address"
     }
 
-    /// Crashes and restarts a host. If `is_written` is true, the crash happens after the host's most recent
-    /// write. Otherwise, it happens at a random point during or after this write.
-    pub(super) fn crash(&mut self, at: usize, is_written: bool) {
-        self.totals.restarts += 1;
-        self.starts += 1;
-        let disk = &self.hosts[at].disk;
-        let first = self.dice.position(disk.crashes(&[]));
-        let mut crashes = (first..disk.crashes(&[])).map(|number| disk.crash(number, &[]).unwrap());
-        let left = crashes.find(|crash| crash.is_after || !is_written);
-        let disk = left.expect("the last crash is after all operations").place;
-        // The old process must end before the files can be opened again.
-        let old = self.hosts.remove(at);
-        let (id, directory, full_for) = (old.id, old.directory, old.full_for());
-        drop(old);
-        let mut host = self.start(id, directory, disk);
-        host.full_until = full_for;
-        self.hosts.insert(at, host);
-    }
-
-    /// Creates a backup of a host while the cluster works, and restores it in a second state machine.
-    /// Later, `follow` compares both.
-    pub(super) fn back_up(&mut self, at: usize) {
-        let host = &self.hosts[at];
-        // A state machine that is waiting for its disk cannot create a snapshot.
-        let Ok((snapshot, content)) = host.replica.snapshot() else {
-            return;
-        };
-        self.directories += 1;
-        let machine = K::observe((self.service.new)(self.directories), self.history.clone());
-        let mut copy = Replica::new(machine);
-        match copy.restore(&snapshot, content) {
-            Ok(()) => self.hosts[at].copy = Some(copy),
-            // The disk of the new state machine is full.
-            Err(ReplicaError::Disk(_)) => {}
-            Err(error) => panic!("a host cannot read a backup: {error}"),
+    fn break_network(&mut self, at: usize, until: Time) -> &'static str {
+        let (other, kind) = (self.dice.position(MACHINES), self.dice.below(9));
+        let mut directions = self.network.directions_to(at);
+        if self.dice.chance(500) {
+            directions.retain(|_| self.dice.chance(300));
+        }
+        let (network, totals, count) =
+            (&mut self.network, &mut self.totals, directions.len() as u64);
+        match kind {
+            0 | 1 => {
+                let is_inside = |it| it == at || it == other && kind == 1;
+                for (from, to) in (0..MACHINES * MACHINES).map(|it| (it / MACHINES, it % MACHINES))
+                {
+                    if is_inside(from) != is_inside(to) {
+                        network.cut_until[from][to] = until;
+                    }
+                }
+                totals.partitions += 1;
+                "is cut off"
+            }
+            2 => {
+                network.cut_until[at][other] = until;
+                if self.dice.chance(500) {
+                    network.cut_until[other][at] = until;
+                }
+                totals.partial_partitions += 1;
+                "does not reach one other host"
+            }
+            3 => {
+                directions
+                    .into_iter()
+                    .for_each(|it| network.stall(it, until));
+                totals.stalls += count;
+                "has stalled connections"
+            }
+            4 => {
+                directions
+                    .into_iter()
+                    .for_each(|(stream, _)| network.reset(stream));
+                totals.resets += count;
+                "has its connections reset"
+            }
+            5 | 6 => {
+                for (stream, side) in directions {
+                    network.stall((stream, side), Time::MAX);
+                    network.stall((stream, 1 - side), if kind == 6 { Time::MAX } else { 0 });
+                }
+                totals.dead_connections += count;
+                "has connections that are dead for good"
+            }
+            7 => {
+                network.slow_until[at] = (8 << 10 << self.dice.below(4), until);
+                totals.slow_links += 1;
+                "has slow links"
+            }
+            _ => {
+                self.dns_fault = (until, self.dice.chance(500));
+                totals.dns_faults += u64::from(self.climate.has_names);
+                "and all other hosts have a bad DNS"
+            }
         }
     }
 
-    /// Applies the entries of `task` to the copy of the state machine that `back_up` has created. The host
-    /// itself has already applied them. Sometimes checks that the host and the copy have the same state.
-    pub(super) fn follow(&mut self, at: usize, task: &Task) {
-        let host = &mut self.hosts[at];
-        let (Some(mut copy), Task::Apply(runs)) = (host.copy.take(), task) else {
-            return;
-        };
-        let mut applied = copy.apply(runs, drop);
-        while matches!(applied, Err(ReplicaError::Disk(_))) {
-            applied = copy.complete(drop);
+    fn break_machine(&mut self, at: usize, until: Time) -> &'static str {
+        let (machine, totals) = (&mut self.machines[at], &mut self.totals);
+        match self.dice.below(8) {
+            0 | 1 => {
+                machine.paused_until = until;
+                totals.pauses += 1;
+                "is paused"
+            }
+            2 => {
+                machine.hangs_until = until;
+                totals.hanging_disks += 1;
+                "has a hanging disk"
+            }
+            3 => {
+                let last = if self.dice.chance(300) {
+                    MACHINES
+                } else {
+                    at + 1
+                };
+                (at..last).for_each(|it| self.fill_disk(it, until));
+                "has a full disk, perhaps with other hosts"
+            }
+            4 => {
+                machine.fails_until = until;
+                machine
+                    .disk
+                    .faults()
+                    .inspect(|it| it.fail_writes_after(self.dice.below(10)));
+                totals.failing_disks += 1;
+                "has a failing disk"
+            }
+            5 => {
+                machine.slow_until = until;
+                totals.slow_machines += 1;
+                "has slow state machines"
+            }
+            _ => {
+                let all = &machine.breakdown;
+                let flags = [
+                    &all.snapshot_error,
+                    &all.snapshot_panic,
+                    &all.disk,
+                    &all.disk,
+                ];
+                flags[self.dice.position(if DISK { 4 } else { 2 })].store(true, Relaxed);
+                machine.broken_until = until;
+                totals.failing_machines += 1;
+                "has failing state machines"
+            }
         }
-        applied.expect("another host has applied these entries");
-        if self.dice.chance(100) {
-            self.totals.backups += 1;
-            return assert_same(copy.machine(), host.replica.machine());
-        }
-        host.copy = Some(copy);
     }
 
-    /// Makes the disk of the leader hang forever while a write is pending.
-    pub(in crate::service) fn hang_leader(&mut self) {
-        let leader = self.leader().expect("the hosts have a leader").id;
-        let at = self.position(leader).expect("it is a host");
-        self.hosts[at].hangs_until = u64::MAX;
-        self.write(at);
+    pub(super) fn fill_disk(&mut self, at: usize, until: Time) {
+        let machine = &mut self.machines[at];
+        machine.full_until = until;
+        machine.disk.set_capacity(Some(machine.disk.used_bytes()));
+        self.totals.filled += 1;
     }
 
-    /// Makes all disks full forever, and crashes the leader. Returns whether a read is answered after the
-    /// crash.
-    pub(in crate::service) fn reads_with_full_disks(&mut self) -> bool {
-        let leader = self.elect();
-        for host in &mut self.hosts {
-            host.fill_disk(u64::MAX);
+    /// Ends the faults of the machines whose time is over.
+    pub(super) fn repair(&mut self) {
+        for machine in &self.machines {
+            if self.now >= machine.full_until {
+                machine.disk.set_capacity(None);
+            }
+            if self.now >= machine.fails_until {
+                machine.disk.faults().map(|it| it.end());
+            }
+            if self.now >= machine.broken_until {
+                machine.breakdown.end();
+            }
         }
-        (0..HOSTS).for_each(|at| self.write(at));
-        (0..100).for_each(|_| self.tick_without_loss());
-        let at = self.position(leader).expect("it is a host");
-        self.crash(at, true);
-        self.elect();
-        let before = self.totals.reads;
-        self.read(at);
-        (0..100).for_each(|_| self.tick_without_loss());
-        self.totals.reads > before
     }
 
-    /// Replaces a member. When all members of the new configuration know the change, crashes each of them.
-    /// Returns whether they still know the change after their restart.
-    pub(in crate::service) fn remembers_change(&mut self) -> bool {
-        self.elect();
-        let change = NamesChange {
-            add: Some("3".into()),
-            remove: Some("0".into()),
-        };
-        self.wanted = ["1", "2", "3"].map(String::from).into();
-        self.request(1, &change);
-        let has_writes = |host: &Host<_>| !host.writes.is_empty();
-        while !self.are_members_there() || self.hosts.iter().any(has_writes) {
-            self.tick_without_loss();
+    /// Ends all faults now. Dead connections stay dead, because the hosts have to notice them.
+    pub(super) fn end_faults(&mut self) {
+        self.note("all faults end");
+        (self.is_stormy, self.is_patient) = (false, false);
+        let now = self.now;
+        for it in &mut self.machines {
+            let ends = [
+                &mut it.paused_until,
+                &mut it.hangs_until,
+                &mut it.full_until,
+                &mut it.fails_until,
+            ];
+            for end in ends
+                .into_iter()
+                .chain([&mut it.slow_until, &mut it.broken_until])
+                .chain(&mut it.starts_at)
+            {
+                *end = now.min(*end);
+            }
         }
-        (1..=3).all(|at| {
-            self.crash(at, true);
-            self.work(at);
-            let members = self.hosts[at].group.node().membership();
-            !members.is_joint() && !members.contains(node_id(1))
-        })
+        self.network.cut_until = Default::default();
+        self.network.slow_until = Default::default();
+        self.dns_fault.0 = 0;
+        self.repair();
     }
 }

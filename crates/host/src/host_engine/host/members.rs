@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use almadia::NodeId;
+use almadia::{LogIndex, NodeId};
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver, Sender, error::TryRecvError};
 
@@ -37,6 +37,8 @@ struct Waiter {
     caller: Caller,
     /// A read of each group. Before it is answered (`None`), this host may still see the members of an earlier time.
     reads: BTreeMap<GroupId, Option<Receiver<Result<(), ReadError>>>>,
+    /// The last entry of the first group when it had completed the change. Groups that are created later have the new members.
+    completed_at: Option<LogIndex>,
     obstacle: Option<Obstacle>,
 }
 
@@ -94,7 +96,8 @@ impl Engine {
                 .chain(sent)
             {
                 if let OwnRequest::Create(group) = request {
-                    self.created(group, None);
+                    // A group may still need a removed host, to remove it too.
+                    self.created(group, self.first_replica.first_voters(group));
                 }
             }
             return;
@@ -132,6 +135,7 @@ impl Engine {
                         change,
                         caller,
                         reads: BTreeMap::new(),
+                        completed_at: None,
                         obstacle: None,
                     });
                 }
@@ -200,9 +204,7 @@ impl Engine {
                 closed.push(id.0);
                 continue;
             };
-            let is_current =
-                id == FIRST_GROUP || hosted.group.is_removed() || waiter.has_read(hosted);
-            if !is_current || !is_complete(hosted, &waiter.change) {
+            if !waiter.is_served_by(hosted) {
                 incomplete.push(id.0);
             }
         }
@@ -349,6 +351,17 @@ impl Engine {
 }
 
 impl Waiter {
+    /// Returns whether a group has completed the change, and this host knows all that this depends on.
+    fn is_served_by(&mut self, hosted: &mut Hosted) -> bool {
+        let is_complete = is_complete(hosted, &self.change);
+        if hosted.key().group != FIRST_GROUP {
+            return (hosted.group.is_removed() || self.has_read(hosted)) && is_complete;
+        }
+        self.completed_at = is_complete.then(|| self.completed_at.unwrap_or(hosted.handed));
+        self.completed_at
+            .is_some_and(|index| hosted.applied >= index)
+    }
+
     /// Returns whether a read of the group has ended since the change was requested. If there is no such read, begins one.
     fn has_read(&mut self, hosted: &mut Hosted) -> bool {
         let id = hosted.key().group;

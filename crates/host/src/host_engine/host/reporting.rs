@@ -88,7 +88,7 @@ impl Engine {
         status.no_leader = node.why_no_leader().map(|reason| reason.to_string());
         status.is_leader = hosted.is_leader();
         status.term = node.current_term().0;
-        status.last_applied = node.last_applied().0;
+        status.last_applied = hosted.applied.0;
         status.committed = node.commit_index().0;
         status.last_entry = node.last_log().index.0;
         status.log_entries = status.last_entry.saturating_sub(group.log_start());

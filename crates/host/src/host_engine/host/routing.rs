@@ -85,7 +85,15 @@ impl Engine {
     pub(super) fn tick_groups(&mut self, ticks: u32) {
         self.cluster.hosts.tick();
         let (mut ticked, mut failed) = (Vec::new(), Vec::new());
+        let is_removed = self
+            .groups
+            .get(&FIRST_GROUP)
+            .is_some_and(|it| it.group.is_removed());
         for (&id, hosted) in &mut self.groups {
+            if is_removed && !hosted.group.is_member() {
+                // A group that has never added this replica would not report its removal.
+                hosted.removed();
+            }
             hosted.supervise();
             match hosted.group.tick(ticks, &self.cluster.hosts) {
                 Ok(true) => ticked.push(id),

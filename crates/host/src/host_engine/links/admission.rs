@@ -173,7 +173,8 @@ impl Links {
         }
         self.peers.entry(from).or_default().heard = now;
         while let Some(content) = read_frame(buffer, MAX_FRAME_BYTES).transpose() {
-            let Ok(frame) = content.and_then(|content| Frame::decode_from(content, from)) else {
+            let frame = content.and_then(|content| Frame::decode_from(content, from));
+ let Some(frame) = frame.ok().filter(|it| inbound.confirms || !it.needs_supervision()) else {
                 return self.connections.close(link);
             };
             if let Frame::Alive(life) = frame {

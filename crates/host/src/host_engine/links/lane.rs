@@ -86,6 +86,8 @@ pub(super) struct Lane {
     tested: Duration,
     /// The time of the first write after the last confirmation.
     unconfirmed_since: Option<Duration>,
+    /// The last time at which the link had no backlog, or has reduced it.
+    pub(super) drained: Duration,
     retry_at: Duration,
     backoff: Duration,
     /// Whether frames were lost, and the lane has not worked since.
@@ -145,9 +147,9 @@ impl Lane {
         self.features.is_some_and(|it| it.has(feature))
     }
 
-    pub(super) const fn opened(&mut self, features: Features, now: Duration) {
+    pub(super) fn opened(&mut self, features: Features, now: Duration) {
         self.features = Some(features);
-        self.opened = now;
+        (self.opened, self.drained) = (now, now);
         self.backoff = Duration::ZERO;
     }
 
@@ -186,9 +188,14 @@ impl Lane {
             .unconfirmed_since
             .map(|it| if confirms { it } else { it.max(heard) });
         let is_old = !confirms && now - self.opened > UNCONFIRMED_LIFETIME;
-        if since.is_some_and(|since| now - since > limit) {
+        let backlog = connections.backlog(link);
+        let is_blocked = !confirms && backlog > 0 && now - self.drained > SILENCE_TIMEOUT;
+        if backlog == 0 {
+            self.drained = now;
+        }
+        if is_blocked || since.is_some_and(|since| now - since > limit) {
             connections.close(link);
-        } else if now - self.used > IDLE_TIMEOUT || is_old && connections.backlog(link) == 0 {
+        } else if now - self.used > IDLE_TIMEOUT || is_old && backlog == 0 {
             // The lane forgets the link first, so that its end does not count as a failure.
             (self.link, self.features, self.unconfirmed_since) = (None, None, None);
             connections.close(link);

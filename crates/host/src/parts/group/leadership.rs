@@ -82,6 +82,13 @@ impl<F: Files> Group<F> {
         self.is_unfit || self.is_leaving
     }
 
+    /// Lets the Raft node continue as if the state machine had applied the entries up to `index`. Otherwise a node whose state
+    /// machine is stuck before a membership change could not be elected, even if no other node can. Reads still wait for the state
+    /// machine.
+    pub(crate) fn follow_without_machine(&mut self, index: LogIndex) {
+        drop(self.node.applied(index));
+    }
+
     /// Records that another replica would pass the leadership on.
     pub(crate) fn note_unfit(&mut self, replica: NodeId) {
         self.unfit_until.insert(replica, self.now + UNFIT_TICKS);

@@ -1,0 +1,120 @@
+//! The statistics of simulated runs.
+
+use std::fmt;
+
+/// Defines [`Totals`]. Each field has its documentation, and the words that follow its number in a report.
+macro_rules! totals {
+    ($($(#[$doc:meta])* $field:ident: $words:literal,)*) => {
+        /// The statistics of one or several runs.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub struct Totals {
+            $($(#[$doc])* pub $field: u64,)*
+        }
+
+        impl Totals {
+            /// Adds the statistics of other runs.
+            pub const fn add(&mut self, other: Self) {
+                $(self.$field += other.$field;)*
+            }
+
+            /// Returns each number together with the name of what it counts.
+            #[must_use]
+            pub fn counts(&self) -> Vec<(u64, &'static str)> {
+                vec![$((self.$field, $words)),*]
+            }
+        }
+    };
+}
+
+totals! {
+    /// The number of processes that have crashed and started again.
+    restarts: "crashes",
+    /// The number of directories that were deleted.
+    replaced: "deleted directories",
+    /// The number of times that a disk became full. It has free space again later.
+    filled: "full disks",
+    /// The number of damaged disks that a host has detected.
+    damaged: "damaged disks",
+    /// The number of membership changes that were requested.
+    changed: "changes of the members",
+    /// The number of snapshots that a host has received from another host and restored.
+    snapshots: "snapshots restored",
+    /// The number of backups that were taken and checked.
+    backups: "backups",
+    /// The number of clusters that were recovered after the loss of their majority.
+    recovered: "recoveries from one host",
+    /// The number of writes that are in the log twice, because the response to the first attempt was lost. The hosts apply
+    /// only one of the two.
+    repeated: "writes repeated",
+    /// The number of reads that were answered.
+    reads: "reads answered",
+    /// The number of writes that have returned a result.
+    writes: "writes answered",
+    /// The number of bytes that the connections have delivered.
+    bytes: "bytes delivered",
+    /// The number of clusters that were started with a backup.
+    restored: "restored clusters",
+    /// The number of additions of members that were cancelled.
+    cancelled: "cancelled additions",
+    /// The number of groups that were created, without the first ones.
+    groups_created: "groups created",
+    /// The number of times that a host has closed a group.
+    groups_closed: "groups closed",
+    /// The number of times that a host has opened a group again without a restart.
+    groups_reopened: "groups reopened",
+    /// The number of groups that were deleted.
+    groups_deleted: "groups deleted",
+    /// The number of times that the bandwidth of a host was limited.
+    slow_links: "slow links",
+    /// The number of connections that delivered nothing for a while.
+    stalls: "stalled connections",
+    /// The number of connections that were reset.
+    resets: "reset connections",
+    /// The number of connections that have died silently, in one direction or in both.
+    dead_connections: "dead connections",
+    /// The number of partitions that cut some hosts off from all others.
+    partitions: "partitions",
+    /// The number of partitions between only two hosts, or in only one direction.
+    partial_partitions: "partial partitions",
+    /// The number of times that DNS became slow or failed.
+    dns_faults: "faults of DNS",
+    /// The number of hosts that came back at another address.
+    moves: "changed addresses",
+    /// The number of processes that were paused.
+    pauses: "pauses",
+    /// The number of hosts that stayed down for many election timeouts.
+    outages: "long outages",
+    /// The number of times that several hosts were shut down together.
+    departures: "joint shutdowns",
+    /// The number of runs with lease reads, in which the clocks drift.
+    lease_runs: "runs with leases and drifting clocks",
+    /// The number of hosts that have first run without the features of this release, and then with them.
+    upgrades: "upgrades",
+    /// The number of times that the state machines of a host became slow.
+    slow_machines: "slow state machines",
+    /// The number of times that the state machines of a host began to fail.
+    failing_machines: "failing state machines",
+    /// The number of times that a disk hung.
+    hanging_disks: "hanging disks",
+    /// The number of times that a disk began to return errors.
+    failing_disks: "failing disks",
+    /// The number of files that were removed from a directory.
+    missing_files: "missing files",
+    /// The number of snapshot files that were damaged while their host ran.
+    damaged_snapshots: "damaged snapshots",
+    /// The number of hosts that were started with an old copy of their directory.
+    old_copies: "old copies",
+    /// The number of hosts that have moved entries of a stuck group out of their log.
+    kept_files: "hosts with kept files",
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = self
+            .counts()
+            .into_iter()
+            .map(|(count, words)| format!("{count} {words}"));
+        f.write_str(&counts.collect::<Vec<_>>().join(", "))
+    }
+}
