@@ -326,7 +326,9 @@ impl Hosted {
     }
 
     /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.
-    pub(super) fn supervise(&mut self) {
+    ///
+    /// `knows_members` is false if this host learns of no changes of the members. As a leader, it could not carry them out.
+    pub(super) fn supervise(&mut self, knows_members: bool) {
         let now = self.group.now();
         let full_for = |ticks| self.full_since.is_some_and(|since| now - since >= ticks);
         if full_for(ELECTION_TICKS) {
@@ -357,9 +359,9 @@ impl Hosted {
             .save_failure
             .as_ref()
             .is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
-        let is_unfit = self.apply_failure.is_some() || self.read_failure.is_some() || cannot_save;
-        self.group.set_unfit(is_unfit || self.is_machine_hanging());
-        if self.apply_failure.is_some() || self.is_machine_hanging() {
+        let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || cannot_save;
+        self.group.set_unfit(is_unfit || !knows_members);
+        if self.is_machine_stuck() {
             self.group.follow_without_machine(self.handed);
         }
     }
@@ -368,6 +370,10 @@ impl Hosted {
         if let Some(error) = self.group.node().storage().take_failure() {
             self.read_failure = Some((error, self.group.now()));
         }
+    }
+
+    pub(super) const fn is_machine_stuck(&self) -> bool {
+        self.apply_failure.is_some() || self.is_machine_hanging()
     }
 
     const fn is_machine_hanging(&self) -> bool {

@@ -128,9 +128,11 @@ impl Storage {
             return u64::MAX;
         }
         let waiting = self.unwritten_bytes + self.batch.size_bytes() as u64 + self.accepted_bytes;
-        (self.state.max_bytes / 2)
+        let free = (self.state.max_bytes / 2)
             .saturating_mul(3)
-            .saturating_sub(self.state.size_bytes + waiting)
+            .saturating_sub(self.state.size_bytes);
+        // Entries can take up to twice their size, because each new file begins with the values of all groups.
+        (free / 2).saturating_sub(waiting)
     }
 
     /// Records that a follower has accepted entries, which a batch will contain at the end of this round.

@@ -278,7 +278,10 @@ impl Frame {
 
     /// Returns whether only a host with [`Features::SUPERVISION`] knows this frame.
     pub(super) const fn needs_supervision(&self) -> bool {
-        matches!(self, Self::Ping | Self::Unfit(_) | Self::Alive(Life { is_unfit: true, .. }))
+        matches!(
+            self,
+            Self::Ping | Self::Unfit(_) | Self::Alive(Life { is_unfit: true, .. })
+        )
     }
 
     /// Decodes a frame that arrives on a connection of the replica `sender`. Refuses a Raft message that names another sender.

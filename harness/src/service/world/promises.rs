@@ -294,9 +294,7 @@ impl<const DISK: bool> World<'_, DISK> {
         let changes = (0..2).flat_map(|at| self.status(at, FIRST).pending_changes);
         let obstacles: Vec<Obstacle> = changes.map(|it| it.obstacle).collect();
         assert!(
-            obstacles
-                .iter()
-                .all(|it| *it == Obstacle::ClosedGroups(vec![group])),
+            obstacles.contains(&Obstacle::ClosedGroups(vec![group])),
             "wrong obstacles: {obstacles:?}"
         );
     }

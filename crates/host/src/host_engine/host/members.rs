@@ -13,13 +13,16 @@ use super::Engine;
 use crate::error::{ReadError, WriteError};
 use crate::host_engine::callers::reply;
 use crate::host_engine::hosted::Hosted;
-use crate::host_engine::settings::FIRST_GROUP;
+use crate::host_engine::settings::{ELECTION_TICKS, FIRST_GROUP};
 use crate::log::GroupId;
 use crate::machine::Output;
 use crate::parts::formation::Member;
 use crate::parts::members::NamesChange;
 use crate::problem::Obstacle;
 use crate::status::{PendingChange, State};
+
+/// A call on a removed host ends with an error if it has no news of a group for this number of ticks.
+const BLIND_TICKS: u64 = 5 * ELECTION_TICKS;
 
 pub(super) type Caller = Sender<Result<(), WriteError>>;
 
@@ -39,6 +42,8 @@ struct Waiter {
     reads: BTreeMap<GroupId, Option<Receiver<Result<(), ReadError>>>>,
     /// The last entry of the first group when it had completed the change. Groups that are created later have the new members.
     completed_at: Option<LogIndex>,
+    /// The number of ticks for which this host has been removed, and has had no news of an incomplete group.
+    blind_ticks: u64,
     obstacle: Option<Obstacle>,
 }
 
@@ -136,6 +141,7 @@ impl Engine {
                         caller,
                         reads: BTreeMap::new(),
                         completed_at: None,
+                        blind_ticks: 0,
                         obstacle: None,
                     });
                 }
@@ -207,6 +213,14 @@ impl Engine {
             if !waiter.is_served_by(hosted) {
                 incomplete.push(id.0);
             }
+        }
+        // A removed host does not learn that such a group was deleted, or that the other hosts have completed the change.
+        let has_no_leader = |&id: &u64| self.groups[&GroupId(id)].group.node().leader().is_none();
+        let is_blind = self.groups[&FIRST_GROUP].group.is_removed()
+            && (!closed.is_empty() || incomplete.iter().any(has_no_leader));
+        waiter.blind_ticks = if is_blind { waiter.blind_ticks + 1 } else { 0 };
+        if waiter.blind_ticks > BLIND_TICKS {
+            return Some(Err(WriteError::Stopped));
         }
         waiter.obstacle = match (closed.is_empty(), incomplete.is_empty()) {
             (true, true) => return Some(Ok(())),

@@ -85,16 +85,15 @@ impl Engine {
     pub(super) fn tick_groups(&mut self, ticks: u32) {
         self.cluster.hosts.tick();
         let (mut ticked, mut failed) = (Vec::new(), Vec::new());
-        let is_removed = self
-            .groups
-            .get(&FIRST_GROUP)
-            .is_some_and(|it| it.group.is_removed());
+        let first = self.groups.get(&FIRST_GROUP);
+        let is_removed = first.is_some_and(|it| it.group.is_removed());
+        let knows_members = !is_removed && first.is_some_and(|it| !it.is_machine_stuck());
         for (&id, hosted) in &mut self.groups {
             if is_removed && !hosted.group.is_member() {
                 // A group that has never added this replica would not report its removal.
                 hosted.removed();
             }
-            hosted.supervise();
+            hosted.supervise(knows_members);
             match hosted.group.tick(ticks, &self.cluster.hosts) {
                 Ok(true) => ticked.push(id),
                 Ok(false) => {}

@@ -115,13 +115,19 @@ impl Links {
             );
             return Answer::Outdated;
         }
-        let known = self.features.insert(hello.from, hello.features);
-        if verdict == Verdict::New || known != Some(hello.features) {
+        if verdict == Verdict::New {
             self.reports.push_back(Report::OthersChanged);
         }
+        self.note_features(hello);
         match features {
             Features::NONE => Answer::Welcome,
             features => Answer::WelcomeWith(features),
+        }
+    }
+
+    fn note_features(&mut self, hello: &Hello) {
+        if self.features.insert(hello.from, hello.features) != Some(hello.features) {
+            self.reports.push_back(Report::OthersChanged);
         }
     }
 
@@ -129,6 +135,10 @@ impl Links {
         let Some(address) = &hello.address else {
             return;
         };
+        // A first member may fail before it sends any frames.
+        if self.cluster.is_none() && self.greeting.listed.contains(address) {
+            self.note_features(hello);
+        }
         if self.cluster.is_none() {
             let callers = self.callers.as_mut().filter(|it| it.len() < MAX_CALLERS);
             callers.map(|callers| callers.insert(address.clone()));
@@ -174,7 +184,10 @@ impl Links {
         self.peers.entry(from).or_default().heard = now;
         while let Some(content) = read_frame(buffer, MAX_FRAME_BYTES).transpose() {
             let frame = content.and_then(|content| Frame::decode_from(content, from));
- let Some(frame) = frame.ok().filter(|it| inbound.confirms || !it.needs_supervision()) else {
+            let Some(frame) = frame
+                .ok()
+                .filter(|it| inbound.confirms || !it.needs_supervision())
+            else {
                 return self.connections.close(link);
             };
             if let Frame::Alive(life) = frame {
