@@ -49,7 +49,11 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
     }
     println!("| fault | what it does | after how many seeds, and what |\n|---|---|---|");
     let (mut found, mut all, mut in_engine) = (0, 0, 0);
-    for (id, what, file, ..) in IN_PARTS.iter().chain(IN_ENGINE).filter(|(id, ..)| id.contains(only)) {
+    for (id, what, file, ..) in IN_PARTS
+        .iter()
+        .chain(IN_ENGINE)
+        .filter(|(id, ..)| id.contains(only))
+    {
         all += 1;
         let by = hunt(id, &program, SEEDS)?;
         found += u32::from(by.is_some());
@@ -65,7 +69,10 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
 }
 
 fn put_all_in(tree: &Path) -> Outcome<()> {
-    plant::put_in(IN_PARTS.iter().chain(IN_ENGINE), &tree.join("crates/host/src"))
+    plant::put_in(
+        IN_PARTS.iter().chain(IN_ENGINE),
+        &tree.join("crates/host/src"),
+    )
 }
 
 fn hunt(id: &str, program: &Path, seeds: &str) -> Outcome<Option<String>> {

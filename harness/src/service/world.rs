@@ -217,6 +217,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
         match self.dice.below(10) {
             0 | 1 => self.lose_majority(),
             2 => self.restore_backups(),
+            3..7 => return self.lose_in_turn(),
             _ => return,
         }
         self.storm(2 * SECOND);

@@ -8,7 +8,13 @@ use std::path::Path;
 ///
 /// The place is a piece of code in which `«` and `»` mark the part that changes. It must occur once in the file. White space does not
 /// count.
-pub(super) type Fault = (&'static str, &'static str, &'static str, &'static str, Change);
+pub(super) type Fault = (
+    &'static str,
+    &'static str,
+    &'static str,
+    &'static str,
+    Change,
+);
 
 #[derive(Clone, Copy)]
 pub(super) enum Change {
@@ -29,19 +35,35 @@ fn without_space(text: &str) -> String {
 }
 
 /// Puts all faults into the sources in this folder.
-pub(super) fn put_in<'a>(faults: impl Iterator<Item = &'a Fault>, sources: &Path) -> Result<(), Box<dyn Error>> {
+pub(super) fn put_in<'a>(
+    faults: impl Iterator<Item = &'a Fault>,
+    sources: &Path,
+) -> Result<(), Box<dyn Error>> {
     let mut errors = Vec::new();
     for &(id, _, file, place, change) in faults {
         let path = sources.join(file);
         let mut text = fs::read_to_string(&path)?;
-        let [before, marked, after] = place.split(['«', '»']).map(without_space).collect::<Vec<_>>().try_into().map_err(|_| format!("{id}: no marks"))?;
+        let [before, marked, after] = place
+            .split(['«', '»'])
+            .map(without_space)
+            .collect::<Vec<_>>()
+            .try_into()
+            .map_err(|_| format!("{id}: no marks"))?;
         let (dense, place) = (without_space(&text), format!("{before}{marked}{after}"));
         let [(start, _)] = dense.match_indices(&place).collect::<Vec<_>>()[..] else {
-            errors.push(format!("{id}: {file} does not contain this just once: {place}"));
+            errors.push(format!(
+                "{id}: {file} does not contain this just once: {place}"
+            ));
             continue;
         };
-        let offsets = text.char_indices().filter(|it| !it.1.is_whitespace()).flat_map(|(at, it)| at..at + it.len_utf8());
-        let offsets: Vec<usize> = offsets.skip(start + before.len()).take(marked.len()).collect();
+        let offsets = text
+            .char_indices()
+            .filter(|it| !it.1.is_whitespace())
+            .flat_map(|(at, it)| at..at + it.len_utf8());
+        let offsets: Vec<usize> = offsets
+            .skip(start + before.len())
+            .take(marked.len())
+            .collect();
         let range = offsets[0]..offsets[marked.len() - 1] + 1;
         let (old, on) = (&text[range.clone()], format!("crate::bug({id:?})"));
         let new = match change {

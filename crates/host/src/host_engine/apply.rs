@@ -169,6 +169,8 @@ impl Applier {
             .replica
             .perform(task, (group, &self.snapshots), &mut writes)?;
         if let Some(Task::Restore(snapshot)) = task {
+            // The snapshot may contain writes of this host. Repeating them would make the log grow, and so need the next snapshot.
+            writes.extend(self.replica.results_of(self.callers.origin));
             // The next snapshot also removes these files.
             drop(self.snapshots.remove_older(group, snapshot.last_included));
         }

@@ -25,7 +25,7 @@ pub(crate) struct Caller {
 /// The callers on this host that wait for one group.
 #[derive(Debug)]
 pub(super) struct Callers {
-    origin: Origin,
+    pub(super) origin: Origin,
     waiting: Mutex<Waiting>,
 }
 

@@ -47,6 +47,8 @@ use crate::parts::starts::{Start, Starts};
 use crate::problem::Problem;
 use crate::status::SnapshotTransfer;
 
+/// The maximum number of other replicas whose features a handshake passes on.
+const MAX_OTHERS: usize = 256;
 /// The longest time between two calls of [`Links::tick`].
 pub(super) const MAX_LINK_TICK: Duration = Duration::from_millis(100);
 /// The time between two checks whether the TLS files have changed.
@@ -192,7 +194,14 @@ impl Links {
             purpose,
             start: self.start,
             features: self.own_features,
+            others: self.features_of_peers(),
         }
+    }
+
+    fn features_of_peers(&self) -> Vec<(ReplicaId, Features)> {
+        let ids = self.peers.keys().map(|id| ReplicaId(id.get()));
+        let known = ids.filter_map(|id| Some((id, *self.features.get(&id)?)));
+        known.take(MAX_OTHERS).collect()
     }
 
     /// Opens a link to a replica. Tries its last known address first, and then all listed addresses.

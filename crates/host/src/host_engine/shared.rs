@@ -20,6 +20,7 @@ use crate::parts::group::Group;
 use crate::parts::members::Members;
 use crate::parts::pipeline::Task;
 use crate::parts::replica::{Applied, Replica, ReplicaError};
+use crate::parts::requests::Origin;
 use crate::snapshots::Snapshots;
 
 /// A copy of a state: its position, and a reader for its content.
@@ -52,6 +53,8 @@ pub(crate) trait AnyReplica: Send + Sync {
         snapshots: (GroupId, &Snapshots<AnyFiles>),
         writes: &mut Vec<Applied>,
     ) -> Result<Summary, ReplicaError>;
+    /// Returns the writes of one run of a host whose results the state still contains.
+    fn results_of(&self, origin: Origin) -> Vec<Applied>;
     /// Makes the state durable on the disk of the state machine, and returns its position. Returns `None` without such a disk.
     fn flush(&self) -> io::Result<Option<Snapshot>>;
     /// Returns a copy of the state.
@@ -215,6 +218,11 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
             })?;
             slot.summary()
         })
+    }
+
+    fn results_of(&self, origin: Origin) -> Vec<Applied> {
+        let slot = self.0.read();
+        slot.get().map_or_else(Vec::new, |it| it.results_of(origin))
     }
 
     fn flush(&self) -> io::Result<Option<Snapshot>> {

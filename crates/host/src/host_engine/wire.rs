@@ -82,6 +82,9 @@ pub(super) struct Hello {
     pub(super) start: Start,
     #[serde(default)]
     pub(super) features: Features,
+    /// The features that other replicas have announced to the sender. A new host may never hear from a lost member.
+    #[serde(default)]
+    pub(super) others: Vec<(ReplicaId, Features)>,
 }
 
 /// The purpose for which a host has opened a connection.

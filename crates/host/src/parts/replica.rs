@@ -18,7 +18,7 @@ use super::command::{Content, Decoded, Request};
 use super::formation::Plan;
 use super::members::Members;
 use super::pipeline::Task;
-use super::requests::{Admission, RequestId};
+use super::requests::{Admission, Origin, RequestId};
 use super::state::{Owner, State, StateError};
 use super::storage::GroupStorage;
 use crate::log::{Files, GroupId};
@@ -234,6 +234,17 @@ impl<M: Machine> Replica<M> {
     /// Returns the result that a request to create this group would have, if the group exists.
     pub(crate) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
         self.state.first_voters(group)
+    }
+
+    /// Returns the writes of one run of a host whose results the state still contains.
+    pub(crate) fn results_of(&self, origin: Origin) -> Vec<Applied> {
+        let results = self.state.requests.results_of(origin);
+        results
+            .map(|(id, result)| Applied {
+                id,
+                result: Some(result.clone()),
+            })
+            .collect()
     }
 
     pub(crate) const fn repeated(&self) -> u64 {

@@ -165,6 +165,14 @@ impl Requests {
         }
     }
 
+    /// Returns the stored results of one run of a host.
+    pub(crate) fn results_of(&self, origin: Origin) -> impl Iterator<Item = (RequestId, &Bytes)> {
+        let session = self.origins.get(&origin.replica);
+        let numbers = session.map_or(0..0, |it| it.oldest..it.oldest + it.results.len() as u64);
+        let ids = numbers.map(move |number| RequestId { origin, number });
+        ids.filter_map(|id| Some((id, self.result(id)?)))
+    }
+
     /// Appends all results to `out`, for a snapshot. All integers are little-endian.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u32_le(self.origins.len() as u32);

@@ -8,7 +8,7 @@ use almadia_harness::service::simulate_on_disk;
 use almadia_host::{OnDisk, OpenError, Replicated};
 use tempfile::TempDir;
 
-use crate::{builder, sockets, wait_until};
+use super::{builder, sockets, wait_until};
 
 #[expect(dead_code, reason = "the example has a main function")]
 #[path = "../../examples/database.rs"]

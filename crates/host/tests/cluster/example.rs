@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::PATIENCE;
+use super::PATIENCE;
 
 const HOSTS: u16 = 3;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use almadia_host::{FirstMember, OpenError, Replicated, WriteError};
 use tempfile::TempDir;
 
-use crate::{Counter, builder, open, sockets, wait_until};
+use super::{Counter, builder, open, sockets, wait_until};
 
 const GROUPS: u64 = 12;
 

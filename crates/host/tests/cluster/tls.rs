@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use almadia_host::{Host, HostBuilder, State};
+use almadia_host::{Host, HostBuilder, Problem, State};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tempfile::TempDir;
 
-use crate::{Counter, sockets, wait_until};
+use super::{Counter, builder, sockets, wait_until};
 
 /// The files of an authority, and of a host to which it has given a certificate.
 struct Files {
@@ -73,6 +73,34 @@ fn only_hosts_with_a_certificate_of_the_authority_can_connect() {
         let state = stranger.status().state;
         matches!(state, State::Waiting(waiting) if waiting.starts_with(&reason))
     });
+}
+
+#[test]
+fn a_wrong_certificate_is_reported_and_can_be_replaced_without_a_restart() {
+    let directory = TempDir::new().unwrap();
+    let files = ["ours", "theirs"].map(|name| Files::create(directory.path(), name));
+    let (sockets, addresses) = sockets(2);
+    let hosts = [0, 1].map(|at| {
+        let host = builder(
+            &directory.path().join(at.to_string()),
+            &sockets[at],
+            &addresses,
+        );
+        files[at].encrypt(host).open(Counter::default()).unwrap()
+    });
+    wait_until(|| {
+        hosts[0]
+            .status()
+            .problems
+            .iter()
+            .any(|it| matches!(it, Problem::Tls { .. }))
+    });
+    let [ours, theirs] = &files;
+    fs::copy(&ours.certificate, &theirs.certificate).unwrap();
+    fs::copy(&ours.key, &theirs.key).unwrap();
+    fs::copy(&ours.authority, &theirs.authority).unwrap();
+    wait_until(|| hosts[1].has_leader());
+    assert_eq!(hosts[1].write_blocking("x"), Ok(1));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use almadia_host::log::{Batch, GroupId, Log, Options};
 use almadia_host::snapshots::Snapshots;
 use almadia_host::{Bytes, Command, DiskStateMachine, Machine, OnDisk};
 
-use crate::list::List;
+use super::list::List;
 
 const GROUP: GroupId = GroupId(2);
 

@@ -9,7 +9,7 @@ use almadia_host::engine::replica::{Replica, ReplicaError};
 use almadia_host::engine::requests::{Origin, RequestId};
 use bytes::{Bytes, BytesMut};
 
-use crate::list::List;
+use super::list::List;
 
 fn new() -> Replica<List> {
     Replica::new(List::default())

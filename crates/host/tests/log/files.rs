@@ -12,7 +12,7 @@ use almadia_harness::storage::{Place, SimDisk, SimFile};
 use almadia_host::engine::storage::GroupStorage;
 use almadia_host::log::{Batch, Directory, Files, GroupId, Log, LogError};
 
-use crate::subject::options;
+use super::subject::options;
 
 const GROUP: GroupId = GroupId(1);
 

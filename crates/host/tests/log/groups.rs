@@ -6,8 +6,8 @@ use almadia::{EntriesRequest, Entry, LogId, Purpose};
 use almadia_harness::storage::{Place, SimDisk};
 use almadia_host::log::{Batch, GroupId, Log};
 
-use crate::files::entry;
-use crate::subject::options;
+use super::files::entry;
+use super::subject::options;
 
 /// What a group contains: the entry before its log, and the log.
 type Model = BTreeMap<GroupId, (LogId, Vec<Entry>)>;

@@ -15,6 +15,23 @@ pub(super) fn copy_of(disk: &SimDisk) -> SimDisk {
 }
 
 impl<const DISK: bool> World<'_, DISK> {
+    /// Causes one loss after the other, each with other faults. In a storm, the cluster is seldom whole for long enough.
+    pub(super) fn lose_in_turn(&mut self) {
+        for _ in 0..2 {
+            self.pass(SECOND);
+            if self.dice.chance(200) && self.members.len() > 2 && self.is_whole() {
+                // The next loss puts the copy back.
+                self.old_copy = None;
+                self.any_member().inspect(|&at| self.use_old_copy(at));
+                self.heal();
+                self.pass(SECOND);
+            }
+            self.lose_something();
+            self.storm(SECOND);
+            self.heal();
+        }
+    }
+
     pub(super) fn lose_something(&mut self) {
         let is_whole = self
             .whole_since
@@ -27,13 +44,14 @@ impl<const DISK: bool> World<'_, DISK> {
             return;
         };
         match self.dice.below(8) {
-            0 | 1 => {
+            _ if self.old_copy.is_some() => self.use_old_copy(at),
+            0..4 => {
                 self.totals.replaced += 1;
                 self.wipe(at);
             }
-            2 => self.damage_log(at),
-            3 => self.remove_file(at),
-            4 => self.damage_snapshot(at),
+            4 => self.damage_log(at),
+            5 => self.remove_file(at),
+            6 => self.damage_snapshot(at),
             _ => self.use_old_copy(at),
         }
     }

@@ -291,12 +291,10 @@ impl<const DISK: bool> World<'_, DISK> {
             self.change.is_some(),
             "a member was removed although a closed group needs it"
         );
-        let changes = (0..2).flat_map(|at| self.status(at, FIRST).pending_changes);
-        let obstacles: Vec<Obstacle> = changes.map(|it| it.obstacle).collect();
-        assert!(
-            obstacles.contains(&Obstacle::ClosedGroups(vec![group])),
-            "wrong obstacles: {obstacles:?}"
-        );
+        self.wait_until("no host names the closed group", 3 * SECOND, |world| {
+            let mut changes = (0..2).flat_map(|at| world.status(at, FIRST).pending_changes);
+            changes.any(|it| it.obstacle == Obstacle::ClosedGroups(vec![group]))
+        });
     }
 
     fn lost_members_can_be_removed(&mut self) {

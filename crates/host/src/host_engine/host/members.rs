@@ -232,6 +232,30 @@ impl Engine {
 
     /// Returns the changes that the first group has not completed, and those for which a caller of this host waits.
     pub(super) fn pending_changes(&self) -> Vec<PendingChange> {
+        let mut pending = self.changes_of_first_group();
+        for Waiter {
+            change, obstacle, ..
+        } in &self.changes.waiters
+        {
+            let names = change
+                .add
+                .iter()
+                .map(|it| (it, true))
+                .chain(change.remove.iter().map(|it| (it, false)));
+            for ((name, is_addition), obstacle) in names.zip(obstacle.iter().cycle()) {
+                if pending.iter().all(|it| it.name != *name) {
+                    pending.push(PendingChange {
+                        name: name.clone(),
+                        is_addition,
+                        obstacle: obstacle.clone(),
+                    });
+                }
+            }
+        }
+        pending
+    }
+
+    fn changes_of_first_group(&self) -> Vec<PendingChange> {
         let Some(first) = self
             .groups
             .get(&FIRST_GROUP)
@@ -279,25 +303,6 @@ impl Engine {
                 is_addition: false,
                 obstacle,
             });
-        }
-        for Waiter {
-            change, obstacle, ..
-        } in &self.changes.waiters
-        {
-            let names = change
-                .add
-                .iter()
-                .map(|it| (it, true))
-                .chain(change.remove.iter().map(|it| (it, false)));
-            for ((name, is_addition), obstacle) in names.zip(obstacle.iter().cycle()) {
-                if pending.iter().all(|it| it.name != *name) {
-                    pending.push(PendingChange {
-                        name: name.clone(),
-                        is_addition,
-                        obstacle: obstacle.clone(),
-                    });
-                }
-            }
         }
         pending
     }

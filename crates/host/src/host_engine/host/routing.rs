@@ -279,8 +279,6 @@ impl Engine {
         if is_restored {
             counter!("almadia_snapshots_restored").increment(1);
             hosted.has_bad_snapshot = false;
-            // The snapshot may contain writes of this host. Their results arrive only with a repetition.
-            hosted.group.send_again();
         }
         if key.group == FIRST_GROUP {
             self.learn(summary);

@@ -126,7 +126,13 @@ impl Links {
     }
 
     fn note_features(&mut self, hello: &Hello) {
-        if self.features.insert(hello.from, hello.features) != Some(hello.features) {
+        let count = self.features.len();
+        for &(id, features) in &hello.others {
+            self.features.entry(id).or_insert(features);
+        }
+        if self.features.insert(hello.from, hello.features) != Some(hello.features)
+            || self.features.len() > count
+        {
             self.reports.push_back(Report::OthersChanged);
         }
     }

@@ -59,6 +59,7 @@ impl Survey {
                     purpose: Purpose::Greet,
                     start: Start::default(),
                     features: Features::NONE,
+                    others: Vec::new(),
                 };
                 question.link = Some(self.connections.dial(&hello, [address.clone()].into()));
             }

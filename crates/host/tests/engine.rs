@@ -5,5 +5,4 @@ mod formation;
 mod list;
 mod recovery;
 mod replica;
-mod simulation;
 mod snapshots;

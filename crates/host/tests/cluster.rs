@@ -1,22 +1,29 @@
 //! Whole hosts on this machine, with their threads, files and connections.
 
+mod calls;
+mod directory;
 mod disk;
 mod example;
 mod groups;
+mod life_cycle;
+mod limits;
+mod network;
+mod problems;
 mod tls;
 
 use std::io::{self, Read};
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use almadia_host::{
-    Command, Host, HostBuilder, OpenError, Replicated, State, StateMachine, WriteError,
+    Command, Host, HostBuilder, Machine, OpenError, Replicated, State, StateMachine, WriteError,
 };
 use tempfile::TempDir;
 
 /// Far more than anything here takes, also on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
+const MIB: u64 = 1 << 20;
 
 #[derive(Default)]
 struct Counter(u64);
@@ -66,6 +73,31 @@ fn open(directory: &Path, socket: &TcpListener, cluster: &[String]) -> Replicate
     builder(directory, socket, cluster)
         .open(Counter::default())
         .unwrap()
+}
+
+/// Returns the settings of a host that is its own cluster, with the smallest log.
+fn alone(directory: impl AsRef<Path>) -> HostBuilder {
+    let host = Host::builder(directory.as_ref()).max_log_bytes(MIB);
+    host.election_timeout(Duration::from_millis(500))
+}
+
+/// Returns the files with this extension, sorted by their names.
+fn files(directory: impl AsRef<Path>, extension: &str) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(directory)
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    let mut paths: Vec<_> = paths
+        .filter(|it| it.extension().is_some_and(|it| it == extension))
+        .collect();
+    paths.sort();
+    paths
+}
+
+/// Writes this number of MiB in commands of 64 KiB.
+fn fill(group: &Replicated<impl Machine>, mib: u64) {
+    for _ in 0..mib * 16 {
+        group.write_blocking(vec![1; 64 << 10]).unwrap();
+    }
 }
 
 fn wait_until(condition: impl Fn() -> bool) {

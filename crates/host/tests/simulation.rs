@@ -1,9 +1,16 @@
 //! Random runs of whole services. `almadia-harness host` makes more of them.
 
+use std::io::{self, Cursor, Read};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use almadia_harness::service::simulate;
 use almadia_harness::service::{
     Totals, check_engine, reads_with_full_disks, remembers_change_of_members,
     ticks_until_leadership_moves,
 };
+use almadia_host::{Command, StateMachine};
 
 const SEEDS: u64 = 30;
 
@@ -58,4 +65,53 @@ fn hosts_that_crash_after_a_change_still_know_their_members() {
     for seed in 0..20 {
         assert!(remembers_change_of_members(seed), "seed {seed}");
     }
+}
+
+#[test]
+fn each_seed_gives_the_same_run_twice() {
+    for seed in 100..106 {
+        assert_eq!(
+            check_engine(seed).to_string(),
+            check_engine(seed).to_string(),
+            "seed {seed}"
+        );
+    }
+}
+
+/// A counter whose snapshot is no copy: its reader looks at the state when it is first read.
+#[derive(Default)]
+struct Live(Arc<AtomicU64>);
+
+struct LateReader(Arc<AtomicU64>, Option<Cursor<[u8; 8]>>);
+
+impl Read for LateReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let content = || Cursor::new(self.0.load(Relaxed).to_le_bytes());
+        self.1.get_or_insert_with(content).read(buffer)
+    }
+}
+
+impl StateMachine for Live {
+    type Output = u64;
+
+    fn apply(&mut self, _: &Command<'_>) -> u64 {
+        self.0.fetch_add(1, Relaxed)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(LateReader(Arc::clone(&self.0), None)))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let mut bytes = [0; 8];
+        from.read_exact(&mut bytes)?;
+        self.0.store(u64::from_le_bytes(bytes), Relaxed);
+        Ok(())
+    }
+}
+
+#[test]
+#[should_panic(expected = "snapshot")]
+fn a_snapshot_that_later_commands_change_is_found() {
+    simulate(0..20, Live::default, |_| vec![1]);
 }

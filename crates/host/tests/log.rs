@@ -6,7 +6,7 @@ mod subject;
 
 use almadia_harness::storage::Suite;
 
-use subject::LogSubject;
+use self::subject::LogSubject;
 
 #[test]
 fn the_log_does_what_a_node_relies_on() {

@@ -1,0 +1,135 @@
+//! Checks what `docs/host.md` says about the structure of the crate.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+/// Names that only the runtime and the handles may use.
+const OUTSIDE_WORLD: [&str; 13] = [
+    "std::thread",
+    "thread::",
+    "TcpStream",
+    "TcpListener",
+    "ToSocketAddrs",
+    "tokio::net",
+    "tokio::time",
+    "tokio::runtime",
+    "std::fs",
+    "rustix",
+    "Instant::now",
+    "SystemTime",
+    ".elapsed()",
+];
+const MAX_RUNTIME_LINES: usize = 1800;
+
+/// Returns the text of each source file, by the path of its module.
+fn sources() -> BTreeMap<String, String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let (mut paths, mut sources) = (vec![root.clone()], BTreeMap::new());
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()));
+        } else {
+            let module = path.strip_prefix(&root).unwrap().with_extension("");
+            let module = module.to_str().unwrap().replace('/', "::");
+            sources.insert(module, fs::read_to_string(path).unwrap());
+        }
+    }
+    assert!(sources.len() > 50, "the sources are found");
+    sources
+}
+
+/// Returns the lines of a file without its comments and its unit tests.
+fn code(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text
+        .split("#[cfg(test)]\nmod tests")
+        .next()
+        .unwrap()
+        .lines();
+    lines.filter(|line| !line.trim_start().starts_with("//"))
+}
+
+fn is_in(module: &str, outer: &str) -> bool {
+    module
+        .strip_prefix(outer)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+}
+
+#[test]
+fn only_the_runtime_and_the_handles_name_the_outside_world() {
+    for (module, text) in sources() {
+        if !is_in(&module, "runtime") && !is_in(&module, "host") {
+            let line = code(&text).find(|line| OUTSIDE_WORLD.iter().any(|it| line.contains(it)));
+            assert_eq!(line, None, "in {module}");
+        }
+    }
+}
+
+#[test]
+fn the_runtime_is_small() {
+    let runtime = sources().into_iter().filter(|it| is_in(&it.0, "runtime"));
+    let lines: usize = runtime.map(|it| it.1.lines().count()).sum();
+    assert!((100..=MAX_RUNTIME_LINES).contains(&lines), "{lines}");
+}
+
+/// Returns the modules whose items a module names with `crate::` or `super::`.
+fn imports(module: &str, sources: &BTreeMap<String, String>) -> BTreeSet<String> {
+    let words = code(&sources[module])
+        .flat_map(|line| line.split(|it: char| !it.is_alphanumeric() && !"_:".contains(it)));
+    let resolve = |word: &str| {
+        let mut path: Vec<&str> = module.split("::").collect();
+        for (position, part) in word.split("::").enumerate() {
+            match part {
+                "crate" => path.clear(),
+                "super" => drop(path.pop()),
+                _ if position == 0 => return None,
+                _ => path.push(part),
+            }
+        }
+        let candidates = (1..=path.len())
+            .rev()
+            .map(|length| path[..length].join("::"));
+        let mut candidates =
+            candidates.flat_map(|it| [format!("runtime::{it}"), it].into_iter().rev());
+        candidates.find(|it| sources.contains_key(it))
+    };
+    words
+        .filter(|word| word.contains("::"))
+        .filter_map(resolve)
+        .collect()
+}
+
+/// A module and its submodules are one unit, for example a type and further methods. So this compares siblings.
+#[test]
+fn no_modules_import_each_other_in_a_circle() {
+    let sources = sources();
+    let mut edges = BTreeSet::new();
+    // These two files belong to the runtime, but are modules of the crate's root.
+    let real = |module: &str| {
+        ["directory", "lock"]
+            .iter()
+            .fold(module.to_owned(), |it, name| {
+                it.replace(&format!("runtime::{name}"), name)
+            })
+    };
+    for module in sources.keys() {
+        for other in imports(module, &sources) {
+            let (from, to) = (real(module), real(&other));
+            let (from, to): (Vec<_>, Vec<_>) =
+                (from.split("::").collect(), to.split("::").collect());
+            if let Some(depth) = from.iter().zip(&to).position(|(a, b)| a != b) {
+                edges.insert((from[..=depth].join("::"), to[..=depth].join("::")));
+            }
+        }
+    }
+    assert!(edges.len() > 100, "the imports are found");
+    loop {
+        let (importers, imported): (BTreeSet<_>, BTreeSet<_>) = edges.iter().cloned().unzip();
+        let count = edges.len();
+        edges.retain(|(from, to)| imported.contains(from) && importers.contains(to));
+        if edges.len() == count {
+            break;
+        }
+    }
+    assert!(edges.is_empty(), "{edges:#?}");
+}

@@ -1,0 +1,86 @@
+//! Calls end with their true result, and block no thread.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::pin::pin;
+use std::sync::{Mutex, mpsc};
+use std::task::{Context, Waker};
+use std::thread;
+
+use almadia_host::{Command, Obstacle, StateMachine, WriteError};
+use pollster::block_on;
+use tempfile::TempDir;
+
+use super::{PATIENCE, alone, open, sockets, wait_until};
+
+#[test]
+fn find_cluster_works_in_an_async_program() {
+    let directory = TempDir::new().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    let found = runtime.block_on(async { alone(&directory).find_cluster(&BTreeMap::new()) });
+    assert_eq!(found.unwrap(), None);
+}
+
+#[test]
+fn an_addition_shows_its_obstacle_and_can_be_cancelled() {
+    let (directory, (sockets, addresses)) = (TempDir::new().unwrap(), sockets(1));
+    let host = open(directory.path(), &sockets[0], &addresses);
+    thread::scope(|scope| {
+        let adding = scope.spawn(|| block_on(host.add_member("absent")));
+        wait_until(|| !host.status().pending_changes.is_empty());
+        let status = host.status();
+        assert!(status.wanted_members.contains("absent"));
+        assert_eq!(status.pending_changes[0].obstacle, Obstacle::HostMissing);
+        assert_eq!(block_on(host.remove_member("absent")), Ok(()));
+        assert_eq!(adding.join().unwrap(), Err(WriteError::Cancelled));
+    });
+}
+
+/// Reports that it applies a command, and then waits for the permission to continue.
+struct Gate(mpsc::Sender<()>, Mutex<mpsc::Receiver<()>>);
+
+impl StateMachine for Gate {
+    type Output = bool;
+
+    fn apply(&mut self, _: &Command<'_>) -> bool {
+        self.0.send(()).unwrap();
+        self.1.get_mut().unwrap().recv_timeout(PATIENCE).is_ok()
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(io::empty()))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn a_read_does_not_block_its_thread_while_a_command_is_applied() {
+    let directory = TempDir::new().unwrap();
+    let ((report, applies), (allow, allowed)) = (mpsc::channel(), mpsc::channel());
+    let host = alone(&directory)
+        .open(Gate(report, Mutex::new(allowed)))
+        .unwrap();
+    host.read_blocking(|_| ()).unwrap();
+    let mut context = Context::from_waker(Waker::noop());
+    // This read is confirmed before the command begins, unless it ends at once.
+    let mut read = pin!(host.read(|_| ()));
+    let has_ended = read.as_mut().poll(&mut context).is_ready();
+    host.read_blocking(|_| ()).unwrap();
+    thread::scope(|scope| {
+        let write = scope.spawn(|| host.write_blocking("x"));
+        applies.recv().unwrap();
+        assert!(has_ended || read.as_mut().poll(&mut context).is_pending());
+        allow.send(()).unwrap();
+        assert_eq!(
+            write.join().unwrap(),
+            Ok(true),
+            "the poll has waited for the command"
+        );
+    });
+    assert!(has_ended || block_on(read).is_ok());
+}

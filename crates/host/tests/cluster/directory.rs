@@ -1,0 +1,114 @@
+//! A host notices lost data, and names the file.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use almadia_host::{OpenError, State};
+use tempfile::TempDir;
+
+use super::{Counter, MIB, alone, builder, files, fill, sockets, wait_until};
+
+/// Opens a directory whose host has stopped. A program that another test is just starting can still hold its lock.
+fn error_of(directory: &Path) -> Option<String> {
+    loop {
+        match alone(directory).open(Counter::default()) {
+            Err(OpenError::InUse(_)) => std::thread::yield_now(),
+            opened => return opened.err().map(|it| it.to_string()),
+        }
+    }
+}
+
+fn name_of(path: &Path) -> &str {
+    path.file_name().unwrap().to_str().unwrap()
+}
+
+/// Returns a directory with a snapshot, several log files, and the kept entries of a closed group.
+fn used_directory() -> TempDir {
+    let directory = TempDir::new().unwrap();
+    let host = alone(&directory).open(Counter::default()).unwrap();
+    let group = host.group_blocking(2, Counter::default()).unwrap();
+    group.write_blocking(vec![1; 200 << 10]).unwrap();
+    pollster::block_on(host.close_group(2)).unwrap();
+    fill(&host, 3);
+    wait_until(|| host.status().log_bytes <= MIB);
+    host.write_blocking("the last command").unwrap();
+    directory
+}
+
+#[test]
+fn each_missing_file_is_named() {
+    let directory = used_directory();
+    let kinds = ["log", "kept"].map(|it| files(&directory, it));
+    assert!(kinds.iter().all(|it| !it.is_empty()), "{kinds:?}");
+    let snapshot = files(&directory, "snapshot")
+        .into_iter()
+        .rfind(|it| name_of(it).starts_with("0000000000000001-"));
+    for path in kinds.into_iter().flatten().chain([snapshot.unwrap()]) {
+        let copy = TempDir::new().unwrap();
+        super::copy(directory.path(), copy.path());
+        fs::remove_file(copy.path().join(name_of(&path))).unwrap();
+        let error =
+            error_of(copy.path()).unwrap_or_else(|| panic!("{} is not missed", path.display()));
+        assert!(
+            error.contains(name_of(&path)),
+            "{}: {error}",
+            path.display()
+        );
+    }
+    assert_eq!(error_of(directory.path()), None);
+}
+
+#[test]
+fn a_directory_without_any_log_file_does_not_begin_empty() {
+    let directory = used_directory();
+    let all = ["log", "kept"]
+        .into_iter()
+        .flat_map(|it| files(&directory, it));
+    all.chain([directory.path().join("end")])
+        .for_each(|it| fs::remove_file(it).unwrap());
+    assert!(error_of(directory.path()).is_some());
+}
+
+#[test]
+fn damage_of_the_last_write_is_found_after_a_normal_stop() {
+    let directory = used_directory();
+    let find = |path: PathBuf| {
+        let bytes = fs::read(&path).unwrap();
+        let at = bytes.windows(16).position(|it| it == b"the last command")?;
+        Some((path, bytes, at))
+    };
+    let (path, mut bytes, at) = files(&directory, "log").into_iter().find_map(find).unwrap();
+    bytes[at] ^= 1;
+    fs::write(&path, bytes).unwrap();
+    let error = error_of(directory.path()).unwrap();
+    assert!(error.contains(name_of(&path)), "{error}");
+}
+
+#[test]
+fn a_host_follows_its_renamed_directory_and_stops_when_it_is_deleted() {
+    let root = TempDir::new().unwrap();
+    let [old, new] = ["old", "new"].map(|it| root.path().join(it));
+    let host = alone(&old).open(Counter::default()).unwrap();
+    fs::rename(&old, &new).unwrap();
+    fill(&host, 2);
+    // The host may create a file meanwhile.
+    wait_until(|| fs::remove_dir_all(&new).is_ok());
+    wait_until(|| matches!(host.status().state, State::Failed(_)));
+    assert!(host.write_blocking("x").is_err());
+}
+
+#[test]
+fn a_backup_is_not_restored_beside_a_running_cluster() {
+    let (root, (sockets, addresses)) = (TempDir::new().unwrap(), sockets(2));
+    let backup = root.path().join("backup");
+    let old = alone(root.path().join("old"))
+        .open(Counter::default())
+        .unwrap();
+    old.backup(&backup).unwrap();
+    let restore = |at: usize| {
+        builder(&root.path().join(at.to_string()), &sockets[at], &addresses)
+            .restore(&backup, Counter::default())
+    };
+    let _first = restore(0).unwrap();
+    assert!(matches!(restore(1), Err(OpenError::OtherCluster { .. })));
+}

@@ -1,0 +1,9 @@
+//! The integration tests of the host, as one program, which is built and linked once.
+
+mod architecture;
+mod cluster;
+#[expect(deprecated, reason = "the released building blocks must keep working")]
+mod engine;
+mod log;
+mod simulation;
+mod tutorial;
