@@ -2,7 +2,6 @@
 
 mod architecture;
 mod cluster;
-#[expect(deprecated, reason = "the released building blocks must keep working")]
 mod engine;
 mod log;
 mod simulation;

@@ -16,8 +16,8 @@ use almadia_harness::service::{Totals, check_engine};
 
 /// Tests almadia-host with random runs of simulated clusters.
 ///
-/// Each seed produces one run. During a run, processes crash, disks hang, directories are deleted, messages
-/// are lost, and members are added and removed.
+/// Each seed produces one run. During a run, processes crash, disks and state machines fail, connections die,
+/// files are lost, and groups and members come and go. A failed run prints its events.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// The number of runs.

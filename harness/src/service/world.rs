@@ -169,8 +169,10 @@ impl<'a, const DISK: bool> World<'a, DISK> {
         let machines = machines.collect();
         let mut network = Network::default();
         network.latency = [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)];
-        let mut totals = Totals::default();
-        totals.lease_runs = climate.has_leases.into();
+        let totals = Totals {
+            lease_runs: climate.has_leases.into(),
+            ..Totals::default()
+        };
         Self {
             service,
             history: History::default(),

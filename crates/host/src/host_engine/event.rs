@@ -60,8 +60,10 @@ pub struct Job {
     /// Where the job runs.
     pub queue: Queue,
     /// The work. It sends its results as events.
-    pub run: Box<dyn FnOnce(&dyn JobContext) + Send>,
+    pub run: Work,
 }
+
+type Work = Box<dyn FnOnce(&dyn JobContext) + Send>;
 
 /// The place of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -18,6 +18,8 @@ use crate::parts::group::Group;
 use crate::problem::{Operation, Problem};
 use crate::status::{State, Status};
 
+type Reply<E> = Sender<Result<(), E>>;
+
 /// The number of ticks before a state machine whose disk fails gets its task again.
 const RETRY_TICKS: u64 = 4;
 /// A state machine hangs if it finishes no task for this number of ticks.
@@ -54,9 +56,9 @@ pub(super) struct Hosted {
     /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
     waiting: VecDeque<(Bytes, Caller)>,
     /// The callers of the reads by their numbers, and the tick at which each began to wait.
-    readers: BTreeMap<u64, (Sender<Result<(), ReadError>>, u64)>,
+    readers: BTreeMap<u64, (Reply<ReadError>, u64)>,
     /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
-    transfers: Vec<(String, Sender<Result<(), WriteError>>, u64)>,
+    transfers: Vec<(String, Reply<WriteError>, u64)>,
     /// The tick since which the disk is full.
     full_since: Option<u64>,
     /// The last entry that the state machine has received, and the last one that it has applied.

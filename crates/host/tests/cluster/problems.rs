@@ -40,7 +40,7 @@ impl DiskStateMachine for Database {
         finish: impl FnOnce(Vec<()>) -> Bytes,
     ) -> io::Result<()> {
         assert!(
-            commands.iter().all(|it| &it.data[..] != b"panic"),
+            commands.iter().all(|it| it.data != b"panic"),
             "a bad command"
         );
         if self.0.refuses_commands.load(SeqCst) {

@@ -122,12 +122,11 @@ impl<const DISK: bool> World<'_, DISK> {
                 ..
             } => {
                 let was_full = self.machines[at].full_until > 0;
-                let is_possible = match error {
-                    WriteError::DiskFull | WriteError::DiskHasFilled => {
-                        was_full || self.machines[at].fails_until > 0
-                    }
-                    error => error == WriteError::Stopped,
-                };
+                let is_possible =
+                    match matches!(error, WriteError::DiskFull | WriteError::DiskHasFilled) {
+                        true => was_full || self.machines[at].fails_until > 0,
+                        false => error == WriteError::Stopped,
+                    };
                 assert!(
                     is_possible,
                     "a write on {} has failed without a cause: {error}",

@@ -97,7 +97,9 @@ impl<const DISK: bool> World<'_, DISK> {
 
     /// Decides whether an error of opening a host or a group is justified. If so, the operator tries again later.
     pub(super) fn cannot_open(&mut self, at: usize, error: &OpenError) {
-        let is_temporary = self.now < self.machines[at].works_from() + SECOND / 2
+        // The error may have waited behind slow jobs. An error that stays is found at a later attempt.
+        let works_from = self.machines[at].works_from();
+        let is_temporary = works_from > 0 && self.now < works_from + 4 * SECOND
             || matches!(error, OpenError::State(ReplicaError::Disk(_)));
         match is_temporary && !self.machines[at].is_damaged {
             true => self.note(format_args!("{} cannot open: {error}", name(at))),

@@ -14,9 +14,12 @@ use crate::service::network::{MACHINES, SECOND, Time};
 
 const FOREVER: Time = Time::MAX / 2;
 
+/// The number of members, and the course of the run.
+type Promise<W> = (usize, fn(&mut W));
+
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise(&mut self, number: usize) {
-        let promises: [(usize, fn(&mut Self)); 19] = [
+        let promises: [Promise<Self>; 19] = [
             (3, Self::large_commands_cause_no_election),
             (3, Self::broken_leaders_hand_over),
             (5, Self::leaving_hosts_are_not_chosen),

@@ -165,11 +165,9 @@ impl Engine {
             .iter()
             .filter(|it| !logged.iter().any(|old| is_same(it, old)))
         {
-            match problem {
-                _ if *problem == Problem::DiskFull => {
-                    tracing::error!("{problem}. {}", problem.remedy())
-                }
-                _ => tracing::warn!("{problem}. {}", problem.remedy()),
+            match *problem == Problem::DiskFull {
+                true => tracing::error!("{problem}. {}", problem.remedy()),
+                false => tracing::warn!("{problem}. {}", problem.remedy()),
             }
         }
         for problem in logged
