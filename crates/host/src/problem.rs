@@ -227,7 +227,10 @@ impl fmt::Display for Problem {
             }
             Self::Unreachable { name, address } => write!(f, "{name} does not answer at {address}"),
             Self::Dns { address, error } => write!(f, "{address} cannot be resolved: {error}"),
-            Self::Tls { address, error } => write!(f, "TLS has failed for {address}: {error}"),
+            Self::Tls { address, error } => write!(
+                f,
+                "a connection with another host has failed in TLS ({address}): {error}"
+            ),
             Self::Certificates { error } => write!(f, "the new TLS files cannot be used: {error}"),
             Self::Refused { address, reason } => {
                 write!(f, "{address} refuses connections: {reason}")

@@ -2,9 +2,12 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::log::{File, Files};
 
+use super::observed::Breakdown;
 use crate::storage::{SimDisk, SimFile};
 
 impl Files for SimDisk {
@@ -59,5 +62,62 @@ impl File for SimFile {
 
     fn sync(&self) -> io::Result<()> {
         Self::sync(self)
+    }
+}
+
+/// A disk or a file whose reads fail when the world wants them to.
+#[derive(Clone, Debug)]
+pub(super) struct Unreliable<T>(pub(super) T, pub(super) Arc<Breakdown>);
+
+impl Files for Unreliable<SimDisk> {
+    type File = Unreliable<SimFile>;
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        Files::names(&self.0)
+    }
+
+    fn open(&self, name: &str) -> io::Result<Self::File> {
+        Ok(Unreliable(self.0.open(name)?, Arc::clone(&self.1)))
+    }
+
+    fn create(&self, name: &str) -> io::Result<Self::File> {
+        Ok(Unreliable(self.0.create(name)?, Arc::clone(&self.1)))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.0.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.remove(name)
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        self.0.sync_directory()
+    }
+}
+
+impl File for Unreliable<SimFile> {
+    fn size_bytes(&self) -> io::Result<u64> {
+        self.0.size_bytes()
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        match self.1.reads.load(Relaxed) {
+            true => Err(io::Error::other("the simulated disk cannot be read")),
+            false => File::read_at(&self.0, buffer, offset),
+        }
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.0.write_at(offset, bytes)
+    }
+
+    fn allocate(&self, bytes: u64) -> io::Result<()> {
+        self.0.resize(bytes)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync()
     }
 }

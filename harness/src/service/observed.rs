@@ -54,7 +54,7 @@ impl<M: Machine> Subject for M {
     }
 }
 
-/// The operations that fail in all state machines of a host.
+/// The operations that fail in a host and in all its state machines.
 #[derive(Debug, Default)]
 pub(super) struct Breakdown {
     /// Transactions and flushes return errors. This concerns only state machines on a disk.
@@ -62,11 +62,18 @@ pub(super) struct Breakdown {
     /// The readers of snapshots return an error, or panic.
     pub(super) snapshot_error: AtomicBool,
     pub(super) snapshot_panic: AtomicBool,
+    /// The host cannot read its own files.
+    pub(super) reads: AtomicBool,
 }
 
 impl Breakdown {
     pub(super) fn end(&self) {
-        for flag in [&self.disk, &self.snapshot_error, &self.snapshot_panic] {
+        for flag in [
+            &self.disk,
+            &self.snapshot_error,
+            &self.snapshot_panic,
+            &self.reads,
+        ] {
             flag.store(false, Relaxed);
         }
     }

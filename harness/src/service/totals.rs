@@ -99,6 +99,10 @@ totals! {
     hanging_disks: "hanging disks",
     /// The number of times that a disk began to return errors.
     failing_disks: "failing disks",
+    /// The number of times that a disk began to fail reads.
+    unreadable_disks: "unreadable disks",
+    /// The number of times that two hosts came back, each at the address of the other one.
+    swaps: "swapped addresses",
     /// The number of files that were removed from a directory.
     missing_files: "missing files",
     /// The number of snapshot files that were damaged while their host ran.

@@ -4,7 +4,7 @@
 //! Raft node.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::sync::Arc;
 
 use almadia::{
@@ -303,7 +303,11 @@ impl<M: Machine> Replica<M> {
         match task {
             Task::Apply(runs) => self.apply(runs, report),
             Task::Restore(snapshot) => {
-                let file = snapshots.read(group, snapshot.last_included);
+                // Until the state machine begins to read, another attempt is possible.
+                let file = snapshots
+                    .read(group, snapshot.last_included)
+                    .map(BufReader::new);
+                let file = file.and_then(|mut it| it.fill_buf().map(drop).map(|()| it));
                 let is_gone = |error: &io::Error| {
                     let kind = error.kind();
                     matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::InvalidData)

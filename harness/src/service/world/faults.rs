@@ -102,6 +102,14 @@ impl<const DISK: bool> World<'_, DISK> {
         if !self.climate.has_names {
             return "restarts";
         }
+        let other = self.dice.position(MACHINES);
+        if other != at && !self.machines[other].is_old_copy && self.dice.chance(500) {
+            self.crash(other);
+            (self.machines[at].socket, self.machines[other].socket) =
+                (self.machines[other].socket, self.machines[at].socket);
+            self.totals.swaps += 1;
+            return "swaps its address with another host";
+        }
         let socket = &mut self.machines[at].socket;
         socket.set_port(socket.port() + 1);
         self.totals.moves += 1;
@@ -173,7 +181,13 @@ impl<const DISK: bool> World<'_, DISK> {
 
     fn break_machine(&mut self, at: usize, until: Time) -> &'static str {
         let (machine, totals) = (&mut self.machines[at], &mut self.totals);
-        match self.dice.below(8) {
+        match self.dice.below(9) {
+            8 => {
+                machine.breakdown.reads.store(true, Relaxed);
+                machine.broken_until = until;
+                totals.unreadable_disks += 1;
+                "cannot read its disk"
+            }
             0 | 1 => {
                 machine.paused_until = until;
                 totals.pauses += 1;

@@ -99,7 +99,7 @@ impl<const DISK: bool> World<'_, DISK> {
     pub(super) fn cannot_open(&mut self, at: usize, error: &OpenError) {
         // The error may have waited behind slow jobs. An error that stays is found at a later attempt.
         let works_from = self.machines[at].works_from();
-        let is_temporary = works_from > 0 && self.now < works_from + 4 * SECOND
+        let is_temporary = works_from > 0 && self.now.saturating_sub(works_from) < 4 * SECOND
             || matches!(error, OpenError::State(ReplicaError::Disk(_)));
         match is_temporary && !self.machines[at].is_damaged {
             true => self.note(format_args!("{} cannot open: {error}", name(at))),
@@ -214,7 +214,8 @@ impl<const DISK: bool> World<'_, DISK> {
                     .max(machine.hangs_until)
                     .max(machine.paused_until)
             });
-            !machine.is_damaged && since.is_some_and(|since| self.now > since + SECOND / 4)
+            !machine.is_damaged
+                && since.is_some_and(|since| self.now.saturating_sub(since) > SECOND / 4)
         };
         self.change.is_none()
             && self.members.iter().all(is_well)

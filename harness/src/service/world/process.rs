@@ -14,6 +14,7 @@ use almadia_host::{Host, OpenError, Replicated};
 use super::clients::Pending;
 use super::operator::Presence;
 use super::{FIRST, Handle, Happening, World, name};
+use crate::service::disk::Unreliable;
 use crate::service::network::{MACHINES, MILLISECOND, ProcessId, SECOND, Time};
 use crate::service::observed::Observed;
 use crate::storage::{Place, SimDisk};
@@ -147,7 +148,8 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     pub(super) fn files(&self, at: usize) -> AnyFiles {
-        AnyFiles::new(self.machines[at].disk.clone())
+        let machine = &self.machines[at];
+        AnyFiles::new(Unreliable(machine.disk.clone(), machine.breakdown.clone()))
     }
 
     /// Starts the host of a machine with its directory.
