@@ -372,7 +372,14 @@ impl<F: Files> Log<F> {
             None => self.begin_segment(&[])?,
         };
         // If this fails, `self.open` stays empty.
-        let place = match self.write_frame(&mut open, &batch.bytes) {
+        let written = self.write_frame(&mut open, &batch.bytes);
+        let size = match written {
+            Ok(_) => open.allocated,
+            // A failed write can also make the file longer.
+            Err(_) => open.file.size_bytes().unwrap_or(open.allocated),
+        };
+        self.sizes.insert(open.header.number, size);
+        let place = match written {
             // No other file can be created. A smaller batch may still fit into this one.
             Err(error) if error.is_disk_full() && !self.has_reserve => {
                 self.open = Some(open);
@@ -380,7 +387,6 @@ impl<F: Files> Log<F> {
             }
             place => place?,
         };
-        self.sizes.insert(open.header.number, open.allocated);
         self.open = Some(open);
         self.shared.apply(&batch.bytes, place);
         self.note_last_write();
