@@ -47,7 +47,7 @@ impl<F: Files> Group<F> {
     /// Adds a request to create another group, and returns its number. The request is processed like a [`write`](Self::write).
     ///
     /// The result contains the first voters of the other group, also if that group exists already. Decode it with
-    /// [`first_voters`](super::replica::first_voters).
+    /// [`first_voters`](crate::engine::replica::first_voters).
     pub fn create_group(&mut self, group: GroupId) -> Option<u64> {
         let encode = |id, oldest| LogCommand::create_group(id, oldest, group);
         self.writes.add(encode, self.now)
