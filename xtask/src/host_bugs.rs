@@ -17,6 +17,8 @@ use crate::tree;
 
 /// The runs after which a fault counts as not found.
 const SEEDS: &str = "20000";
+/// The runs of a first attempt. Failing runs are slow, so a whole block of them would take long.
+const FIRST_SEEDS: &str = "6";
 /// The runs without any fault, which show that the switches themselves change nothing.
 const CONTROL_SEEDS: &str = "200";
 
@@ -55,7 +57,10 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
         .filter(|(id, ..)| id.contains(only))
     {
         all += 1;
-        let by = hunt(id, &program, SEEDS)?;
+        let by = match hunt(id, &program, FIRST_SEEDS)? {
+            None => hunt(id, &program, SEEDS)?,
+            by => by,
+        };
         found += u32::from(by.is_some());
         in_engine += u32::from(by.is_some() && file.starts_with("host_engine"));
         println!("| {id} | {what} | {} |", by.as_deref().unwrap_or("-"));

@@ -169,6 +169,10 @@ impl<const DISK: bool> World<'_, DISK> {
             self.pass(pause);
         }
         lost.iter().for_each(|&at| self.retire(at));
+        self.network
+            .directions_to(first)
+            .into_iter()
+            .for_each(|(stream, _)| self.network.reset(stream));
         self.wait_until("a minority keeps its leader", 20 * SECOND, |world| {
             remaining
                 .iter()

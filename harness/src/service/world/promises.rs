@@ -1,14 +1,15 @@
 //! Runs that check one promise each. In a random run, other faults could always excuse a broken promise of this kind.
 
+mod links;
+mod storage;
+
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::host_engine::{self, Features};
-use almadia_host::{Obstacle, OpenError, Problem, ReplicaError, State, Status, WriteError};
+use almadia_host::host_engine::Features;
+use almadia_host::{Obstacle, Problem, State, Status, WriteError};
 
 use super::clients::Outcome;
-use super::disasters::reader;
 use super::operator::Presence;
-use super::process::Tool;
 use super::{FIRST, SMALL_LOG_BYTES, World, name};
 use crate::service::network::{MACHINES, SECOND, Time};
 
@@ -19,7 +20,7 @@ type Promise<W> = (usize, fn(&mut W));
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise(&mut self, number: usize) {
-        let promises: [Promise<Self>; 19] = [
+        let promises: [Promise<Self>; 23] = [
             (3, Self::large_commands_cause_no_election),
             (3, Self::broken_leaders_hand_over),
             (5, Self::leaving_hosts_are_not_chosen),
@@ -39,6 +40,10 @@ impl<const DISK: bool> World<'_, DISK> {
             (1, Self::writers_wait_for_a_stuck_group),
             (3, Self::dead_connections_are_replaced_soon),
             (1, Self::a_transfer_keeps_its_rate),
+            (1, Self::a_transfer_outlives_its_connection),
+            (3, Self::a_write_waits_for_a_majority_of_disks),
+            (3, Self::a_later_read_asks_again),
+            (3, Self::a_lease_expires_during_a_pause),
         ];
         let (members, promise) = promises[number % promises.len()];
         self.note(format_args!(
@@ -93,21 +98,6 @@ impl<const DISK: bool> World<'_, DISK> {
     fn stop_for_long(&mut self, at: usize) {
         self.end_process(at, false);
         self.machines[at].starts_at = Some(FOREVER);
-    }
-
-    fn large_commands_cause_no_election(&mut self) {
-        let leader = self.calm();
-        let term = self.status(leader, FIRST).term;
-        self.network.slow_until[leader] = (8 << 10, FOREVER);
-        self.write(leader, FIRST, 28 << 10);
-        self.wait_until("a large write does not end", 20 * SECOND, |world| {
-            !world.is_calling("write")
-        });
-        assert_eq!(
-            self.status(leader, FIRST).term,
-            term,
-            "a large command has caused an election"
-        );
     }
 
     fn broken_leaders_hand_over(&mut self) {
@@ -168,119 +158,29 @@ impl<const DISK: bool> World<'_, DISK> {
         );
     }
 
-    /// The log fills several times during the transfer, and the connection is reset twice.
-    fn one_transfer_is_enough(&mut self) {
-        self.climate.snapshot_padding = 200 << 10;
-        self.calm();
-        self.fill_log(0, FIRST);
-        self.network.slow_until[1] = (50 << 10, FOREVER);
-        self.begin_change(Some(1), None);
-        let (mut done_bytes, mut resets) = (0, 0);
-        for _ in 0..200 {
-            self.write(0, FIRST, 1500);
-            self.pass(SECOND / 10);
-            let transfer = self
-                .handle(1, FIRST)
-                .and_then(|it| it.status().transfers.pop());
-            let done = transfer.map_or(done_bytes, |it| it.done_bytes);
-            assert!(done >= done_bytes, "a transfer has begun again");
-            done_bytes = done;
-            if resets < 2 && done > (resets + 1) * (60 << 10) {
-                resets += 1;
-                self.network
-                    .directions_to(1)
-                    .into_iter()
-                    .for_each(|(stream, _)| self.network.reset(stream));
-            }
-            if self.change.is_none() {
-                break;
-            }
-        }
-        assert!(
-            self.change.is_none() && self.totals.snapshots == 1,
-            "a new host needs more than one snapshot"
-        );
-    }
-
-    fn a_transfer_keeps_its_rate(&mut self) {
-        self.climate.snapshot_padding = 400 << 10;
-        self.calm();
-        self.fill_log(0, FIRST);
-        self.begin_change(Some(1), None);
-        self.wait_until("no transfer is reported", 5 * SECOND, |world| {
-            assert_eq!(
-                world.totals.snapshots, 0,
-                "a transfer was faster than its limit"
-            );
-            !world.status(0, FIRST).transfers.is_empty()
-        });
-        self.pass(SECOND);
-        assert_eq!(
-            self.totals.snapshots, 0,
-            "a transfer was faster than its limit"
-        );
-    }
-
-    fn a_closed_group_stops_no_other(&mut self) {
-        let group = self.second_group();
-        self.is_patient = true;
-        (0..12).for_each(|_| self.write(0, group, SMALL_LOG_BYTES / 16));
-        self.pass(SECOND / 2);
-        self.close_for_long(0, group);
-        self.fill_log(0, FIRST);
-        self.wait_until(
-            "a closed group keeps the log above its limit",
-            10 * SECOND,
-            |world| world.log_bytes(0) <= SMALL_LOG_BYTES,
-        );
-        self.crash(0);
-        self.wait_until("a host does not start", 5 * SECOND, |world| {
-            world.handle(0, FIRST).is_some()
-        });
-        assert_eq!(
-            self.handle(0, FIRST).map(|it| it.groups()),
-            Some(vec![group]),
-            "a host does not list its groups"
-        );
-    }
-
-    fn writers_wait_for_a_stuck_group(&mut self) {
-        self.calm();
-        self.machines[0].broken_until = FOREVER;
-        self.machines[0]
-            .breakdown
-            .snapshot_error
-            .store(true, Relaxed);
-        self.machines[0].breakdown.disk.store(true, Relaxed);
-        (0..100).for_each(|_| self.write(0, FIRST, SMALL_LOG_BYTES / 16));
-        self.pass(7 * SECOND);
-        let entries = self.status(0, FIRST).log_entries;
-        assert!(
-            entries <= 32,
-            "the log has taken {entries} entries that it cannot remove"
-        );
-        assert!(
-            self.has_problem(0, |it| matches!(it, Problem::LogFull { .. })),
-            "waiting writes are not reported"
-        );
-        if !DISK {
-            self.create_group();
-            self.wait_until("other requests wait behind writes", 3 * SECOND, |world| {
-                world.statuses().is_some()
-            });
-        }
-    }
-
-    fn a_damaged_snapshot_is_replaced(&mut self) {
+    /// The answer to the first read is older than the write, and arrives after the second read has begun.
+    fn a_later_read_asks_again(&mut self) {
         let leader = self.calm();
         let follower = (leader + 1) % 3;
-        self.stop_for_long(follower);
-        self.fill_log(leader, FIRST);
+        self.network.cut_until[leader][follower] = self.now + SECOND / 2;
+        self.machines[follower].slow_until = FOREVER;
+        self.read(follower, FIRST);
+        self.pass(SECOND / 10);
+        self.write(leader, FIRST, 0);
+        self.pass(SECOND / 10);
+        self.read(follower, FIRST);
         self.pass(SECOND);
-        if let Some(file) = self.any_file(leader, &[".snapshot"]) {
-            self.flip_bit(leader, &file);
-            self.totals.damaged_snapshots += 1;
-        }
+    }
+
+    fn a_lease_expires_during_a_pause(&mut self) {
+        self.climate.has_leases = true;
+        let leader = self.calm();
+        self.machines[leader].paused_until = self.now + 6 * SECOND;
+        (0..3).for_each(|other| self.network.cut_until[other][leader] = FOREVER);
+        self.write((leader + 1) % 3, FIRST, 0);
+        self.pass(5 * SECOND);
+        self.read(leader, FIRST);
+        self.pass(2 * SECOND);
     }
 
     fn a_removal_waits_for_closed_groups(&mut self) {
@@ -316,132 +216,6 @@ impl<const DISK: bool> World<'_, DISK> {
         }
     }
 
-    fn lost_files_are_noticed(&mut self) {
-        self.calm();
-        self.fill_log(0, FIRST);
-        self.calm();
-        let kind = self.dice.below(3);
-        if kind > 0 {
-            self.write(0, FIRST, 0);
-            self.pass(SECOND / 10);
-            self.shut_down(0, FOREVER);
-            self.wait_until("a host does not stop", 5 * SECOND, |world| {
-                world.machines[0].running.is_none()
-            });
-        }
-        let disk = self.machines[0].disk.clone();
-        let mut logs = disk.names().expect("reads do not fail");
-        logs.retain(|it| it.extension().is_some_and(|it| it == "log"));
-        let (newest, directory) = (
-            logs.pop().expect("there is a log"),
-            self.machines[0].directory,
-        );
-        if kind == 2 {
-            let file = disk.open(newest).expect("the file exists");
-            let mut bytes = vec![0; file.size_bytes().expect("reads do not fail") as usize];
-            file.read_at(0, &mut bytes).expect("reads do not fail");
-            let last = bytes.iter().rposition(|&it| it != 0).unwrap_or_default();
-            file.write_at(last as u64, &[!bytes[last]])
-                .expect("the disk works");
-        } else {
-            disk.remove(newest).expect("the file exists");
-            self.totals.missing_files += 1;
-        }
-        (self.machines[0].is_damaged, self.machines[0].starts_at) = (true, Some(self.now));
-        self.wait_until("lost data is not noticed", 5 * SECOND, |world| {
-            world.machines[0].directory != directory
-        });
-    }
-
-    fn slow_lookups_prevent_no_connection(&mut self) {
-        self.climate.has_names = true;
-        self.calm();
-        self.dns_fault = (FOREVER, false);
-        self.totals.dns_faults += 1;
-        self.end_process(0, false);
-        self.pass(SECOND / 2);
-        self.write(0, FIRST, 0);
-        self.wait_until(
-            "a host does not connect with slow DNS",
-            15 * SECOND,
-            |world| !world.is_calling("write"),
-        );
-        self.dns_fault.1 = true;
-        self.network
-            .directions_to(0)
-            .into_iter()
-            .for_each(|(stream, _)| self.network.reset(stream));
-        for _ in 0..2 {
-            self.write(0, FIRST, 0);
-            self.wait_until("a host forgets addresses", 4 * SECOND, |world| {
-                !world.is_calling("write")
-            });
-        }
-    }
-
-    fn dead_connections_are_replaced_soon(&mut self) {
-        let follower = (self.calm() + 1) % 3;
-        self.fill_log(follower, FIRST);
-        for direction in (0..3)
-            .flat_map(|at| self.network.directions_to(at))
-            .collect::<Vec<_>>()
-        {
-            if self.dice.chance(500) {
-                self.network.stall(direction, Time::MAX);
-                self.totals.dead_connections += 1;
-            }
-        }
-        self.write(follower, FIRST, 0);
-        self.wait_until("a dead connection is kept", 8 * SECOND, |world| {
-            !world.is_calling("write")
-        });
-    }
-
-    fn reads_end_on_a_full_disk(&mut self) {
-        let leader = self.calm();
-        let follower = (leader + 1) % 3;
-        self.fill_disk(follower, FOREVER);
-        // Without snapshots, the follower can free no space.
-        self.machines[follower].broken_until = FOREVER;
-        self.machines[follower]
-            .breakdown
-            .snapshot_error
-            .store(true, Relaxed);
-        self.machines[follower].breakdown.disk.store(true, Relaxed);
-        self.fill_log(leader, FIRST);
-        self.wait_until("a full disk is not reported", 2 * SECOND, |world| {
-            world.has_problem(follower, |it| *it == Problem::DiskFull)
-        });
-        self.read(follower, FIRST);
-        self.write(follower, FIRST, 0);
-        self.pass(SECOND / 10);
-        assert!(
-            !self.is_calling("write"),
-            "a host with a full disk accepts a write"
-        );
-        self.wait_until("a read on a full disk does not end", 5 * SECOND, |world| {
-            !world.is_calling("read")
-        });
-    }
-
-    fn a_backup_starts_no_second_cluster(&mut self) {
-        self.calm();
-        while self.backups.0.is_empty() {
-            self.back_up(0, FIRST);
-            self.pass(SECOND / 10);
-        }
-        let content = self.backups.0[&FIRST].0.clone();
-        let (settings, first) = (
-            self.settings(3),
-            (reader(content), self.state_machine(3, FIRST)),
-        );
-        let restored = host_engine::restore(settings, self.files(3), first, &mut Tool(self, 3));
-        assert!(
-            matches!(restored, Err(OpenError::OtherCluster(_))),
-            "a backup has started a second cluster"
-        );
-    }
-
     fn names_stay_consistent(&mut self) {
         self.calm();
         self.machines[0].alias = Some("z");
@@ -454,26 +228,6 @@ impl<const DISK: bool> World<'_, DISK> {
         self.machines[0].alias = None;
         self.end_process(0, false);
         self.next_look = self.now;
-    }
-
-    /// Opens the state machine of one group as that of another group.
-    fn foreign_data_is_refused(&mut self) {
-        let group = self.second_group();
-        self.fill_log(0, FIRST);
-        self.fill_log(0, group);
-        self.shut_down(0, FOREVER);
-        self.wait_until("a host does not stop", 5 * SECOND, |world| {
-            world.machines[0].running.is_none()
-        });
-        if DISK {
-            let (settings, machine) = (self.settings(0), self.state_machine(0, group));
-            let opened = host_engine::open(settings, self.files(0), machine, self.clock(0));
-            let is_refused = matches!(
-                opened,
-                Err(OpenError::State(ReplicaError::OtherOwner { .. }))
-            );
-            assert!(is_refused, "the data of another group is accepted");
-        }
     }
 
     fn old_hosts_get_no_new_formats(&mut self) {

@@ -1,0 +1,149 @@
+//! The promises about connections and snapshot transfers.
+
+use super::FOREVER;
+use crate::service::network::{SECOND, Time};
+use crate::service::world::{FIRST, World};
+
+impl<const DISK: bool> World<'_, DISK> {
+    pub(super) fn large_commands_cause_no_election(&mut self) {
+        let leader = self.calm();
+        let term = self.status(leader, FIRST).term;
+        self.network.slow_until[leader] = (8 << 10, FOREVER);
+        self.write(leader, FIRST, 28 << 10);
+        self.wait_until("a large write does not end", 20 * SECOND, |world| {
+            !world.is_calling("write")
+        });
+        assert_eq!(
+            self.status(leader, FIRST).term,
+            term,
+            "a large command has caused an election"
+        );
+    }
+
+    /// The log fills several times during the transfer, and the connection is reset twice.
+    pub(super) fn one_transfer_is_enough(&mut self) {
+        self.climate.snapshot_padding = 200 << 10;
+        self.calm();
+        self.fill_log(0, FIRST);
+        self.network.slow_until[1] = (50 << 10, FOREVER);
+        self.begin_change(Some(1), None);
+        let (mut done_bytes, mut resets) = (0, 0);
+        for _ in 0..200 {
+            self.write(0, FIRST, 1500);
+            self.pass(SECOND / 10);
+            let transfer = self
+                .handle(1, FIRST)
+                .and_then(|it| it.status().transfers.pop());
+            let done = transfer.map_or(done_bytes, |it| it.done_bytes);
+            assert!(done >= done_bytes, "a transfer has begun again");
+            done_bytes = done;
+            if resets < 2 && done > (resets + 1) * (60 << 10) {
+                resets += 1;
+                self.network
+                    .directions_to(1)
+                    .into_iter()
+                    .for_each(|(stream, _)| self.network.reset(stream));
+            }
+            if self.change.is_none() {
+                break;
+            }
+        }
+        assert!(
+            self.change.is_none() && self.totals.snapshots == 1,
+            "a new host needs more than one snapshot"
+        );
+    }
+
+    pub(super) fn a_transfer_keeps_its_rate(&mut self) {
+        self.climate.snapshot_padding = 400 << 10;
+        self.calm();
+        self.fill_log(0, FIRST);
+        self.begin_change(Some(1), None);
+        self.wait_until("no transfer is reported", 5 * SECOND, |world| {
+            assert_eq!(
+                world.totals.snapshots, 0,
+                "a transfer was faster than its limit"
+            );
+            !world.status(0, FIRST).transfers.is_empty()
+        });
+        self.pass(SECOND);
+        assert_eq!(
+            self.totals.snapshots, 0,
+            "a transfer was faster than its limit"
+        );
+    }
+
+    pub(super) fn a_transfer_outlives_its_connection(&mut self) {
+        self.climate.snapshot_padding = 400 << 10;
+        self.calm();
+        self.fill_log(0, FIRST);
+        self.begin_change(Some(1), None);
+        self.wait_until("no transfer is reported", 5 * SECOND, |world| {
+            world
+                .status(0, FIRST)
+                .transfers
+                .iter()
+                .any(|it| it.done_bytes > 0)
+        });
+        for direction in [0, 1].map(|at| self.network.directions_to(at)).concat() {
+            self.network.stall(direction, Time::MAX);
+            self.totals.dead_connections += 1;
+        }
+    }
+
+    pub(super) fn a_damaged_snapshot_is_replaced(&mut self) {
+        let leader = self.calm();
+        let follower = (leader + 1) % 3;
+        self.stop_for_long(follower);
+        self.fill_log(leader, FIRST);
+        self.pass(SECOND);
+        if let Some(file) = self.any_file(leader, &[".snapshot"]) {
+            self.flip_bit(leader, &file);
+            self.totals.damaged_snapshots += 1;
+        }
+    }
+
+    pub(super) fn slow_lookups_prevent_no_connection(&mut self) {
+        self.climate.has_names = true;
+        self.calm();
+        self.dns_fault = (FOREVER, false);
+        self.totals.dns_faults += 1;
+        self.end_process(0, false);
+        self.pass(SECOND / 2);
+        self.write(0, FIRST, 0);
+        self.wait_until(
+            "a host does not connect with slow DNS",
+            15 * SECOND,
+            |world| !world.is_calling("write"),
+        );
+        self.dns_fault.1 = true;
+        self.network
+            .directions_to(0)
+            .into_iter()
+            .for_each(|(stream, _)| self.network.reset(stream));
+        for _ in 0..2 {
+            self.write(0, FIRST, 0);
+            self.wait_until("a host forgets addresses", 4 * SECOND, |world| {
+                !world.is_calling("write")
+            });
+        }
+    }
+
+    pub(super) fn dead_connections_are_replaced_soon(&mut self) {
+        let follower = (self.calm() + 1) % 3;
+        self.fill_log(follower, FIRST);
+        for direction in (0..3)
+            .flat_map(|at| self.network.directions_to(at))
+            .collect::<Vec<_>>()
+        {
+            if self.dice.chance(500) {
+                self.network.stall(direction, Time::MAX);
+                self.totals.dead_connections += 1;
+            }
+        }
+        self.write(follower, FIRST, 0);
+        self.wait_until("a dead connection is kept", 8 * SECOND, |world| {
+            !world.is_calling("write")
+        });
+    }
+}

@@ -1,0 +1,192 @@
+//! The promises about the log and about stored data.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use almadia_host::{OpenError, Problem, ReplicaError, host_engine};
+
+use super::FOREVER;
+use crate::service::network::SECOND;
+use crate::service::world::disasters::reader;
+use crate::service::world::process::Tool;
+use crate::service::world::{FIRST, SMALL_LOG_BYTES, World};
+
+/// The offset of the first batch in a log file.
+const FIRST_BATCH: usize = 80;
+
+impl<const DISK: bool> World<'_, DISK> {
+    pub(super) fn a_closed_group_stops_no_other(&mut self) {
+        let group = self.second_group();
+        self.is_patient = true;
+        (0..12).for_each(|_| self.write(0, group, SMALL_LOG_BYTES / 16));
+        self.pass(SECOND / 2);
+        self.close_for_long(0, group);
+        self.fill_log(0, FIRST);
+        self.wait_until(
+            "a closed group keeps the log above its limit",
+            10 * SECOND,
+            |world| world.log_bytes(0) <= SMALL_LOG_BYTES,
+        );
+        self.crash(0);
+        self.wait_until("a host does not start", 5 * SECOND, |world| {
+            world.handle(0, FIRST).is_some()
+        });
+        assert_eq!(
+            self.handle(0, FIRST).map(|it| it.groups()),
+            Some(vec![group]),
+            "a host does not list its groups"
+        );
+    }
+
+    pub(super) fn writers_wait_for_a_stuck_group(&mut self) {
+        self.calm();
+        self.machines[0].broken_until = FOREVER;
+        self.machines[0]
+            .breakdown
+            .snapshot_error
+            .store(true, Relaxed);
+        self.machines[0].breakdown.disk.store(true, Relaxed);
+        (0..100).for_each(|_| self.write(0, FIRST, SMALL_LOG_BYTES / 16));
+        self.pass(7 * SECOND);
+        let entries = self.status(0, FIRST).log_entries;
+        assert!(
+            entries <= 32,
+            "the log has taken {entries} entries that it cannot remove"
+        );
+        assert!(
+            self.has_problem(0, |it| matches!(it, Problem::LogFull { .. })),
+            "waiting writes are not reported"
+        );
+        if !DISK {
+            self.create_group();
+            self.wait_until("other requests wait behind writes", 3 * SECOND, |world| {
+                world.statuses().is_some()
+            });
+        }
+    }
+
+    pub(super) fn lost_files_are_noticed(&mut self) {
+        self.calm();
+        self.fill_log(0, FIRST);
+        self.calm();
+        let kind = self.dice.below(4);
+        if kind == 3 {
+            self.end_process(0, false);
+        } else if kind > 0 {
+            self.write(0, FIRST, 0);
+            self.pass(SECOND / 10);
+            self.shut_down(0, FOREVER);
+            self.wait_until("a host does not stop", 5 * SECOND, |world| {
+                world.machines[0].running.is_none()
+            });
+        }
+        let disk = self.machines[0].disk.clone();
+        let mut logs = disk.names().expect("reads do not fail");
+        logs.retain(|it| it.extension().is_some_and(|it| it == "log"));
+        let (newest, directory) = (
+            logs.pop().expect("there is a log"),
+            self.machines[0].directory,
+        );
+        if kind >= 2 {
+            let file = disk.open(newest).expect("the file exists");
+            let mut bytes = vec![0; file.size_bytes().expect("reads do not fail") as usize];
+            file.read_at(0, &mut bytes).expect("reads do not fail");
+            let last = bytes.iter().rposition(|&it| it != 0).unwrap_or_default();
+            // After a crash, only damage before the last write differs from an interrupted write.
+            let at = if kind == 2 { last } else { FIRST_BATCH };
+            file.write_at(at as u64, &[!bytes[at]])
+                .expect("the disk works");
+        } else {
+            disk.remove(newest).expect("the file exists");
+            self.totals.missing_files += 1;
+        }
+        if kind > 0 {
+            // The other hosts would notice the loss too, unless this is the only host.
+            let (settings, machine) = (self.settings(0), self.state_machine(0, FIRST));
+            let opened = host_engine::open(settings, self.files(0), machine, self.clock(0));
+            assert!(
+                matches!(opened, Err(OpenError::Log(_))),
+                "a log opens with less data"
+            );
+        }
+        (self.machines[0].is_damaged, self.machines[0].starts_at) = (true, Some(self.now));
+        self.wait_until("lost data is not noticed", 5 * SECOND, |world| {
+            world.machines[0].directory != directory
+        });
+    }
+
+    pub(super) fn reads_end_on_a_full_disk(&mut self) {
+        let leader = self.calm();
+        let follower = (leader + 1) % 3;
+        self.fill_disk(follower, FOREVER);
+        // Without snapshots, the follower can free no space.
+        self.machines[follower].broken_until = FOREVER;
+        self.machines[follower]
+            .breakdown
+            .snapshot_error
+            .store(true, Relaxed);
+        self.machines[follower].breakdown.disk.store(true, Relaxed);
+        self.fill_log(leader, FIRST);
+        self.wait_until("a full disk is not reported", 2 * SECOND, |world| {
+            world.has_problem(follower, |it| *it == Problem::DiskFull)
+        });
+        self.read(follower, FIRST);
+        self.write(follower, FIRST, 0);
+        self.pass(SECOND / 10);
+        assert!(
+            !self.is_calling("write"),
+            "a host with a full disk accepts a write"
+        );
+        self.wait_until("a read on a full disk does not end", 5 * SECOND, |world| {
+            !world.is_calling("read")
+        });
+    }
+
+    pub(super) fn a_backup_starts_no_second_cluster(&mut self) {
+        self.calm();
+        while self.backups.0.is_empty() {
+            self.back_up(0, FIRST);
+            self.pass(SECOND / 10);
+        }
+        let content = self.backups.0[&FIRST].0.clone();
+        let (settings, first) = (
+            self.settings(3),
+            (reader(content), self.state_machine(3, FIRST)),
+        );
+        let restored = host_engine::restore(settings, self.files(3), first, &mut Tool(self, 3));
+        assert!(
+            matches!(restored, Err(OpenError::OtherCluster(_))),
+            "a backup has started a second cluster"
+        );
+    }
+
+    /// Opens the state machine of one group as that of another group.
+    pub(super) fn foreign_data_is_refused(&mut self) {
+        let group = self.second_group();
+        self.fill_log(0, FIRST);
+        self.fill_log(0, group);
+        self.shut_down(0, FOREVER);
+        self.wait_until("a host does not stop", 5 * SECOND, |world| {
+            world.machines[0].running.is_none()
+        });
+        if DISK {
+            let (settings, machine) = (self.settings(0), self.state_machine(0, group));
+            let opened = host_engine::open(settings, self.files(0), machine, self.clock(0));
+            let is_refused = matches!(
+                opened,
+                Err(OpenError::State(ReplicaError::OtherOwner { .. }))
+            );
+            assert!(is_refused, "the data of another group is accepted");
+        }
+    }
+
+    pub(super) fn a_write_waits_for_a_majority_of_disks(&mut self) {
+        let leader = self.calm();
+        (1..3).for_each(|it| self.machines[(leader + it) % 3].hangs_until = FOREVER);
+        self.write(leader, FIRST, 5 << 10);
+        self.pass(SECOND / 2);
+        assert!(
+            self.is_calling("write"),
+            "a write returns that only one disk has stored"
+        );
+    }
+}
