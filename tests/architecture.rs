@@ -186,7 +186,7 @@ fn the_papers_name_only_files_that_exist() {
 /// Cargo does not find the tests of these packages by itself, so a file without a `mod` line would never run.
 #[test]
 fn every_file_of_tests_is_in_a_test_program() {
-    for package in ["", "proto", "harness", "crates/store"] {
+    for package in ["", "proto", "harness", "crates/host", "crates/store"] {
         let folder = root().join(package).join("tests");
         let program = fs::read_to_string(folder.join("main.rs")).expect("the test program");
         for entry in fs::read_dir(&folder).expect("the folder can be read") {

@@ -13,7 +13,7 @@ mod replicated;
 
 use std::fmt;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, Receiver, Sender};
@@ -60,12 +60,12 @@ impl fmt::Debug for Host {
 impl Drop for Host {
     fn drop(&mut self) {
         self.send(Request::Stop(false));
-        // A state machine can own the last handle, and is dropped on the thread of the engine.
+        // A state machine can own the last handle. A thread of the host must not wait for its own end.
         let other = self
             .thread
             .get_mut()
             .take()
-            .filter(|it| it.thread().id() != thread::current().id());
+            .filter(|_| !crate::runtime::is_host_thread());
         drop(other.map(JoinHandle::join));
     }
 }

@@ -60,6 +60,8 @@ pub trait StateMachine: Send + Sync + 'static {
     ///
     /// This method must not panic. After a panic, the state machine stops on every host at this command. It stops there again
     /// after each restart, until you correct the code.
+    ///
+    /// This method must not wait for a call to any group of this host, because groups share threads.
     fn apply(&mut self, command: &Command<'_>) -> Self::Output;
 
     /// Returns a reader for a copy of the whole current state.

@@ -17,7 +17,7 @@ use std::pin::pin;
 use std::sync::mpsc::sync_channel;
 use std::task::Poll;
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -26,7 +26,7 @@ use tokio::time::sleep_until;
 
 use self::network::Network;
 use self::tls::Tls;
-use self::workers::Workers;
+use self::workers::{APPLY_THREAD, Workers};
 use crate::directory::Lock;
 use crate::error::OpenError;
 use crate::host_engine::{
@@ -35,6 +35,15 @@ use crate::host_engine::{
 
 /// The maximum number of events that the engine receives before it is polled again.
 const MAX_EVENTS: usize = 4096;
+const CORE_THREAD: &str = "almadia-core";
+const JOB_THREAD: &str = "almadia-job";
+
+/// Returns whether a host has started the current thread, and may drop state machines on it.
+pub(crate) fn is_host_thread() -> bool {
+    thread::current()
+        .name()
+        .is_some_and(|it| [CORE_THREAD, JOB_THREAD, APPLY_THREAD].contains(&it))
+}
 
 /// Collects the events of a job that runs on the thread of the engine.
 #[derive(Default)]
@@ -104,7 +113,9 @@ async fn drive(
 
 fn new_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread()
-        .thread_name("almadia-job")
+        .thread_name(JOB_THREAD)
+        // If the system refuses a further thread, a job waits for an existing one. Without any, Tokio would panic.
+        .thread_keep_alive(Duration::from_secs(u32::MAX.into()))
         .enable_all()
         .build()
 }
@@ -119,7 +130,7 @@ pub(crate) fn start(
     let (report, started) = sync_channel(1);
     // Tokio's runtime must be created and dropped on this thread, because the caller can be inside another runtime.
     let thread = thread::Builder::new()
-        .name("almadia-core".to_owned())
+        .name(CORE_THREAD.to_owned())
         .spawn(move || {
             let parts = new_runtime().and_then(|runtime| {
                 let workers = Workers::start(runtime.handle().clone(), mailbox.sender.clone())?;
@@ -136,6 +147,9 @@ pub(crate) fn start(
             // The runtime wakes a spawned task without a system call, but not the future that is passed to `block_on`.
             let engine = runtime.block_on(runtime.spawn(async move {
                 drive(&mut engine, &mut events, &network, |job| workers.run(job)).await;
+                // A call that is being sent now would otherwise stay in the channel, and never end.
+                events.close();
+                while events.recv().await.is_some() {}
                 drop((events, network, workers));
                 engine
             }));

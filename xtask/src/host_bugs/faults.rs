@@ -99,6 +99,7 @@ pub(super) const IN_ENGINE: &[Fault] = &[
     ("deleted-files", "the snapshots of a deleted group stay", "host_engine/host/life_cycle.rs", "remove_groups(|id| «all.contains(&id)»)", Never),
     ("deletion-too-early", "a group is deleted although an older host runs", "host_engine/host/life_cycle.rs", "if «self.all_members_have(Features::DELETION)» {", Always),
     ("groups-unlisted", "a restarted host does not list the groups in its directory", "host_engine/host.rs", "filter(|&it| «it > FIRST_GROUP»)", Never),
+    ("removal-unconfirmed", "a host reports its own removal before the others know it", "host_engine/host/members.rs", "(«hosted.group.is_member()» ||", Always),
     ("closed-ignored", "a member is removed although a closed group needs it", "host_engine/host/members.rs", "«closed.push(id.0);»", Skip),
     ("cancelled-success", "a cancelled addition reports success", "host_engine/host/members.rs", "return Some(«Err(WriteError::Cancelled)»);", Use("Ok(())")),
     ("early-success", "a change reports success before the groups have completed it", "host_engine/host/members.rs", "«incomplete.push(id.0);»", Skip),

@@ -34,7 +34,7 @@ impl<M: Machine> Replicated<M> {
     /// waits until the cluster has a leader.
     ///
     /// Every group has the same members as the cluster. The group stays open until [`close_group`](Self::close_group), even
-    /// without handles.
+    /// without handles. If you drop the future, the host soon drops the state machine.
     ///
     /// # Errors
     ///

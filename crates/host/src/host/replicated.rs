@@ -175,7 +175,7 @@ impl<M: Machine> Replicated<M> {
     /// You can call this on every host, not only on the leader. The call waits while the cluster has no leader.
     ///
     /// The closure runs on the caller's thread. It should be short, because no command can be applied while it runs. It must not
-    /// use this handle. Otherwise, the closure could wait for its own end.
+    /// wait for any group of this host. Groups share threads, so the closure could wait for its own end.
     ///
     /// # Errors
     ///

@@ -307,8 +307,8 @@ impl Engine {
             self.needs_round = true;
             let is_voter = self
                 .groups
-                .get(&FIRST_GROUP)
-                .is_some_and(|it| it.group.node().membership().is_voter(it.group.node().id()));
+                .values()
+                .any(|it| it.group.node().membership().is_voter(it.group.node().id()));
             self.storage.tick(is_voter);
             self.tick_groups(ticks);
             self.tick_life_cycle();
@@ -417,5 +417,9 @@ impl Drop for Engine {
         }
         self.first_replica.release();
         self.life_cycle.release_all();
+        self.cluster
+            .take_openings(|_| true)
+            .iter()
+            .for_each(|it| it.replica.release());
     }
 }

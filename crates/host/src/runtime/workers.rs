@@ -13,6 +13,7 @@ use crate::host_engine::{Event, Job, JobContext, Queue};
 
 /// The maximum number of threads that apply entries. On a machine with fewer processors, there is one for each processor.
 const MAX_APPLIERS: usize = 4;
+pub(super) const APPLY_THREAD: &str = "almadia-apply";
 
 #[derive(Clone)]
 struct Context(UnboundedSender<Event>);
@@ -51,7 +52,7 @@ impl Workers {
             .min(MAX_APPLIERS);
         for name in ["almadia-log"]
             .into_iter()
-            .chain(["almadia-apply"].repeat(appliers))
+            .chain([APPLY_THREAD].repeat(appliers))
         {
             let ((sender, receiver), context) = (queue::channel::<Job>(), workers.context.clone());
             workers.queues.push(sender);
@@ -63,6 +64,8 @@ impl Workers {
                     }
                 })?);
         }
+        // This starts the first thread of the pool, which then stays.
+        workers.runtime.spawn_blocking(|| ());
         Ok(workers)
     }
 

@@ -1,8 +1,11 @@
 //! Groups are listed, closed, opened again and deleted. Hosts shut down.
 
+use std::io::{self, Read};
+use std::sync::{Arc, Mutex, mpsc};
+use std::task::{Context, Waker};
 use std::thread;
 
-use almadia_host::{Obstacle, OpenError, State, WriteError};
+use almadia_host::{Command, Obstacle, OpenError, State, StateMachine, WriteError};
 use pollster::block_on;
 use tempfile::TempDir;
 
@@ -108,4 +111,103 @@ fn shutdown_ends_waiting_calls_and_releases_the_directory() {
     assert_eq!(host.status().state, State::Closed);
     let again = open(directory.path(), &sockets[0], &addresses);
     assert_eq!(again.status().replica, host.status().replica);
+}
+
+/// A counter that owns a value, and drops it with itself.
+struct Owner<T>(Counter, T);
+
+impl<T: Send + Sync + 'static> StateMachine for Owner<T> {
+    type Output = u64;
+
+    fn apply(&mut self, command: &Command<'_>) -> u64 {
+        self.0.apply(command)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.0.restore(from)
+    }
+}
+
+#[test]
+fn cancelled_and_refused_openings_drop_their_state_machines() {
+    let (sockets, addresses) = sockets(2);
+    let directories = [(); 2].map(|()| TempDir::new().unwrap());
+    let open = |at: usize| open(directories[at].path(), &sockets[at], &addresses);
+    let (host, witness) = (open(0), Arc::new(()));
+    let cancel = || {
+        let mut opening = Box::pin(host.group(2, Owner(Counter(0), Arc::clone(&witness))));
+        assert!(
+            opening
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+                .is_pending()
+        );
+        drop(opening);
+        wait_until(|| Arc::strong_count(&witness) == 1);
+    };
+    // First there is no cluster, and then no majority.
+    cancel();
+    let other = open(1);
+    other.write_blocking("x").unwrap();
+    host.write_blocking("x").unwrap();
+    drop(other);
+    cancel();
+    cancel();
+    let _other = open(1);
+    let _group = host.group_blocking(2, Counter::default()).unwrap();
+    let refused = host.group_blocking(2, Owner(Counter(0), Arc::clone(&witness)));
+    assert!(matches!(refused, Err(OpenError::GroupInUse(2))));
+    assert_eq!(Arc::strong_count(&witness), 1);
+}
+
+#[test]
+fn a_state_machine_can_own_the_last_handle() {
+    let directory = TempDir::new().unwrap();
+    let host = alone(&directory).open(Counter::default()).unwrap();
+    let (sender, dropped) = mpsc::channel::<()>();
+    // The state machine is dropped only when the test has no handle any more.
+    let owned = (Gate(Mutex::new(dropped)), host.clone());
+    drop(host.group_blocking(2, Owner(Counter(0), owned)).unwrap());
+    let mut closing = Box::pin(host.close_group(2));
+    assert!(
+        closing
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+    );
+    drop(closing);
+    drop(host);
+    drop(sender);
+    wait_until(|| alone(&directory).open(Counter::default()).is_ok());
+}
+
+/// Its `drop` waits until the sender is dropped.
+struct Gate(Mutex<mpsc::Receiver<()>>);
+
+impl Drop for Gate {
+    fn drop(&mut self) {
+        assert!(self.0.get_mut().unwrap().recv().is_err());
+    }
+}
+
+#[test]
+fn a_deleted_group_is_listed_until_its_state_machine_is_dropped() {
+    let directory = TempDir::new().unwrap();
+    let host = alone(&directory).open(Counter::default()).unwrap();
+    let (sender, dropped) = mpsc::channel::<()>();
+    let group = host
+        .group_blocking(2, Owner(Counter(0), Gate(Mutex::new(dropped))))
+        .unwrap();
+    let listed = thread::scope(|scope| {
+        scope.spawn(|| block_on(host.delete_group(2)).unwrap());
+        wait_until(|| group.status().state == State::Closed);
+        let listed = host.groups();
+        drop(sender);
+        listed
+    });
+    assert_eq!((listed, host.groups()), (vec![2], vec![]));
 }

@@ -20,7 +20,7 @@ type Promise<W> = (usize, fn(&mut W));
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise(&mut self, number: usize) {
-        let promises: [Promise<Self>; 23] = [
+        let promises: [Promise<Self>; 25] = [
             (3, Self::large_commands_cause_no_election),
             (3, Self::broken_leaders_hand_over),
             (5, Self::leaving_hosts_are_not_chosen),
@@ -44,6 +44,8 @@ impl<const DISK: bool> World<'_, DISK> {
             (3, Self::a_write_waits_for_a_majority_of_disks),
             (3, Self::a_later_read_asks_again),
             (3, Self::a_lease_expires_during_a_pause),
+            (2, Self::a_removed_host_stays_while_it_is_needed),
+            (2, Self::a_cancelled_opening_ends),
         ];
         let (members, promise) = promises[number % promises.len()];
         self.note(format_args!(
@@ -198,6 +200,41 @@ impl<const DISK: bool> World<'_, DISK> {
             let mut changes = (0..2).flat_map(|at| world.status(at, FIRST).pending_changes);
             changes.any(|it| it.obstacle == Obstacle::ClosedGroups(vec![group]))
         });
+    }
+
+    /// The connection from the leaving host fails at the moment at which this host applies its removal.
+    fn a_removed_host_stays_while_it_is_needed(&mut self) {
+        let leader = self.calm();
+        let leaves = if self.dice.chance(500) {
+            leader
+        } else {
+            1 - leader
+        };
+        // With a single member, the operator calls the host that leaves.
+        self.members.remove(&(1 - leaves));
+        self.begin_change(None, Some(leaves));
+        self.look();
+        self.members.insert(1 - leaves);
+        self.machines[1 - leaves].slow_until = FOREVER;
+        let cut = self.now + self.dice.below(SECOND / 2);
+        while self.step(cut) {}
+        self.network.cut_until[leaves][1 - leaves] = self.now + 3 * SECOND;
+        self.pass(3 * SECOND);
+    }
+
+    fn a_cancelled_opening_ends(&mut self) {
+        self.calm();
+        self.stop_for_long(1);
+        self.create_group();
+        self.wait_until("a group is not opened", SECOND, |world| {
+            world.is_calling("open")
+        });
+        self.pass(SECOND / 10);
+        if let Some(running) = &mut self.machines[0].running {
+            running.calls.clear();
+            running.groups.clear();
+        }
+        self.pass(SECOND);
     }
 
     fn lost_members_can_be_removed(&mut self) {

@@ -10,6 +10,7 @@ use super::Engine;
 use crate::error::OpenError;
 use crate::host_engine::callers::reply;
 use crate::host_engine::directory::write_outdated;
+use crate::host_engine::event::OpenRequest;
 use crate::host_engine::event::Request;
 use crate::host_engine::settings::{ELECTION_TICKS, FIRST_GROUP};
 use crate::host_engine::shared::Summary;
@@ -58,6 +59,26 @@ impl Cluster {
                 address: address.clone(),
                 cluster,
             })
+    }
+}
+
+impl Cluster {
+    /// Removes the requests to open a group from the calls that wait for the first group, if `is_taken` returns true.
+    pub(super) fn take_openings(
+        &mut self,
+        is_taken: impl Fn(&OpenRequest) -> bool,
+    ) -> Vec<OpenRequest> {
+        let mut taken = Vec::new();
+        if let Some(backlog) = &mut self.backlog {
+            for request in std::mem::take(backlog) {
+                if !matches!(&request, Request::Open(it) if is_taken(it)) {
+                    backlog.push(request);
+                } else if let Request::Open(request) = request {
+                    taken.push(*request);
+                }
+            }
+        }
+        taken
     }
 }
 

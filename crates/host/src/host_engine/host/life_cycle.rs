@@ -48,7 +48,7 @@ const MAX_OPENING: usize = 4;
 /// A group that is being opened.
 struct Attempt {
     replica: Arc<dyn AnyReplica>,
-    /// `None` as soon as a job has it.
+    /// `None` as soon as a job has it, or the caller has given up.
     beginning: Option<Beginning>,
     caller: Sender<Result<Opened, OpenError>>,
     start: u32,
@@ -86,9 +86,13 @@ pub(super) struct LifeCycle {
 
 impl LifeCycle {
     pub(super) fn release_all(&self) {
-        self.ended
+        let ended = self.ended.values().map(|it| &it.applier.replica);
+        let waiting = self
+            .attempts
             .values()
-            .for_each(|it| it.applier.replica.release());
+            .map(|it| &it.replica)
+            .chain(self.deferred.iter().map(|it| &it.replica));
+        ended.chain(waiting).for_each(|it| it.release());
     }
 
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
@@ -212,7 +216,44 @@ impl Engine {
         } else {
             return self.begin_attempt(request);
         };
-        reply(request.caller, Err(error));
+        self.refuse(request.replica, request.caller, error);
+    }
+
+    /// Drops a state machine, and then answers. The caller may open its data again as soon as it has the error.
+    fn refuse(
+        &mut self,
+        replica: Arc<dyn AnyReplica>,
+        caller: Sender<Result<Opened, OpenError>>,
+        error: OpenError,
+    ) {
+        self.run(Queue::Background, move || {
+            replica.release();
+            reply(caller, Err(error));
+            None
+        });
+    }
+
+    /// Drops the state machines whose callers have given up. Without a leader, their requests could wait for a long time.
+    fn drop_cancelled(&mut self) {
+        let deferred = std::mem::take(&mut self.life_cycle.deferred).into_iter();
+        let (cancelled, waiting): (Vec<_>, _) = deferred.partition(|it| it.caller.is_closed());
+        self.life_cycle.deferred = waiting;
+        let cancelled = cancelled
+            .into_iter()
+            .chain(self.cluster.take_openings(|it| it.caller.is_closed()));
+        let mut replicas: Vec<_> = cancelled.map(|it| it.replica).collect();
+        for attempt in self.life_cycle.attempts.values_mut() {
+            // The attempt itself stays until its requests are answered.
+            if attempt.caller.is_closed() && attempt.beginning.take().is_some() {
+                replicas.push(Arc::clone(&attempt.replica));
+            }
+        }
+        if !replicas.is_empty() {
+            self.run(Queue::Background, move || {
+                replicas.iter().for_each(|it| it.release());
+                None
+            });
+        }
     }
 
     fn begin_attempt(
@@ -267,6 +308,7 @@ impl Engine {
         let is_backup = matches!(attempt.beginning, Some(Beginning::Backup(_)));
         let error = match voters {
             None => OpenError::Stopped,
+            Some(_) if attempt.caller.is_closed() => OpenError::Stopped,
             Some(voters) if voters.is_empty() => OpenError::GroupDeleted(id.0),
             Some(voters)
                 if is_backup
@@ -288,12 +330,7 @@ impl Engine {
             replica, caller, ..
         }) = self.life_cycle.attempts.remove(&id)
         {
-            // The caller may open the data of the state machine again as soon as it has the error.
-            self.run(Queue::Background, move || {
-                replica.release();
-                reply(caller, Err(error));
-                None
-            });
+            self.refuse(replica, caller, error);
         }
         self.settle(id);
     }
@@ -313,9 +350,14 @@ impl Engine {
                 },
                 Arc::clone(&attempt.replica),
             );
-            let (voters, beginning) = (first_voters(&attempt.voters), attempt.beginning.take());
+            let (voters, Some(beginning)) =
+                (first_voters(&attempt.voters), attempt.beginning.take())
+            else {
+                self.end_attempt(group, OpenError::Stopped);
+                continue;
+            };
             let members = Members::of_group(&voters);
-            let opening = self.opening(key, beginning.unwrap_or(Beginning::Empty), voters, members);
+            let opening = self.opening(key, beginning, voters, members);
             self.life_cycle.jobs += 1;
             self.run_opening(key, replica, opening);
         }
@@ -491,6 +533,8 @@ impl Engine {
                 .for_each(|caller| reply(caller, Ok(())));
         }
         if is_removed {
+            // The user may now remove the data of the state machine.
+            self.published.groups.lock().remove(&id.0);
             self.storage.batch.remove(id);
             self.storage.report(Written::Removal(id));
         }
@@ -548,7 +592,7 @@ impl Engine {
             .lock()
             .extend(lists.existing.difference(&earlier.existing));
         for id in deleted.into_iter().map(GroupId) {
-            let was_known = self.published.groups.lock().remove(&id.0);
+            let was_known = self.published.groups.lock().contains(&id.0);
             self.life_cycle.removing.entry(id).or_default();
             match was_known || self.life_cycle.attempts.contains_key(&id) {
                 true => self.settle(id),
@@ -581,6 +625,7 @@ impl Engine {
     }
 
     pub(super) fn tick_life_cycle(&mut self) {
+        self.drop_cancelled();
         for id in self.life_cycle.closing.keys().copied().collect::<Vec<_>>() {
             self.settle(id);
         }

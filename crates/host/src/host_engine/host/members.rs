@@ -376,6 +376,8 @@ impl Waiter {
         if hosted.key().group != FIRST_GROUP {
             return (hosted.group.is_removed() || self.has_read(hosted)) && is_complete;
         }
+        // The others may still need the vote of this replica, until they too know that its removal is committed.
+        let is_complete = is_complete && (hosted.group.is_member() || hosted.group.is_removed());
         self.completed_at = is_complete.then(|| self.completed_at.unwrap_or(hosted.handed));
         self.completed_at
             .is_some_and(|index| hosted.applied >= index)

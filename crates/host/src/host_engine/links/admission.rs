@@ -149,6 +149,8 @@ impl Links {
             let callers = self.callers.as_mut().filter(|it| it.len() < MAX_CALLERS);
             callers.map(|callers| callers.insert(address.clone()));
         } else if hello.cluster == self.cluster {
+            // A new member may fail as soon as the leader has added it.
+            self.note_features(hello);
             let name = hello.name.as_ref().unwrap_or(address).clone();
             let member = Member {
                 name,
