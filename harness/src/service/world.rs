@@ -217,9 +217,9 @@ impl<'a, const DISK: bool> World<'a, DISK> {
         self.storm(6 * SECOND);
         self.heal();
         match self.dice.below(10) {
-            0 | 1 => self.lose_majority(),
-            2 => self.restore_backups(),
-            3..7 => return self.lose_in_turn(),
+            0..3 => self.lose_majority(),
+            3 => self.restore_backups(),
+            4..9 => return self.lose_in_turn(),
             _ => return,
         }
         self.storm(2 * SECOND);

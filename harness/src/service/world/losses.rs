@@ -17,7 +17,7 @@ pub(super) fn copy_of(disk: &SimDisk) -> SimDisk {
 impl<const DISK: bool> World<'_, DISK> {
     /// Causes one loss after the other, each with other faults. In a storm, the cluster is seldom whole for long enough.
     pub(super) fn lose_in_turn(&mut self) {
-        for _ in 0..2 {
+        for _ in 0..3 {
             self.pass(SECOND);
             if self.dice.chance(200) && self.members.len() > 2 && self.is_whole() {
                 // The next loss puts the copy back.
