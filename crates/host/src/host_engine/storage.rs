@@ -135,6 +135,11 @@ impl Storage {
         (free / 2).saturating_sub(waiting)
     }
 
+    /// Returns the size of the log together with the changes that are not written yet, in bytes.
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.state.size_bytes + self.unwritten_bytes + self.batch.size_bytes() as u64
+    }
+
     /// Records that a follower has accepted entries, which a batch will contain at the end of this round.
     pub(super) const fn accept(&mut self, bytes: u64) {
         self.accepted_bytes += bytes;

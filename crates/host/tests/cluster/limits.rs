@@ -76,3 +76,36 @@ fn a_closed_group_keeps_its_entries_outside_the_shared_log() {
     assert_eq!(group.read_blocking(|it| it.0), Ok(MIB));
     wait_until(|| files(&directory, "kept").is_empty());
 }
+
+/// A counter whose snapshots fail until it has applied 49 commands of 32 KiB. These are more than one and a half times the limit.
+#[derive(Default)]
+struct Curable(Counter);
+
+impl StateMachine for Curable {
+    type Output = u64;
+
+    fn apply(&mut self, command: &Command<'_>) -> u64 {
+        self.0.apply(command)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        match self.0.0 > 3 * MIB / 2 {
+            true => self.0.snapshot(),
+            false => Err(io::ErrorKind::StorageFull.into()),
+        }
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.0.restore(from)
+    }
+}
+
+#[test]
+fn a_write_can_still_cure_failing_snapshots() {
+    let directory = TempDir::new().unwrap();
+    let host = alone(&directory).open(Curable::default()).unwrap();
+    let writer =
+        std::thread::spawn(move || (0..64).all(|_| host.write_blocking(vec![1; 32 << 10]).is_ok()));
+    wait_until(|| writer.is_finished());
+    assert!(writer.join().unwrap());
+}

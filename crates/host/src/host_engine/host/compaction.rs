@@ -59,6 +59,8 @@ pub(super) struct Compaction {
     saves: BTreeMap<GroupId, Save>,
     /// The groups whose writes wait for room in the log, in the order in which they get it.
     queued: VecDeque<GroupId>,
+    /// The groups that may append one write without room. See [`Engine::may_probe`].
+    pub(super) probes: BTreeSet<GroupId>,
     /// The ticks at which writes began to wait for room, and at which they last had to.
     waits: Option<(u64, u64)>,
 }
@@ -128,6 +130,20 @@ impl Engine {
         self.storage
             .room()
             .saturating_sub(stuck.map_or(0, |it| it.kept_bytes))
+    }
+
+    /// Returns whether a leader may append one write although it has no room. Each failed attempt to save its state allows one,
+    /// until its entries are close to twice the limit. A command can remove the cause of the failure, for example by deleting data.
+    pub(super) fn may_probe(&self, id: GroupId) -> bool {
+        self.compaction.probes.contains(&id) && {
+            let kept_bytes = self
+                .compaction
+                .demands
+                .get(&id)
+                .map_or(0, |it| it.kept_bytes);
+            self.storage.used_bytes() + kept_bytes
+                < self.storage.state.max_bytes.saturating_mul(15) / 8
+        }
     }
 
     /// Decides whether a follower takes entries with users' writes from its leader.
@@ -343,9 +359,12 @@ impl Engine {
             ),
             Err((operation, error)) => {
                 hosted.save_failed(purpose, *operation, error.to_string());
+                self.compaction.probes.insert(id);
+                self.touched.insert(id);
                 return self.compaction.want(hosted, purpose);
             }
         };
+        self.compaction.probes.remove(&id);
         hosted.save_succeeded(matches!(saved, Ok(Saved::File(_))));
         if matches!(compacted, Ok(true)) {
             self.storage.report(Written::Snapshot(id, last));

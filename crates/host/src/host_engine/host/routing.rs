@@ -129,7 +129,7 @@ impl Engine {
     }
 
     fn work_of(&mut self, id: GroupId) {
-        let mut room = self.room_of(id);
+        let mut room = self.room_of(id).max(self.may_probe(id).into());
         let Some(hosted) = self.groups.get_mut(&id) else {
             return;
         };
@@ -162,6 +162,9 @@ impl Engine {
         }
         if wants_snapshot {
             self.compaction.want(hosted, Purpose::Host);
+        }
+        if room == 0 {
+            self.compaction.probes.remove(&id);
         }
         if room == 0 && hosted.is_leader() && hosted.group.has_writes() {
             self.compaction.queue(hosted);
