@@ -154,8 +154,8 @@ fn run<const DISK: bool>(
     world.totals
 }
 
-/// Tests `almadia-host` itself with two random runs. The first one tests only the decisions with which hosts form a cluster. In
-/// the second run, a cluster replicates a simple state machine. For every fifth seed, the second run has a fixed course, and checks
+/// Tests `almadia-host` itself in two parts. The first one tests only the decisions with which hosts form a cluster. In
+/// the second part, a cluster replicates a simple state machine. For every fifth seed, the second part has a fixed course, and checks
 /// a promise that other faults would hide. For example, a large command on a slow link must not cause an election.
 ///
 /// # Panics

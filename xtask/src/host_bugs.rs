@@ -8,11 +8,10 @@ mod plant;
 use std::error::Error;
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::process::Command;
 
 use self::faults::{IN_ENGINE, IN_PARTS};
-use crate::hunt::SWITCH;
+use crate::hunt::{RUNS, SWITCH, run_for};
 use crate::tree;
 
 /// The runs after which a fault counts as not found.
@@ -97,13 +96,13 @@ fn put_all_in(tree: &Path) -> Outcome<()> {
 }
 
 fn hunt(id: &str, program: &Path, seeds: &str) -> Outcome<Option<String>> {
-    let started = Instant::now();
-    let output = Command::new(program)
-        .args(["host", "--quick", "--seeds", seeds])
-        .env("BUG", id)
-        .stderr(Stdio::null())
-        .output()?;
-    let text = String::from_utf8(output.stdout)?;
+    let (arguments, said) = (
+        ["host", "--quick", "--seeds", seeds],
+        program.with_extension("txt"),
+    );
+    let Some((text, seconds)) = run_for(id, program, &arguments, RUNS, &said)? else {
+        return Ok(None);
+    };
     let Some((_, failure)) = text.split_once("seed ") else {
         return Ok(None);
     };
@@ -111,7 +110,7 @@ fn hunt(id: &str, program: &Path, seeds: &str) -> Outcome<Option<String>> {
     // The first line says where the message was created.
     let message = message.lines().nth(1).unwrap_or_default();
     let message: String = message.chars().take(90).collect();
-    let (seeds, seconds) = (seed.parse::<u64>()? + 1, started.elapsed().as_secs_f64());
+    let seeds = seed.parse::<u64>()? + 1;
     Ok(Some(format!("{seeds} seeds, {seconds:.1} s: {message}")))
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn bug(id: &str) -> bool {
 const SEEDS: &str = "40000";
 
 /// Random runs that take longer have met a bug that makes them hang.
-const RUNS: Duration = Duration::from_secs(600);
+pub(crate) const RUNS: Duration = Duration::from_secs(600);
 
 /// For at most so long a preset is explored.
 const EXPLORATION: Duration = Duration::from_secs(120);
@@ -146,7 +146,7 @@ fn random_runs(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>
             .iter()
             .flat_map(|profile| ["--profile", profile]),
     );
-    let Some((text, seconds)) = run_for(bug, program, &arguments, RUNS, said)? else {
+    let Some((text, seconds)) = run_for(bug.id, program, &arguments, RUNS, said)? else {
         let limit = RUNS.as_secs();
         return Err(format!("random runs with {} take longer than {limit} s", bug.id).into());
     };
@@ -173,7 +173,7 @@ fn random_runs(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>
 fn model(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>> {
     for preset in bug.presets {
         let arguments = ["model", "--preset", preset];
-        let Some((text, seconds)) = run_for(bug, program, &arguments, EXPLORATION, said)? else {
+        let Some((text, seconds)) = run_for(bug.id, program, &arguments, EXPLORATION, said)? else {
             continue;
         };
         let mut lines = text.lines().rev();
@@ -195,8 +195,8 @@ fn model(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>> {
 
 /// What the program says with this bug in it, and after how many seconds; `None` if it takes longer than
 /// the limit.
-fn run_for(
-    bug: &Bug,
+pub(crate) fn run_for(
+    id: &str,
     program: &Path,
     arguments: &[&str],
     limit: Duration,
@@ -205,7 +205,7 @@ fn run_for(
     let started = Instant::now();
     let mut child = Command::new(program)
         .args(arguments)
-        .env("BUG", bug.id)
+        .env("BUG", id)
         .stdout(File::create(said)?)
         .stderr(Stdio::null())
         .spawn()?;

@@ -11,13 +11,18 @@ use almadia_host::host_engine::formation::{
 
 use crate::Dice;
 
-/// Makes one random run in which hosts form a cluster.
+/// Makes a random run for each size of a cluster, from one to five hosts.
 ///
 /// # Panics
 ///
 /// Panics if the hosts form two clusters, or no cluster.
 pub(super) fn check(seed: u64) {
-    let count = 1 + seed as usize % 5;
+    for count in 1..=5 {
+        form(seed.wrapping_mul(5).wrapping_add(count as u64), count);
+    }
+}
+
+fn form(seed: u64, count: usize) {
     let mut world = World::new(seed, count);
     for _ in 0..world.dice.below(300) {
         let (from, to) = (world.dice.position(count), world.dice.position(count));

@@ -202,7 +202,7 @@ impl<const DISK: bool> World<'_, DISK> {
         });
     }
 
-    /// The connection from the leaving host fails at the moment at which this host applies its removal.
+    /// The other host hears from the leaving host only now and then. So it does not know at once that the removal is committed.
     fn a_removed_host_stays_while_it_is_needed(&mut self) {
         let leader = self.calm();
         let leaves = if self.dice.chance(500) {
@@ -216,10 +216,20 @@ impl<const DISK: bool> World<'_, DISK> {
         self.look();
         self.members.insert(1 - leaves);
         self.machines[1 - leaves].slow_until = FOREVER;
-        let cut = self.now + self.dice.below(SECOND / 2);
-        while self.step(cut) {}
-        self.network.cut_until[leaves][1 - leaves] = self.now + 3 * SECOND;
-        self.pass(3 * SECOND);
+        for _ in 0..20 {
+            self.network.cut_until[leaves][1 - leaves] = self.now + SECOND / 4;
+            self.pass(SECOND / 4);
+            self.let_through(leaves, 1 - leaves);
+        }
+    }
+
+    /// Delivers what one machine has sent to another, but nothing that it sends from now on.
+    fn let_through(&mut self, from: usize, to: usize) {
+        self.network.cut_until[from][to] = 0;
+        for direction in self.network.directions_to(to) {
+            self.network.deliver(self.now, direction, &mut self.dice);
+        }
+        self.settle_network();
     }
 
     fn a_cancelled_opening_ends(&mut self) {

@@ -117,15 +117,17 @@ impl<const DISK: bool> World<'_, DISK> {
             |world| !world.is_calling("write"),
         );
         self.dns_fault.1 = true;
-        self.network
-            .directions_to(0)
-            .into_iter()
-            .for_each(|(stream, _)| self.network.reset(stream));
         for _ in 0..2 {
+            self.network
+                .directions_to(0)
+                .into_iter()
+                .for_each(|(stream, _)| self.network.reset(stream));
             self.write(0, FIRST, 0);
             self.wait_until("a host forgets addresses", 4 * SECOND, |world| {
                 !world.is_calling("write")
             });
+            // The lookups that the new connections have begun fail during this time.
+            self.pass(6 * SECOND);
         }
     }
 

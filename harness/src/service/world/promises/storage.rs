@@ -1,5 +1,6 @@
 //! The promises about the log and about stored data.
 
+use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::{OpenError, Problem, ReplicaError, host_engine};
@@ -9,9 +10,6 @@ use crate::service::network::SECOND;
 use crate::service::world::disasters::reader;
 use crate::service::world::process::Tool;
 use crate::service::world::{FIRST, SMALL_LOG_BYTES, World};
-
-/// The offset of the first batch in a log file.
-const FIRST_BATCH: usize = 80;
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(super) fn a_closed_group_stops_no_other(&mut self) {
@@ -27,9 +25,7 @@ impl<const DISK: bool> World<'_, DISK> {
             |world| world.log_bytes(0) <= SMALL_LOG_BYTES,
         );
         self.crash(0);
-        self.wait_until("a host does not start", 5 * SECOND, |world| {
-            world.handle(0, FIRST).is_some()
-        });
+        self.start(0);
         assert_eq!(
             self.handle(0, FIRST).map(|it| it.groups()),
             Some(vec![group]),
@@ -69,32 +65,31 @@ impl<const DISK: bool> World<'_, DISK> {
         self.fill_log(0, FIRST);
         self.calm();
         let kind = self.dice.below(4);
+        let mut damaged = None;
         if kind == 3 {
+            // After a crash, only damage before the last write differs from an interrupted write.
+            while damaged
+                .as_ref()
+                .is_none_or(|(file, _)| *file != self.end_of_log(0).0)
+            {
+                self.write_and_wait(0);
+                damaged = Some(self.end_of_log(0));
+                (0..2).for_each(|_| self.write_and_wait(0));
+            }
             self.end_process(0, false);
         } else if kind > 0 {
-            self.write(0, FIRST, 0);
-            self.pass(SECOND / 10);
+            self.write_and_wait(0);
             self.shut_down(0, FOREVER);
             self.wait_until("a host does not stop", 5 * SECOND, |world| {
                 world.machines[0].running.is_none()
             });
         }
-        let disk = self.machines[0].disk.clone();
-        let mut logs = disk.names().expect("reads do not fail");
-        logs.retain(|it| it.extension().is_some_and(|it| it == "log"));
-        let (newest, directory) = (
-            logs.pop().expect("there is a log"),
-            self.machines[0].directory,
-        );
+        let (disk, directory) = (self.machines[0].disk.clone(), self.machines[0].directory);
+        let (newest, at) = damaged.unwrap_or_else(|| self.end_of_log(0));
         if kind >= 2 {
-            let file = disk.open(newest).expect("the file exists");
-            let mut bytes = vec![0; file.size_bytes().expect("reads do not fail") as usize];
-            file.read_at(0, &mut bytes).expect("reads do not fail");
-            let last = bytes.iter().rposition(|&it| it != 0).unwrap_or_default();
-            // After a crash, only damage before the last write differs from an interrupted write.
-            let at = if kind == 2 { last } else { FIRST_BATCH };
-            file.write_at(at as u64, &[!bytes[at]])
-                .expect("the disk works");
+            let (file, mut byte) = (disk.open(newest).expect("the file exists"), [0]);
+            file.read_at(at, &mut byte).expect("reads do not fail");
+            file.write_at(at, &[!byte[0]]).expect("the disk works");
         } else {
             disk.remove(newest).expect("the file exists");
             self.totals.missing_files += 1;
@@ -112,6 +107,24 @@ impl<const DISK: bool> World<'_, DISK> {
         self.wait_until("lost data is not noticed", 5 * SECOND, |world| {
             world.machines[0].directory != directory
         });
+    }
+
+    fn write_and_wait(&mut self, at: usize) {
+        self.write(at, FIRST, 0);
+        self.pass(SECOND / 10);
+    }
+
+    /// Returns the newest log file of a machine, and the offset of its last byte that is not zero.
+    fn end_of_log(&self, at: usize) -> (PathBuf, u64) {
+        let disk = &self.machines[at].disk;
+        let mut logs = disk.names().expect("reads do not fail");
+        logs.retain(|it| it.extension().is_some_and(|it| it == "log"));
+        let newest = logs.pop().expect("there is a log");
+        let file = disk.open(&newest).expect("the file exists");
+        let mut bytes = vec![0; file.size_bytes().expect("reads do not fail") as usize];
+        file.read_at(0, &mut bytes).expect("reads do not fail");
+        let last = bytes.iter().rposition(|&it| it != 0).unwrap_or_default();
+        (newest, last as u64)
     }
 
     pub(super) fn reads_end_on_a_full_disk(&mut self) {

@@ -1,0 +1,378 @@
+//! The attempts to open groups.
+//!
+//! An attempt asks the first group for the first voters, unless the log has them, and then restores the state in a job.
+
+use std::sync::Arc;
+
+use almadia::{ConfState, LogIndex};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot::Sender;
+
+use super::Attempt;
+use crate::error::OpenError;
+use crate::files::AnyFiles;
+use crate::host_engine::apply::Applier;
+use crate::host_engine::callers::{Callers, reply};
+use crate::host_engine::event::{OpenRequest, Opened, Outcome, Queue};
+use crate::host_engine::host::Engine;
+use crate::host_engine::host::members::OwnRequest;
+use crate::host_engine::hosted::Hosted;
+use crate::host_engine::key::ReplicaKey;
+use crate::host_engine::opening::{Beginning, Opening};
+use crate::host_engine::settings::FIRST_GROUP;
+use crate::host_engine::shared::{AnyReplica, Summary};
+use crate::host_engine::storage::Written;
+use crate::log::GroupId;
+use crate::parts::Owner;
+use crate::parts::group::Group;
+use crate::parts::members::Members;
+use crate::parts::replica::first_voters;
+use crate::parts::requests::Origin;
+use crate::parts::storage::{read_first_voters, write_first_voters};
+use crate::status::{State, Status};
+
+/// The maximum number of groups whose state is restored at the same time.
+const MAX_OPENING: usize = 4;
+
+impl Engine {
+    fn opening(
+        &mut self,
+        key: ReplicaKey,
+        beginning: Beginning,
+        voters: ConfState,
+        members: Members,
+    ) -> Opening {
+        Opening {
+            beginning,
+            voters,
+            members,
+            owner: Owner {
+                cluster: self.links.cluster.map_or(0, |it| it.0),
+                group: key.group.0,
+            },
+            former_clusters: self.about.former_clusters.clone(),
+            origin: self.origin(key),
+            log: self.log.other(key.group),
+            snapshots: self.snapshots.clone(),
+            writer: Arc::clone(&self.storage.writer),
+            has_leases: self.settings.has_leases,
+            replace_after: self
+                .settings
+                .replace_after
+                .div_duration_f64(self.settings.tick()) as u64,
+            max_message_bytes: self.settings.max_message_bytes(),
+            seed: self.random.id(),
+        }
+    }
+
+    const fn origin(&self, key: ReplicaKey) -> Origin {
+        Origin {
+            replica: self.about.identity.replica.0,
+            start: key.start,
+        }
+    }
+
+    fn first_opening(&mut self) -> Result<(ReplicaKey, Opening), OpenError> {
+        let plan = self
+            .about
+            .identity
+            .plan
+            .clone()
+            .ok_or(OpenError::Identity)?;
+        self.links.cluster = Some(plan.cluster);
+        self.published.first.lock().cluster = Some(plan.cluster.0);
+        let key = ReplicaKey {
+            group: FIRST_GROUP,
+            start: self.about.starts,
+        };
+        Ok((
+            key,
+            self.opening(
+                key,
+                Beginning::Empty,
+                plan.conf_state(),
+                Members::new(&plan),
+            ),
+        ))
+    }
+
+    pub(in crate::host_engine::host) fn open_first_now(&mut self) -> Result<(), OpenError> {
+        let (key, opening) = self.first_opening()?;
+        let opened = self.first_replica.open(opening)?;
+        self.opened(key, Ok(opened));
+        Ok(())
+    }
+
+    pub(in crate::host_engine::host) fn open_first(&mut self) {
+        if let Ok((key, opening)) = self.first_opening() {
+            self.run_opening(key, Arc::clone(&self.first_replica), opening);
+        }
+    }
+
+    fn run_opening(&mut self, key: ReplicaKey, replica: Arc<dyn AnyReplica>, opening: Opening) {
+        self.run(Queue::Background, move || {
+            Some(Outcome::Opened(key, Box::new(replica.open(opening))))
+        });
+    }
+
+    pub(in crate::host_engine::host) fn open(&mut self, request: OpenRequest) {
+        let (id, life) = (request.group, &mut self.life_cycle);
+        let is_cancelled = life
+            .attempts
+            .get(&id)
+            .is_some_and(|it| it.caller.is_closed());
+        let error = if id < FIRST_GROUP {
+            OpenError::GroupId
+        } else if life.failure.is_some() {
+            OpenError::Stopped
+        } else if life.lists.deleted.contains(&id.0) {
+            OpenError::GroupDeleted(id.0)
+        } else if is_cancelled || life.closing.contains_key(&id) {
+            return life.deferred.push(request);
+        } else if id == FIRST_GROUP
+            || self.groups.contains_key(&id)
+            || life.attempts.contains_key(&id)
+            || life.ended.contains_key(&id)
+        {
+            OpenError::GroupInUse(id.0)
+        } else if matches!(request.beginning, Beginning::Backup(_))
+            && self.log.other(id).last_index() > LogIndex(0)
+        {
+            OpenError::GroupExists(id.0)
+        } else {
+            return self.begin_attempt(request);
+        };
+        self.refuse(request.replica, request.caller, error);
+    }
+
+    /// Drops a state machine, and then answers. The caller may open its data again as soon as it has the error.
+    fn refuse(
+        &mut self,
+        replica: Arc<dyn AnyReplica>,
+        caller: Sender<Result<Opened, OpenError>>,
+        error: OpenError,
+    ) {
+        self.run(Queue::Background, move || {
+            replica.release();
+            reply(caller, Err(error));
+            None
+        });
+    }
+
+    /// Drops the state machines whose callers have given up. Without a leader, their requests could wait for a long time.
+    pub(super) fn drop_cancelled(&mut self) {
+        let deferred = std::mem::take(&mut self.life_cycle.deferred).into_iter();
+        let (cancelled, waiting): (Vec<_>, _) = deferred.partition(|it| it.caller.is_closed());
+        self.life_cycle.deferred = waiting;
+        let cancelled = cancelled
+            .into_iter()
+            .chain(self.cluster.take_openings(|it| it.caller.is_closed()));
+        let mut replicas: Vec<_> = cancelled.map(|it| it.replica).collect();
+        for attempt in self.life_cycle.attempts.values_mut() {
+            // The attempt itself stays until its requests are answered.
+            if attempt.caller.is_closed() && attempt.beginning.take().is_some() {
+                replicas.push(Arc::clone(&attempt.replica));
+            }
+        }
+        if !replicas.is_empty() {
+            self.run(Queue::Background, move || {
+                replicas.iter().for_each(|it| it.release());
+                None
+            });
+        }
+    }
+
+    fn begin_attempt(
+        &mut self,
+        OpenRequest {
+            group,
+            replica,
+            beginning,
+            caller,
+        }: OpenRequest,
+    ) {
+        let attempt = Attempt {
+            replica,
+            beginning: Some(beginning),
+            caller,
+            start: 0,
+            voters: Bytes::new(),
+        };
+        self.life_cycle.attempts.insert(group, attempt);
+        if !self.life_cycle.used.contains(&group) {
+            return self.find_voters(group, self.links.start_count());
+        }
+        // The new run counts its writes and reads from zero. Without a new start, they would get the results of the old ones.
+        // This write also ends only after all writes of the old run.
+        self.about.starts += 1;
+        self.about.write(&mut self.storage.batch);
+        self.storage
+            .report(Written::Start(group, self.about.starts));
+    }
+
+    pub(in crate::host_engine::host) fn find_voters(&mut self, id: GroupId, start: u32) {
+        let Some(attempt) = self.life_cycle.attempts.get_mut(&id) else {
+            return;
+        };
+        attempt.start = start;
+        // A backup may be restored only if the current members allow it, and the request makes sure that they are current.
+        let is_backup = matches!(attempt.beginning, Some(Beginning::Backup(_)));
+        match read_first_voters(&self.log.other(id)).filter(|_| !is_backup) {
+            Some(voters) => self.created(id, Some(voters)),
+            None => self.request(OwnRequest::Create(id)),
+        }
+    }
+
+    /// Continues to open a group with its first voters. `None` if the first group has stopped.
+    pub(in crate::host_engine::host) fn created(&mut self, id: GroupId, voters: Option<Bytes>) {
+        let me = self.about.identity.replica.0;
+        let is_alone = |ids: &[almadia::NodeId]| ids.iter().all(|id| id.get() == me);
+        let members = self.member_ids();
+        let Some(attempt) = self.life_cycle.attempts.get_mut(&id) else {
+            return;
+        };
+        let is_backup = matches!(attempt.beginning, Some(Beginning::Backup(_)));
+        let error = match voters {
+            None => OpenError::Stopped,
+            Some(_) if attempt.caller.is_closed() => OpenError::Stopped,
+            Some(voters) if voters.is_empty() => OpenError::GroupDeleted(id.0),
+            Some(voters)
+                if is_backup
+                    && !(is_alone(&members) && is_alone(&first_voters(&voters).voters)) =>
+            {
+                OpenError::NotAlone
+            }
+            Some(voters) => {
+                attempt.voters = voters;
+                self.life_cycle.ready.push_back(id);
+                return self.start_openings();
+            }
+        };
+        self.end_attempt(id, error);
+    }
+
+    fn end_attempt(&mut self, id: GroupId, error: OpenError) {
+        if let Some(Attempt {
+            replica, caller, ..
+        }) = self.life_cycle.attempts.remove(&id)
+        {
+            self.refuse(replica, caller, error);
+        }
+        self.settle(id);
+    }
+
+    fn start_openings(&mut self) {
+        while self.life_cycle.jobs < MAX_OPENING {
+            let Some(group) = self.life_cycle.ready.pop_front() else {
+                return;
+            };
+            let Some(attempt) = self.life_cycle.attempts.get_mut(&group) else {
+                continue;
+            };
+            let (key, replica) = (
+                ReplicaKey {
+                    group,
+                    start: attempt.start,
+                },
+                Arc::clone(&attempt.replica),
+            );
+            let (voters, Some(beginning)) =
+                (first_voters(&attempt.voters), attempt.beginning.take())
+            else {
+                self.end_attempt(group, OpenError::Stopped);
+                continue;
+            };
+            let members = Members::of_group(&voters);
+            let opening = self.opening(key, beginning, voters, members);
+            self.life_cycle.jobs += 1;
+            self.run_opening(key, replica, opening);
+        }
+    }
+
+    pub(in crate::host_engine::host) fn opened(
+        &mut self,
+        key: ReplicaKey,
+        opened: Result<(Group<AnyFiles>, Summary), OpenError>,
+    ) {
+        let id = key.group;
+        if id == FIRST_GROUP {
+            match opened {
+                Ok((group, summary)) => {
+                    self.start(
+                        key,
+                        group,
+                        Arc::clone(&self.first_replica),
+                        Arc::clone(&self.published.first),
+                    );
+                    self.learn(summary);
+                }
+                Err(error) => self.fail_all(&State::Failed(error.to_string())),
+            }
+            return self.take_backlog();
+        }
+        self.life_cycle.jobs -= 1;
+        self.start_openings();
+        let group = match opened {
+            _ if self.life_cycle.lists.deleted.contains(&id.0) => {
+                return self.end_attempt(id, OpenError::GroupDeleted(id.0));
+            }
+            _ if self.life_cycle.failure.is_some() => {
+                return self.end_attempt(id, OpenError::Stopped);
+            }
+            Ok((group, _)) => group,
+            Err(error) => return self.end_attempt(id, error),
+        };
+        let Some(Attempt {
+            replica,
+            caller,
+            voters,
+            ..
+        }) = self.life_cycle.attempts.remove(&id)
+        else {
+            return;
+        };
+        if read_first_voters(&self.log.other(id)).is_none() {
+            write_first_voters(&mut self.storage.batch, id, &voters);
+            self.storage.report(Written::Nothing);
+        }
+        self.published.groups.lock().insert(id.0);
+        let status = Arc::new(Mutex::new(
+            self.published.first.lock().of_new_group(self.now),
+        ));
+        self.start(key, group, replica, Arc::clone(&status));
+        if caller.send(Ok((key, status))).is_err() {
+            // No handle exists, and the next call must be able to open the group.
+            self.life_cycle
+                .closing
+                .entry(id)
+                .or_insert((self.ticks, Vec::new()));
+            self.end(id, State::Closed);
+        }
+        self.settle(id);
+    }
+
+    fn start(
+        &mut self,
+        key: ReplicaKey,
+        mut group: Group<AnyFiles>,
+        replica: Arc<dyn AnyReplica>,
+        status: Arc<Mutex<Status>>,
+    ) {
+        group.set_members(&self.cluster.members);
+        if self.cluster.is_leaving || self.life_cycle.closing.contains_key(&key.group) {
+            group.leave();
+        }
+        let applier = Applier::new(
+            key,
+            replica,
+            Callers::new(self.origin(key)),
+            self.snapshots.clone(),
+        );
+        let mut hosted = Hosted::new(group, applier, status);
+        hosted.set_disk_full(self.storage.state.is_disk_full);
+        self.groups.insert(key.group, hosted);
+        self.touched.insert(key.group);
+        self.life_cycle.used.insert(key.group);
+    }
+}
