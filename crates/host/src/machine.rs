@@ -78,7 +78,8 @@ pub trait StateMachine: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// If the snapshot cannot be read. The state may then be incomplete, so the host does not use it.
+    /// If the snapshot cannot be read. The state may then be incomplete, so reads fail until a later call succeeds. A running host
+    /// calls this method again, except after [`InvalidData`](io::ErrorKind::InvalidData) and [`NotFound`](io::ErrorKind::NotFound).
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()>;
 }
 

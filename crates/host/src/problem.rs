@@ -33,11 +33,19 @@ pub enum Problem {
         /// The error of the state machine or of the disk.
         error: String,
     },
-    /// A state machine has not finished its current commands within five election timeouts.
+    /// A state machine has made no progress with its commands or with its snapshot for five election timeouts.
     #[non_exhaustive]
     MachineHanging {
         /// The id of the group.
         group: u64,
+    },
+    /// Writes or reads of this host have waited for other members for longer than two election timeouts.
+    #[non_exhaustive]
+    CallsWait {
+        /// The id of the group.
+        group: u64,
+        /// The names of the members that do not store entries, do not vote, or do not answer as the leader.
+        members: Vec<String>,
     },
     /// A group has stopped on this host.
     #[non_exhaustive]
@@ -159,10 +167,13 @@ impl Problem {
             }
             Self::Machine { .. } => "Repair the state machine or its disk. The host tries again",
             Self::MachineHanging { .. } => {
-                "Check the disk of the state machine, and the closures that read it"
+                "Check the disk of the state machine, its snapshots, and the closures that read it"
+            }
+            Self::CallsWait { .. } => {
+                "Check the status of these members, and that the group is open there"
             }
             Self::GroupFailed { .. } => {
-                "Remove the cause. Then start the host again, or close and open the group"
+                "Remove the cause. Then start the host again. For a group other than the first one, you can instead close and open it"
             }
             Self::Transfer { .. } => {
                 "Check the connection, and the disks of both hosts. The host tries again"
@@ -210,9 +221,14 @@ impl fmt::Display for Problem {
             Self::MachineHanging { group } => {
                 write!(
                     f,
-                    "the state machine of group {group} does not finish its commands"
+                    "the state machine of group {group} does not finish its commands or its snapshot"
                 )
             }
+            Self::CallsWait { group, members } => write!(
+                f,
+                "the calls of group {group} wait: {} must take part",
+                members.join(", ")
+            ),
             Self::GroupFailed { group, error } => write!(f, "group {group} has stopped: {error}"),
             Self::Transfer {
                 group,
@@ -249,11 +265,12 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::HostMissing => f.write_str(
-                "no host with this name has asked to join. Start it, or cancel the change with `remove_member`",
+                "no host with this name has asked to join. Start it. To cancel an addition, call `remove_member`. To cancel a \
+                 replacement, call `replace_member` with the names swapped",
             ),
             Self::CatchingUp => f.write_str("the host is receiving the data of the cluster"),
             Self::Addition(name) => {
-                write!(f, "{name} has to be added first. Start it, or cancel its addition")
+                write!(f, "{name} has to be added first. Start it, or keep this member with `add_member`")
             }
             Self::Unreachable(names) => write!(
                 f,

@@ -6,6 +6,7 @@
 //! A file contains the snapshot, and after it the CRC-32 of the snapshot in little-endian byte order. The file gets its final
 //! name only when it is complete and durable.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher as _, RandomState};
 use std::io::{self, BufReader, Read};
 use std::sync::Arc;
@@ -146,6 +147,13 @@ impl<F: Files> Snapshots<F> {
             .names()?
             .into_iter()
             .find(|it| it.ends_with(COMPLETE)))
+    }
+
+    /// Keeps only the snapshots in this list that have no file.
+    pub(crate) fn retain_missing(&self, list: &mut Vec<(GroupId, LogId)>) -> io::Result<()> {
+        let names: BTreeSet<String> = self.files.names()?.into_iter().collect();
+        list.retain(|&(group, id)| !names.contains(&name_of(group, id)));
+        Ok(())
     }
 
     /// Removes all snapshots of the groups for which `is_deleted` returns true.

@@ -50,7 +50,8 @@ pub struct Status {
     pub problems: Vec<Problem>,
     /// The names of the members that the cluster will have when all requested changes are complete.
     pub wanted_members: BTreeSet<String>,
-    /// The changes of the members that are not complete yet.
+    /// The changes of the members that are not complete in all groups yet. This includes the replacement of a lost directory. While
+    /// a change is listed, some groups tolerate fewer failures.
     pub pending_changes: Vec<PendingChange>,
     /// The snapshots that this host is sending or receiving, in any group.
     pub transfers: Vec<SnapshotTransfer>,
@@ -117,7 +118,7 @@ pub enum State {
     /// The host takes part in its cluster.
     Running,
     /// The host was removed from its cluster, or another replica has taken its place. To use the host again, start it with an
-    /// empty directory.
+    /// empty directory. If [`pending_changes`](Status::pending_changes) lists closed groups, these may still need the directory.
     Removed,
     /// The directory of the host is an old copy, and lacks data on which the other hosts rely. To use the host again, start it
     /// with an empty directory.
@@ -189,6 +190,7 @@ impl Status {
         self.state = state;
         // The group no longer learns which replica leads it.
         self.leader = None;
+        self.no_leader = Some("the group does not run on this host".to_owned());
         self.is_leader = false;
     }
 

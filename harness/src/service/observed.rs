@@ -57,7 +57,7 @@ impl<M: Machine> Subject for M {
 /// The operations that fail in a host and in all its state machines.
 #[derive(Debug, Default)]
 pub(super) struct Breakdown {
-    /// Transactions and flushes return errors. This concerns only state machines on a disk.
+    /// Transactions and flushes return errors. For a state machine in memory, only `restore` fails.
     pub(super) disk: AtomicBool,
     /// The readers of snapshots return an error, or panic.
     pub(super) snapshot_error: AtomicBool,
@@ -215,7 +215,11 @@ impl<const DISK: bool> Machine for Observed<DISK> {
     }
 
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
-        self.breakdown.check_disk(DISK)?;
+        if !DISK {
+            // After an error, a state in memory is incomplete. The checks of reads notice this value.
+            self.count = 0;
+        }
+        self.breakdown.check_disk(true)?;
         let mut head = vec![0; 8 + self.padding as usize];
         from.read_exact(&mut head)?;
         let count = (&head[..]).get_u64_le();

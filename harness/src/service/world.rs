@@ -21,6 +21,7 @@ mod scenarios;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -87,6 +88,8 @@ struct Machine<const DISK: bool> {
     slow_until: Time,
     broken_until: Time,
     breakdown: Arc<Breakdown>,
+    /// The numbers of the background jobs that do not end.
+    hanging_jobs: Range<u64>,
     /// Whether the world has damaged the directory, so that the host may refuse it.
     is_damaged: bool,
     /// Whether the directory is an old copy.
@@ -421,6 +424,7 @@ impl<const DISK: bool> Machine<DISK> {
             slow_until: 0,
             broken_until: 0,
             breakdown: Arc::default(),
+            hanging_jobs: 0..0,
             is_damaged: false,
             is_old_copy: false,
         }

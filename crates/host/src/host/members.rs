@@ -18,7 +18,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// # Errors
     ///
-    /// If a later call cancels the change, or if this host stops.
+    /// If the name is empty, if a later call cancels the change, or if this host stops.
     pub async fn add_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
         let add = Some(name.into());
         self.change_names(NamesChange { add, remove: None }).await
@@ -48,6 +48,8 @@ impl<M: Machine> Replicated<M> {
     /// Replaces the member `old` by the member `new`. Start the new host as for [`add_member`](Self::add_member). Unlike separate
     /// calls of `add_member` and [`remove_member`](Self::remove_member), this call does not change the number of members in
     /// between. To wait for the end of an interrupted call, repeat it.
+    ///
+    /// To cancel the change, call `replace_member(new, old)`. After `remove_member(new)`, the member `old` would still leave.
     ///
     /// # Errors
     ///

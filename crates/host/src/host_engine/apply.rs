@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use almadia::{Entries, Snapshot};
@@ -66,6 +66,8 @@ pub(super) struct Applier {
     tasks: Mutex<VecDeque<Task>>,
     progress: Mutex<Progress>,
     is_stopped: AtomicBool,
+    /// The number of pieces that were read from copies of the state.
+    pieces: AtomicU64,
 }
 
 struct Progress {
@@ -97,6 +99,7 @@ impl Applier {
                 slice,
             }),
             is_stopped: AtomicBool::new(false),
+            pieces: AtomicU64::new(0),
         }
     }
 
@@ -200,10 +203,15 @@ impl Applier {
         }
     }
 
+    /// Returns a number that increases while a copy is written.
+    pub(super) fn written_pieces(&self) -> u64 {
+        self.pieces.load(Ordering::Relaxed)
+    }
+
     /// Writes a copy into a snapshot file, while further commands are applied.
     pub(super) fn write(&self, (snapshot, content): StateCopy) -> MachineReport {
         let written = guarded(|| {
-            let mut content = UntilStop(content, &self.is_stopped);
+            let mut content = UntilStop(content, self);
             self.snapshots
                 .write(self.key.group, snapshot.last_included, &mut content)
         });
@@ -233,11 +241,12 @@ fn next_task(tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
 }
 
 /// A reader that returns an error when its group stops, so that the write of a large snapshot ends soon.
-struct UntilStop<'a>(Box<dyn Read + Send>, &'a AtomicBool);
+struct UntilStop<'a>(Box<dyn Read + Send>, &'a Applier);
 
 impl Read for UntilStop<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self.1.load(Ordering::Relaxed) {
+        self.1.pieces.fetch_add(1, Ordering::Relaxed);
+        match self.1.is_stopped.load(Ordering::Relaxed) {
             true => Err(io::Error::other("the group is stopping")),
             false => self.0.read(buffer),
         }

@@ -100,6 +100,8 @@ pub(super) enum Outcome {
     ),
     /// The snapshots of these deleted groups were removed (true), or could not be removed.
     Removed(Vec<GroupId>, bool),
+    /// These snapshots have no files.
+    Missing(Vec<(GroupId, almadia::LogId)>),
 }
 
 impl From<Outcome> for Event {

@@ -233,6 +233,7 @@ impl Engine {
             Outcome::Machine(key, report) => self.machine_reported(key, report),
             Outcome::Link(result) => self.links.finished(*result),
             Outcome::Opened(key, opened) => self.opened(key, *opened),
+            Outcome::Missing(snapshots) => self.snapshots_missing(snapshots),
             Outcome::Removed(groups, are_removed) => self.snapshots_removed(groups, are_removed),
         }
     }
@@ -315,7 +316,7 @@ impl Engine {
             self.tick_changes();
             self.tick_compaction();
             self.tick_cluster();
-            self.publish_host();
+            self.tick_status();
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use almadia::{LogIndex, NodeId, RoleKind};
+use almadia::{LogId, LogIndex, NoLeader, NodeId, RoleKind};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
@@ -23,7 +23,7 @@ type Reply<E> = Sender<Result<(), E>>;
 /// The number of ticks before a state machine whose disk fails gets its task again.
 const RETRY_TICKS: u64 = 4;
 /// A state machine hangs if it finishes no task for this number of ticks.
-const HANGING_TICKS: u64 = 5 * ELECTION_TICKS;
+pub(super) const HANGING_TICKS: u64 = 5 * ELECTION_TICKS;
 /// After this number of failed attempts to save its state, a replica passes its leadership on.
 const MAX_SAVE_FAILURES: u32 = 5;
 /// The leader stops keeping entries for a replica that makes no progress for this number of ticks.
@@ -66,6 +66,8 @@ pub(super) struct Hosted {
     pub(super) applied: LogIndex,
     /// The tick at which the state machine has last finished a task, or has had none.
     progressed: u64,
+    /// The tick at which the group has last served a caller of this host, or has had none.
+    served: u64,
     apply_failure: Option<Failure>,
     save_failure: Option<(Failure, Purpose)>,
     /// The last error of reading the log, and its tick.
@@ -95,6 +97,7 @@ impl Hosted {
             handed: applied,
             applied,
             progressed: 0,
+            served: 0,
             apply_failure: None,
             save_failure: None,
             read_failure: None,
@@ -110,6 +113,18 @@ impl Hosted {
 
     pub(super) fn is_leader(&self) -> bool {
         self.group.node().role() == RoleKind::Leader
+    }
+
+    /// Returns the last entry in the snapshot to which the log refers.
+    pub(super) fn last_snapshot(&self) -> Option<LogId> {
+        Some(
+            self.group
+                .node()
+                .storage()
+                .last_snapshot()
+                .ok()??
+                .last_included,
+        )
     }
 
     /// Returns the leader, if it is another replica.
@@ -159,6 +174,7 @@ impl Hosted {
 
     pub(super) fn answer_reads(&mut self, reads: &[u64]) {
         for (reader, _) in reads.iter().filter_map(|read| self.readers.remove(read)) {
+            self.served = self.group.now();
             reply(reader, Ok(()));
         }
     }
@@ -222,6 +238,7 @@ impl Hosted {
     /// Records that the state machine has applied all entries up to `index`.
     pub(super) fn applied(&mut self, index: LogIndex) {
         (self.applied, self.progressed, self.apply_failure) = (index, self.group.now(), None);
+        self.served = self.progressed;
         self.retry_waiting();
     }
 
@@ -329,9 +346,12 @@ impl Hosted {
 
     /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.
     ///
-    /// `knows_members` is false if this host learns of no changes of the members. As a leader, it could not carry them out.
-    pub(super) fn supervise(&mut self, knows_members: bool) {
+    /// `may_lead` is false if the engine knows another reason why this replica cannot do the work of a leader.
+    pub(super) fn supervise(&mut self, may_lead: bool) {
         let now = self.group.now();
+        if self.readers.is_empty() && !self.group.has_writes() || self.is_machine_stuck() {
+            self.served = now;
+        }
         let full_for = |ticks| self.full_since.is_some_and(|since| now - since >= ticks);
         if full_for(ELECTION_TICKS) {
             // The remaining writes may have to wait for a long time.
@@ -362,7 +382,7 @@ impl Hosted {
             .as_ref()
             .is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
         let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || cannot_save;
-        self.group.set_unfit(is_unfit || !knows_members);
+        self.group.set_unfit(is_unfit || !may_lead);
         if self.is_machine_stuck() {
             self.group.follow_without_machine(self.handed);
         }
@@ -380,6 +400,23 @@ impl Hosted {
 
     const fn is_machine_hanging(&self) -> bool {
         self.group.now() - self.progressed > HANGING_TICKS
+    }
+
+    /// Returns the names of the other voters for which the callers of this host wait.
+    fn awaited_members(&self) -> Vec<String> {
+        let node = self.group.node();
+        let is_awaited = |&id: &NodeId| match (node.progress(id), node.why_no_leader()) {
+            (Some(it), _) => it.match_index() < node.last_log().index || !it.recently_active(),
+            (None, Some(NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes))) => {
+                !votes.granted.contains(&id)
+            }
+            (None, _) => id != node.id() && node.leader().is_none_or(|leader| leader == id),
+        };
+        let voters = node.membership().voters().into_iter();
+        voters
+            .filter(is_awaited)
+            .filter_map(|id| self.group.name(id))
+            .collect()
     }
 
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
@@ -407,6 +444,15 @@ impl Hosted {
         let hanging = self
             .is_machine_hanging()
             .then_some(Problem::MachineHanging { group });
-        failures.chain(unreadable).chain(slow).chain(hanging)
+        let members = (now - self.served > 2 * ELECTION_TICKS && !self.is_queued)
+            .then(|| self.awaited_members());
+        let waits = members
+            .filter(|it| !it.is_empty())
+            .map(|members| Problem::CallsWait { group, members });
+        failures
+            .chain(unreadable)
+            .chain(slow)
+            .chain(hanging)
+            .chain(waits)
     }
 }

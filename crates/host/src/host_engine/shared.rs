@@ -19,7 +19,7 @@ use crate::machine::{Machine, panic_message};
 use crate::parts::group::Group;
 use crate::parts::members::Members;
 use crate::parts::pipeline::Task;
-use crate::parts::replica::{Applied, Replica, ReplicaError};
+use crate::parts::replica::{Applied, Replica, ReplicaError, is_permanent};
 use crate::parts::requests::Origin;
 use crate::snapshots::Snapshots;
 
@@ -37,6 +37,8 @@ pub(crate) struct Summary {
 #[derive(Default)]
 pub(super) struct GroupLists {
     pub(super) existing: BTreeSet<u64>,
+    /// The existing groups that were created before this replica has joined.
+    pub(super) earlier: BTreeSet<u64>,
     pub(super) deleted: BTreeSet<u64>,
 }
 
@@ -75,6 +77,8 @@ struct Slot<M> {
     is_intact: bool,
     /// The value of [`Replica::group_changes`] in the last summary.
     summarized: u64,
+    /// The id of this replica, as soon as it is opened.
+    id: u64,
 }
 
 impl<M: Machine> Slot<M> {
@@ -91,6 +95,7 @@ impl<M: Machine> Slot<M> {
             members: Arc::clone(replica.members()),
             groups: has_changed.then(|| GroupLists {
                 existing: replica.groups().collect(),
+                earlier: replica.groups_without(self.id).collect(),
                 deleted: replica.deleted_groups().clone(),
             }),
         })
@@ -158,6 +163,7 @@ impl<M: Machine> SharedReplica<M> {
             replica: Some(Replica::new(machine)),
             is_intact: true,
             summarized: 0,
+            id: 0,
         }))
     }
 
@@ -191,6 +197,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
                 .take()
                 .ok_or(OpenError::Stopped)?
                 .into_machine();
+            slot.id = opening.origin.replica;
             let opened = catch_unwind(AssertUnwindSafe(|| opening.open(machine)));
             let (replica, group) = opened.map_err(|panic| {
                 let (place, message) = (
@@ -212,10 +219,21 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     ) -> Result<Summary, ReplicaError> {
         let report = |write| writes.push(write);
         self.0.change(|slot| {
-            slot.change(|replica| match task {
+            // A snapshot replaces the whole state, even an incomplete one.
+            let is_restore = matches!(task, Some(Task::Restore(_)));
+            let was_intact = slot.is_intact;
+            slot.is_intact |= is_restore;
+            let changed = slot.change(|replica| match task {
                 Some(task) => replica.perform(task, snapshots, report),
                 None => replica.complete(report),
-            })?;
+            });
+            slot.is_intact &= was_intact || changed.is_ok();
+            match changed {
+                Err(ReplicaError::Io(error)) if is_restore && !is_permanent(&error) => {
+                    Err(ReplicaError::Disk(error))
+                }
+                changed => changed,
+            }?;
             slot.summary()
         })
     }

@@ -58,6 +58,8 @@ pub struct Group<F: Files = Directory> {
     past: Arc<Members>,
     /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
     is_removed: bool,
+    /// The number of the last `Ready` that has committed a membership change, until its commit index is durable.
+    unstored_change: Option<u64>,
     /// A member can be replaced after it has sent nothing for this number of ticks.
     replace_after: u64,
     pace: Pace,
@@ -128,6 +130,7 @@ impl<F: Files> Group<F> {
             past: Arc::clone(&members),
             members,
             is_removed: false,
+            unstored_change: None,
             replace_after,
             pace: Pace::new(id.0),
             rests: false,
@@ -355,9 +358,11 @@ impl<F: Files> Group<F> {
                     self.reads.answered(u64::from_le_bytes(number), index);
                 }
             }
-            // Without this commit index, a host that restarts would ask the former members for votes, and these may be gone.
-            ready.must_sync |= self.apply_changes(&ready)?;
             let number = ready.number;
+            if self.apply_changes(&ready)? {
+                // Without this commit index, a host that restarts would ask the former members for votes, and these may be gone.
+                (ready.must_sync, self.unstored_change) = (true, Some(number));
+            }
             let out = (self.node.storage().id(), &mut *batch);
             let has_to_wait = self.pipeline.begin(ready, self.now, out, &mut work);
             match has_to_wait {
@@ -387,6 +392,7 @@ impl<F: Files> Group<F> {
     fn finish(&mut self, number: u64, work: &mut Work) -> Result<(), Halted> {
         // This can only fail because the node has halted, since the number comes from a `Ready`.
         drop(self.node.persisted(number));
+        self.unstored_change.take_if(|it| *it <= number);
         while let Some(ready) = self.pipeline.written(number, work) {
             self.node.recycle(ready);
         }

@@ -3,95 +3,28 @@
 //! Makes sure that each write is applied only once, and that stored data belongs to this group. This code does not access the
 //! Raft node.
 
+mod error;
+
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read};
 use std::sync::Arc;
 
-use almadia::{
-    ConfState, Entries, Entry, LogId, LogIndex, NodeId, Payload, Snapshot, Storage, StorageError,
-};
+use almadia::{ConfState, Entries, Entry, LogId, LogIndex, NodeId, Payload, Snapshot, Storage};
 use almadia_proto::Decode;
 use bytes::Bytes;
-use thiserror::Error;
 
+pub use self::error::ReplicaError;
+pub(crate) use self::error::is_permanent;
 use super::command::{Content, Decoded, Request};
 use super::formation::Plan;
 use super::members::Members;
 use super::pipeline::Task;
 use super::requests::{Admission, Origin, RequestId};
-use super::state::{Owner, State, StateError};
+use super::state::{Owner, State};
 use super::storage::GroupStorage;
 use crate::log::{Files, GroupId};
 use crate::machine::{Command, Machine, Output};
 use crate::snapshots::Snapshots;
-
-/// The reason why a group cannot continue on this host.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum ReplicaError {
-    /// The log contains a command that this release does not know, because a later release has written it.
-    #[error("entry {0:?} requires a later release. Install the release that the other hosts use")]
-    UnknownCommand(LogId),
-    /// Entries are missing between these two entries.
-    #[error(
-        "the entries between {0:?} and {1:?} are missing. Start this host with an empty directory"
-    )]
-    Gap(LogId, LogId),
-    /// The snapshot has a format that this release does not know.
-    #[error(
-        "the snapshot has an unknown format. Use the release that has written it, or a later release"
-    )]
-    UnknownSnapshot,
-    /// The snapshot cannot be read.
-    #[error("the snapshot cannot be read: {0}")]
-    Io(#[from] io::Error),
-    /// The log cannot be read.
-    #[error(transparent)]
-    Log(#[from] StorageError),
-    /// The disk fails or is full, so the state machine cannot apply commands or restore a snapshot now.
-    #[error("the state machine cannot store its state: {0}")]
-    Disk(#[source] io::Error),
-    /// The data of the state machine does not match the log. It belongs to another host directory, or the state machine has lost
-    /// data.
-    #[error(
-        "the state machine ends with entry {0:?}, which does not match the log. Start with an empty directory and an empty \
-         state machine"
-    )]
-    OtherDirectory(LogId),
-    /// The state machine has returned a wrong number of results. The values are the number of commands and the number of results.
-    #[error("the state machine has returned {1} results for {0} commands. Correct its `apply`")]
-    Results(usize, usize),
-    /// The data of the state machine, or a snapshot, belongs to another cluster or to another group.
-    #[error(
-        "the data belongs to group {group} of cluster {cluster}. Use the data of this host, or start with an empty directory and \
-         an empty state machine"
-    )]
-    OtherOwner {
-        /// The id of the cluster that the data names.
-        cluster: u64,
-        /// The id of the group that the data names.
-        group: u64,
-    },
-    /// The state machine has panicked.
-    #[error(
-        "the state machine has panicked {place}: {message}. Correct its code, and start the host again"
-    )]
-    Panicked {
-        /// The work of the state machine, for example "at the command with index 7".
-        place: String,
-        /// The message of the panic.
-        message: String,
-    },
-}
-
-impl From<StateError> for ReplicaError {
-    fn from(error: StateError) -> Self {
-        match error {
-            StateError::Io(error) => Self::Io(error),
-            StateError::UnknownFormat => Self::UnknownSnapshot,
-        }
-    }
-}
 
 /// The outcome of a write in a committed log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,6 +164,14 @@ impl<M: Machine> Replica<M> {
         self.state.groups.keys().copied()
     }
 
+    /// Returns the ids of the groups whose first voters do not include this replica.
+    pub(crate) fn groups_without(&self, replica: u64) -> impl Iterator<Item = u64> {
+        let groups = self.state.groups.iter();
+        groups
+            .filter(move |it| it.1.iter().all(|id| id.get() != replica))
+            .map(|it| *it.0)
+    }
+
     /// Returns the result that a request to create this group would have, if the group exists.
     pub(crate) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
         self.state.first_voters(group)
@@ -308,11 +249,7 @@ impl<M: Machine> Replica<M> {
                     .read(group, snapshot.last_included)
                     .map(BufReader::new);
                 let file = file.and_then(|mut it| it.fill_buf().map(drop).map(|()| it));
-                let is_gone = |error: &io::Error| {
-                    let kind = error.kind();
-                    matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::InvalidData)
-                };
-                let file = file.map_err(|error| match is_gone(&error) {
+                let file = file.map_err(|error| match is_permanent(&error) {
                     true => ReplicaError::Io(error),
                     false => ReplicaError::Disk(error),
                 });

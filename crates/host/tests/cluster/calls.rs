@@ -38,6 +38,27 @@ fn an_addition_shows_its_obstacle_and_can_be_cancelled() {
     });
 }
 
+#[test]
+fn a_replacement_is_cancelled_as_its_obstacle_advises() {
+    let (directory, (sockets, addresses)) = (TempDir::new().unwrap(), sockets(1));
+    let host = open(directory.path(), &sockets[0], &addresses);
+    assert_eq!(block_on(host.add_member("")), Err(WriteError::NoSuchMember));
+    thread::scope(|scope| {
+        let replacing = scope.spawn(|| block_on(host.replace_member(&addresses[0], "absent")));
+        wait_until(|| !host.status().pending_changes.is_empty());
+        let advice = host.status().pending_changes[0].obstacle.to_string();
+        assert!(advice.contains("`replace_member` with the names swapped"));
+        assert_eq!(
+            block_on(host.replace_member("absent", &addresses[0])),
+            Ok(())
+        );
+        let status = host.status();
+        assert_eq!(status.pending_changes, []);
+        assert!(status.wanted_members.iter().eq(&addresses));
+        assert_eq!(replacing.join().unwrap(), Err(WriteError::Cancelled));
+    });
+}
+
 /// Reports that it applies a command, and then waits for the permission to continue.
 struct Gate(mpsc::Sender<()>, Mutex<mpsc::Receiver<()>>);
 

@@ -265,6 +265,7 @@ impl<const DISK: bool> World<'_, DISK> {
         (self.is_stormy, self.is_patient) = (false, false);
         let now = self.now;
         for it in &mut self.machines {
+            it.hanging_jobs = 0..0;
             let ends = [
                 &mut it.paused_until,
                 &mut it.hangs_until,

@@ -294,6 +294,8 @@ impl<const DISK: bool> World<'_, DISK> {
             machine
                 .paused_until
                 .max(if is_apply { 0 } else { machine.hangs_until });
+        let hangs = queue.0 == Queue::Background && machine.hanging_jobs.contains(&queue.1);
+        let blocked_until = if hangs { Time::MAX } else { blocked_until };
         if self.now < blocked_until {
             // The fault may end earlier.
             return self.schedule(

@@ -1,12 +1,13 @@
 //! Runs that check one promise each. In a random run, other faults could always excuse a broken promise of this kind.
 
 mod links;
+mod members;
 mod storage;
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::host_engine::Features;
-use almadia_host::{Obstacle, Problem, State, Status, WriteError};
+use almadia_host::{Problem, Status, WriteError};
 
 use super::clients::Outcome;
 use super::operator::Presence;
@@ -20,7 +21,7 @@ type Promise<W> = (usize, fn(&mut W));
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise(&mut self, number: usize) {
-        let promises: [Promise<Self>; 25] = [
+        let promises: [Promise<Self>; 29] = [
             (3, Self::large_commands_cause_no_election),
             (3, Self::broken_leaders_hand_over),
             (5, Self::leaving_hosts_are_not_chosen),
@@ -46,6 +47,10 @@ impl<const DISK: bool> World<'_, DISK> {
             (3, Self::a_lease_expires_during_a_pause),
             (2, Self::a_removed_host_stays_while_it_is_needed),
             (2, Self::a_cancelled_opening_ends),
+            (3, Self::an_incomplete_replacement_is_reported),
+            (3, Self::waiting_calls_name_members),
+            (1, Self::a_missing_snapshot_is_written_again),
+            (1, Self::hanging_snapshots_stop_no_other_group),
         ];
         let (members, promise) = promises[number % promises.len()];
         self.note(format_args!(
@@ -185,51 +190,17 @@ impl<const DISK: bool> World<'_, DISK> {
         self.pass(2 * SECOND);
     }
 
-    fn a_removal_waits_for_closed_groups(&mut self) {
+    fn waiting_calls_name_members(&mut self) {
         let group = self.second_group();
         self.is_patient = true;
-        self.close_for_long(0, group);
-        self.close_for_long(1, group);
-        self.begin_change(None, Some(1));
-        self.pass(3 * SECOND);
-        assert!(
-            self.change.is_some(),
-            "a member was removed although a closed group needs it"
-        );
-        self.wait_until("no host names the closed group", 3 * SECOND, |world| {
-            let mut changes = (0..2).flat_map(|at| world.status(at, FIRST).pending_changes);
-            changes.any(|it| it.obstacle == Obstacle::ClosedGroups(vec![group]))
+        (1..3).for_each(|at| self.close_for_long(at, group));
+        self.write(0, group, 0);
+        self.wait_until("a call waits without a reason", 4 * SECOND, |world| {
+            world.has_problem(
+                0,
+                |it| matches!(it, Problem::CallsWait { members, .. } if !members.is_empty()),
+            )
         });
-    }
-
-    /// The other host hears from the leaving host only now and then. So it does not know at once that the removal is committed.
-    fn a_removed_host_stays_while_it_is_needed(&mut self) {
-        let leader = self.calm();
-        let leaves = if self.dice.chance(500) {
-            leader
-        } else {
-            1 - leader
-        };
-        // With a single member, the operator calls the host that leaves.
-        self.members.remove(&(1 - leaves));
-        self.begin_change(None, Some(leaves));
-        self.look();
-        self.members.insert(1 - leaves);
-        self.machines[1 - leaves].slow_until = FOREVER;
-        for _ in 0..20 {
-            self.network.cut_until[leaves][1 - leaves] = self.now + SECOND / 4;
-            self.pass(SECOND / 4);
-            self.let_through(leaves, 1 - leaves);
-        }
-    }
-
-    /// Delivers what one machine has sent to another, but nothing that it sends from now on.
-    fn let_through(&mut self, from: usize, to: usize) {
-        self.network.cut_until[from][to] = 0;
-        for direction in self.network.directions_to(to) {
-            self.network.deliver(self.now, direction, &mut self.dice);
-        }
-        self.settle_network();
     }
 
     fn a_cancelled_opening_ends(&mut self) {
@@ -245,36 +216,6 @@ impl<const DISK: bool> World<'_, DISK> {
             running.groups.clear();
         }
         self.pass(SECOND);
-    }
-
-    fn lost_members_can_be_removed(&mut self) {
-        self.calm();
-        (3..5).for_each(|at| self.retire(at));
-        self.pass(3 * SECOND);
-        assert!(
-            self.has_problem(0, |it| matches!(it, Problem::Unreachable { .. })),
-            "a lost member is not reported"
-        );
-        for at in 3..5 {
-            self.begin_change(None, Some(at));
-            self.wait_until("a lost member cannot be removed", 10 * SECOND, |world| {
-                world.change.is_none()
-            });
-        }
-    }
-
-    fn names_stay_consistent(&mut self) {
-        self.calm();
-        self.machines[0].alias = Some("z");
-        self.end_process(0, false);
-        self.start(0);
-        self.next_look = self.now + 5 * SECOND;
-        self.wait_until("a host runs under another name", 4 * SECOND, |world| {
-            matches!(world.status(0, FIRST).state, State::Failed(_))
-        });
-        self.machines[0].alias = None;
-        self.end_process(0, false);
-        self.next_look = self.now;
     }
 
     fn old_hosts_get_no_new_formats(&mut self) {

@@ -17,7 +17,7 @@ use metrics::counter;
 use super::Engine;
 use crate::host_engine::apply::{Applier, Purpose, Saved};
 use crate::host_engine::event::{Outcome, Queue};
-use crate::host_engine::hosted::Hosted;
+use crate::host_engine::hosted::{HANGING_TICKS, Hosted};
 use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::settings::ELECTION_TICKS;
 use crate::host_engine::shared::StateCopy;
@@ -30,6 +30,10 @@ use crate::problem::{Operation, Problem};
 const STUCK_TICKS: u64 = 2 * ELECTION_TICKS;
 /// One state is saved at a time. Saves that take longer than [`STUCK_TICKS`] do not count, up to this total number.
 const MAX_SAVES: usize = 4;
+/// Saves that hang do not count at all, up to this total number. Each of them occupies a thread.
+const MAX_HANGING_SAVES: usize = 64;
+/// The number of ticks between two checks that the snapshot files still exist.
+const CHECK_TICKS: u64 = 5 * ELECTION_TICKS;
 
 /// Entries of a group that have to leave the log.
 #[derive(Clone, Copy)]
@@ -44,6 +48,15 @@ struct Save {
     applier: Arc<Applier>,
     purpose: Purpose,
     since: u64,
+    /// The last value of [`Applier::written_pieces`], and the tick at which it has changed.
+    pieces: u64,
+    progressed: u64,
+}
+
+impl Save {
+    const fn is_hanging(&self, now: u64) -> bool {
+        now - self.progressed > HANGING_TICKS
+    }
 }
 
 #[derive(Default)]
@@ -111,11 +124,19 @@ impl Compaction {
         self.waits = Some((self.waits.map_or(now, |it| it.0), now));
     }
 
-    pub(super) fn problem(&self, now: u64) -> Option<Problem> {
+    pub(super) fn is_hanging(&self, id: GroupId, now: u64) -> bool {
+        self.saves.get(&id).is_some_and(|it| it.is_hanging(now))
+    }
+
+    pub(super) fn problems(&self, now: u64) -> impl Iterator<Item = Problem> {
         let groups = || self.demands.keys().take(16).map(|it| it.0).collect();
-        self.waits
+        let full = self
+            .waits
             .filter(|it| now - it.0 > ELECTION_TICKS)
-            .map(|_| Problem::LogFull { groups: groups() })
+            .map(|_| Problem::LogFull { groups: groups() });
+        let hanging = self.saves.iter().filter(move |it| it.1.is_hanging(now));
+        full.into_iter()
+            .chain(hanging.map(|(id, _)| Problem::MachineHanging { group: id.0 }))
     }
 }
 
@@ -187,7 +208,48 @@ impl Engine {
         Some(id)
     }
 
+    /// Looks for the snapshot files that the groups need for their next start.
+    fn check_snapshots(&mut self) {
+        let in_memory = self
+            .groups
+            .values()
+            .filter(|it| !it.applier.replica.has_disk());
+        let mut needed: Vec<_> = in_memory
+            .filter_map(|it| Some((it.key().group, it.last_snapshot()?)))
+            .collect();
+        if !needed.is_empty() {
+            let snapshots = self.snapshots.clone();
+            self.run(Queue::Background, move || {
+                snapshots.retain_missing(&mut needed).ok()?;
+                (!needed.is_empty()).then_some(Outcome::Missing(needed))
+            });
+        }
+    }
+
+    /// Makes groups write their snapshot again, unless they have replaced the missing file meanwhile.
+    pub(super) fn snapshots_missing(&mut self, missing: Vec<(GroupId, LogId)>) {
+        for (id, last) in missing {
+            if let Some(hosted) = self
+                .groups
+                .get_mut(&id)
+                .filter(|it| it.last_snapshot() == Some(last))
+            {
+                tracing::warn!(group = %id, "the snapshot file is missing, so the host writes a new one");
+                hosted.has_bad_snapshot = true;
+            }
+        }
+    }
+
     pub(super) fn tick_compaction(&mut self) {
+        for save in self.compaction.saves.values_mut() {
+            let pieces = save.applier.written_pieces();
+            if std::mem::replace(&mut save.pieces, pieces) != pieces {
+                save.progressed = self.ticks;
+            }
+        }
+        if self.ticks % CHECK_TICKS == 0 && !self.storage.is_hanging() {
+            self.check_snapshots();
+        }
         self.compaction.may_keep = self.all_members_have(Features::KEPT_FILES);
         let Compaction {
             demands,
@@ -288,7 +350,12 @@ impl Engine {
             ..
         } = &mut self.compaction;
         while !order.is_empty()
-            && saves.len() < MAX_SAVES
+            && saves.len() < MAX_HANGING_SAVES
+            && saves
+                .values()
+                .filter(|it| !it.is_hanging(self.ticks))
+                .count()
+                < MAX_SAVES
             && saves
                 .values()
                 .all(|it| self.ticks - it.since >= STUCK_TICKS)
@@ -310,6 +377,8 @@ impl Engine {
                     applier: Arc::clone(&applier),
                     purpose,
                     since: self.ticks,
+                    pieces: applier.written_pieces(),
+                    progressed: self.ticks,
                 },
             );
             return self.run(Queue::Background, move || {

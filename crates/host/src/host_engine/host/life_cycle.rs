@@ -83,6 +83,11 @@ impl LifeCycle {
         ended.chain(waiting).for_each(|it| it.release());
     }
 
+    /// Returns the groups that were created before this replica has joined the cluster.
+    pub(super) fn earlier_groups(&self) -> impl Iterator<Item = u64> {
+        self.lists.earlier.iter().copied()
+    }
+
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
         self.ended.iter().filter_map(|(id, ended)| {
             let state = ended.status.lock().state.clone();

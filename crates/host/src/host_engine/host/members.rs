@@ -3,9 +3,11 @@
 //! A call first changes the list of wanted members. The leaders of all groups then follow this list on their own. The call ends
 //! when its own change is visible in every group, or when a later call has reversed it.
 
+mod pending;
+
 use std::collections::{BTreeMap, VecDeque};
 
-use almadia::{LogIndex, NodeId};
+use almadia::LogIndex;
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver, Sender, error::TryRecvError};
 
@@ -19,7 +21,7 @@ use crate::machine::Output;
 use crate::parts::formation::Member;
 use crate::parts::members::NamesChange;
 use crate::problem::Obstacle;
-use crate::status::{PendingChange, State};
+use crate::status::State;
 
 /// A call on a removed host ends with an error if it has no news of a group for this number of ticks.
 const BLIND_TICKS: u64 = 5 * ELECTION_TICKS;
@@ -77,7 +79,8 @@ fn is_complete(hosted: &Hosted, change: &NamesChange) -> bool {
             .into_iter()
             .all(|id| group.name(id).is_some_and(|it| it != *name))
     };
-    !members.is_joint() && change.add.iter().all(is_added) && change.remove.iter().all(is_gone)
+    let is_final = !members.is_joint() && group.has_stored_members();
+    is_final && change.add.iter().all(is_added) && change.remove.iter().all(is_gone)
 }
 
 impl Engine {
@@ -156,6 +159,9 @@ impl Engine {
     }
 
     pub(super) fn change_members(&mut self, change: NamesChange, caller: Caller) {
+        if change.add.as_ref().is_some_and(String::is_empty) {
+            return reply(caller, Err(WriteError::NoSuchMember));
+        }
         let wanted = &self.cluster.members.wanted;
         let both = change.add.as_ref().zip(change.remove.as_ref());
         match both
@@ -167,13 +173,22 @@ impl Engine {
     }
 
     pub(super) fn tick_changes(&mut self) {
+        let mut results = Vec::new();
         for mut waiter in std::mem::take(&mut self.changes.waiters) {
             match self.result_of(&mut waiter) {
-                Some(result) => reply(waiter.caller, result),
+                Some(result) => results.push((waiter.caller, result)),
                 None if waiter.caller.is_closed() => {}
                 None => self.changes.waiters.push(waiter),
             }
         }
+        if !results.is_empty() {
+            // The callers may look at the status next.
+            self.groups.keys().for_each(|&id| self.publish(id));
+            self.publish_host();
+        }
+        results
+            .into_iter()
+            .for_each(|(caller, result)| reply(caller, result));
         if self.changes.naming != Naming::Correct {
             self.check_name();
         }
@@ -228,83 +243,6 @@ impl Engine {
             (true, false) => Some(Obstacle::Groups(incomplete)),
         };
         None
-    }
-
-    /// Returns the changes that the first group has not completed, and those for which a caller of this host waits.
-    pub(super) fn pending_changes(&self) -> Vec<PendingChange> {
-        let mut pending = self.changes_of_first_group();
-        for Waiter {
-            change, obstacle, ..
-        } in &self.changes.waiters
-        {
-            let names = change
-                .add
-                .iter()
-                .map(|it| (it, true))
-                .chain(change.remove.iter().map(|it| (it, false)));
-            for ((name, is_addition), obstacle) in names.zip(obstacle.iter().cycle()) {
-                if pending.iter().all(|it| it.name != *name) {
-                    pending.push(PendingChange {
-                        name: name.clone(),
-                        is_addition,
-                        obstacle: obstacle.clone(),
-                    });
-                }
-            }
-        }
-        pending
-    }
-
-    fn changes_of_first_group(&self) -> Vec<PendingChange> {
-        let Some(first) = self
-            .groups
-            .get(&FIRST_GROUP)
-            .map(|it| &it.group)
-            .filter(|it| !it.is_removed())
-        else {
-            return Vec::new();
-        };
-        let (wanted, voters): (_, BTreeMap<String, u64>) =
-            (&self.cluster.members.wanted, first.voters().collect());
-        let mut pending = Vec::new();
-        let missing: Vec<&String> = wanted
-            .iter()
-            .filter(|it| !voters.contains_key(*it))
-            .collect();
-        for &name in &missing {
-            let is_learner = self
-                .member_ids()
-                .into_iter()
-                .any(|id| first.name(id).as_ref() == Some(name));
-            let obstacle = if is_learner {
-                Obstacle::CatchingUp
-            } else {
-                Obstacle::HostMissing
-            };
-            pending.push(PendingChange {
-                name: name.clone(),
-                is_addition: true,
-                obstacle,
-            });
-        }
-        for name in voters.keys().filter(|it| !wanted.contains(*it)) {
-            let is_silent = |id| NodeId::new(id).is_some_and(|id| !self.is_reachable(id));
-            let silent = voters
-                .iter()
-                .filter(|&(name, &id)| wanted.contains(name) && is_silent(id));
-            let silent: Vec<String> = silent.map(|(name, _)| name.clone()).collect();
-            let obstacle = match missing.first() {
-                Some(&other) => Obstacle::Addition(other.clone()),
-                None if silent.is_empty() => Obstacle::Groups(vec![FIRST_GROUP.0]),
-                None => Obstacle::Unreachable(silent),
-            };
-            pending.push(PendingChange {
-                name: name.clone(),
-                is_addition: false,
-                obstacle,
-            });
-        }
-        pending
     }
 
     /// Compares the name in the settings with the name under which the cluster knows this replica.
@@ -372,12 +310,12 @@ impl Engine {
 impl Waiter {
     /// Returns whether a group has completed the change, and this host knows all that this depends on.
     fn is_served_by(&mut self, hosted: &mut Hosted) -> bool {
-        let is_complete = is_complete(hosted, &self.change);
+        // The others may still need the vote of this replica, until they too know that its removal is committed.
+        let is_confirmed = hosted.group.is_member() || hosted.group.is_removed();
+        let is_complete = is_complete(hosted, &self.change) && is_confirmed;
         if hosted.key().group != FIRST_GROUP {
             return (hosted.group.is_removed() || self.has_read(hosted)) && is_complete;
         }
-        // The others may still need the vote of this replica, until they too know that its removal is committed.
-        let is_complete = is_complete && (hosted.group.is_member() || hosted.group.is_removed());
         self.completed_at = is_complete.then(|| self.completed_at.unwrap_or(hosted.handed));
         self.completed_at
             .is_some_and(|index| hosted.applied >= index)

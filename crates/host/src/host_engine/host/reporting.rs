@@ -60,7 +60,14 @@ impl Engine {
             return;
         };
         let (group, node) = (&hosted.group, hosted.group.node());
-        let (state, leader) = (state_of(hosted), node.leader().map(NodeId::get));
+        let is_needed = || self.groups.values().any(|it| !it.group.is_removed());
+        let state = match id == FIRST_GROUP && group.is_removed() && is_needed() {
+            true => State::Waiting(
+                "the host is leaving its cluster, but some groups still need it".to_owned(),
+            ),
+            false => state_of(hosted),
+        };
+        let leader = node.leader().map(NodeId::get);
         let voters: BTreeMap<String, u64> = group.voters().collect();
         let mut status = hosted.status.lock();
         let is_new_leader =
@@ -128,7 +135,7 @@ impl Engine {
 
     fn problems(&self) -> Vec<Problem> {
         let mut problems: Vec<Problem> = self.storage.problems().collect();
-        problems.extend(self.compaction.problem(self.ticks));
+        problems.extend(self.compaction.problems(self.ticks));
         let of_groups = self
             .life_cycle
             .problems()
@@ -154,9 +161,15 @@ impl Engine {
         problems
     }
 
+    pub(super) fn tick_status(&mut self) {
+        if self.ticks % DETAILS_TICKS == 1 {
+            self.publish_host();
+        }
+    }
+
     /// Updates the part of the status that describes the whole host, and logs new and solved problems.
     pub(super) fn publish_host(&mut self) {
-        if self.is_stopped || self.ticks % DETAILS_TICKS != 1 {
+        if self.is_stopped {
             return;
         }
         let problems = self.problems();

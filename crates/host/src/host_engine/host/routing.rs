@@ -87,13 +87,14 @@ impl Engine {
         let (mut ticked, mut failed) = (Vec::new(), Vec::new());
         let first = self.groups.get(&FIRST_GROUP);
         let is_removed = first.is_some_and(|it| it.group.is_removed());
+        // Without the first group, this host learns of no changes of the members. As a leader, it could not carry them out.
         let knows_members = !is_removed && first.is_some_and(|it| !it.is_machine_stuck());
         for (&id, hosted) in &mut self.groups {
-            if is_removed && !hosted.group.is_member() {
+            if is_removed && !hosted.group.was_member() {
                 // A group that has never added this replica would not report its removal.
                 hosted.removed();
             }
-            hosted.supervise(knows_members);
+            hosted.supervise(knows_members && !self.compaction.is_hanging(id, self.ticks));
             match hosted.group.tick(ticks, &self.cluster.hosts) {
                 Ok(true) => ticked.push(id),
                 Ok(false) => {}
@@ -170,23 +171,9 @@ impl Engine {
             self.compaction.queue(hosted);
         }
         for message in messages {
-            match message.body {
-                Body::InstallSnapshot(_) => self.send_snapshot(key, message),
-                Body::RequestVote(_)
-                | Body::RequestVoteResponse(_)
-                | Body::PreVote(_)
-                | Body::PreVoteResponse(_)
-                | Body::AppendEntries(_)
-                | Body::AppendEntriesResponse(_)
-                | Body::Heartbeat(_)
-                | Body::HeartbeatResponse(_)
-                | Body::TimeoutNow
-                | Body::Propose(_)
-                | Body::ReadIndex(_)
-                | Body::ReadIndexResponse(_)
-                | Body::TransferLeader { .. } => {
-                    self.links.send(message.to, Frame::Message(id, message))
-                }
+            match matches!(message.body, Body::InstallSnapshot(_)) {
+                true => self.send_snapshot(key, message),
+                false => self.links.send(message.to, Frame::Message(id, message)),
             }
         }
         for (leader, commands) in forwarded {

@@ -32,7 +32,22 @@ impl<F: Files> Group<F> {
         };
         let is_member = self.node.membership().contains(id);
         let was_member = self.past.known.contains_key(&replica);
-        self.node.role() == RoleKind::Leader && was_member && !is_member && !self.has_place(&name)
+        let is_gone = was_member && !is_member && self.has_stored_members();
+        self.node.role() == RoleKind::Leader && is_gone && !self.has_place(&name)
+    }
+
+    /// Returns whether this replica would still know its current members after a crash. Until then, it may need the former ones.
+    pub(crate) const fn has_stored_members(&self) -> bool {
+        self.unstored_change.is_none()
+    }
+
+    /// Returns whether this replica is or was a member of the group, as far as it knows.
+    pub(crate) fn was_member(&self) -> bool {
+        self.is_member()
+            || self
+                .past
+                .known
+                .contains_key(&ReplicaId(self.node.id().get()))
     }
 
     /// Returns whether a voter with this name is missing: the name is one of the wanted members, but no current voter has it.

@@ -127,6 +127,40 @@ impl<const DISK: bool> World<'_, DISK> {
         (newest, last as u64)
     }
 
+    pub(super) fn a_missing_snapshot_is_written_again(&mut self) {
+        self.calm();
+        self.fill_log(0, FIRST);
+        self.calm();
+        while let Some(file) = self.any_file(0, &[".snapshot"]) {
+            self.machines[0].disk.remove(file).expect("the file exists");
+            self.totals.missing_files += 1;
+        }
+        self.pass(7 * SECOND);
+        self.end_process(0, false);
+    }
+
+    pub(super) fn hanging_snapshots_stop_no_other_group(&mut self) {
+        (0..4).for_each(|_| self.create_group());
+        self.calm();
+        let first = self.counter;
+        self.machines[0].hanging_jobs = first..u64::MAX;
+        for group in self.group_ids() {
+            (0..4).for_each(|_| self.write(0, group, SMALL_LOG_BYTES / 16));
+        }
+        self.pass(16 * SECOND);
+        assert!(
+            self.has_problem(0, |it| matches!(it, Problem::MachineHanging { .. })),
+            "a hanging snapshot is not reported"
+        );
+        self.machines[0].hanging_jobs = first..self.counter + 1;
+        self.create_group();
+        let group = self.group_ids()[5];
+        self.wait_until("a group is not opened", 5 * SECOND, |world| {
+            world.statuses().is_some()
+        });
+        self.fill_log(0, group);
+    }
+
     pub(super) fn reads_end_on_a_full_disk(&mut self) {
         let leader = self.calm();
         let follower = (leader + 1) % 3;
