@@ -187,6 +187,13 @@ pub struct Config {
     /// node cannot start from each other's storage. Report every witness to all other members with
     /// [`RawNode::set_witness`](crate::RawNode::set_witness).
     pub(crate) witness: bool,
+    /// Whether a node without a membership builds it from the changes in the log. Default: false, so
+    /// such a node waits for a snapshot.
+    ///
+    /// Enable this only if the log adds every member of the group, including the first one. Each prefix of
+    /// these changes must be a membership that the group has really had. So begin with one voter, and let
+    /// it propose its own addition first. Otherwise a node can miss voters, and become a second leader.
+    pub(crate) membership_from_log: bool,
 }
 
 impl Config {
@@ -217,6 +224,7 @@ impl Config {
                 applied: LogId::ZERO,
                 seed: 0,
                 witness: false,
+                membership_from_log: false,
             },
         }
     }
@@ -399,6 +407,10 @@ impl ConfigBuilder {
         /// A node must have the same value at each start. Fewer than half of the voters can be
         /// witnesses.
         witness: bool,
+        /// Sets whether a node without a membership builds it from the changes in the log. Default: false.
+        ///
+        /// This is safe only if the log adds every member: see [`Config::membership_from_log`].
+        membership_from_log: bool,
     }
 
     /// Sets a number that is different at each start of this node, for example a count of its starts.

@@ -448,6 +448,13 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
+    /// Becomes a follower without a leader, in `term` if this is later than the current term.
+    pub(crate) fn step_down(&mut self, term: Term) {
+        if self.core.halted.is_none() {
+            self.become_follower(term.clamp(self.core.current_term, Term::MAX), None);
+        }
+    }
+
     /// Becomes a follower. A vote is valid for a whole term, so the node keeps its vote if the term
     /// does not change (Raft 5.2).
     ///

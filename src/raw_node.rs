@@ -29,7 +29,7 @@ use crate::quiet::Quiet;
 use crate::raft::{Raft, Steady};
 use crate::ready::Ready;
 use crate::storage::{Purpose, Storage};
-use crate::types::{LogId, LogIndex, NodeId};
+use crate::types::{LogId, LogIndex, NodeId, Term};
 
 /// One node of a Raft group. It receives messages and ticks, and returns the work to do.
 ///
@@ -352,6 +352,15 @@ impl<S: Storage> RawNode<S> {
     /// of that leader may be valid, and returns `false`.
     pub fn forget_leader(&mut self) -> bool {
         self.active().forget_leader()
+    }
+
+    /// Makes this node a follower that knows no leader. If `term` is later than the current term, the node
+    /// also enters this term.
+    ///
+    /// If this node was the leader, the group has no leader until an election timeout has passed. Prefer
+    /// [`transfer_leader`](Self::transfer_leader).
+    pub fn step_down(&mut self, term: Term) {
+        self.active().step_down(term);
     }
 
     /// Makes a leader send heartbeats to all peers with the next call of [`drive`](Self::drive) or

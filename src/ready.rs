@@ -337,6 +337,11 @@ impl NextReady {
         self.0.as_ref().is_some_and(|ready| ready.holds_anything())
     }
 
+    /// Returns the results of reads that the next `Ready` contains.
+    pub(crate) fn read_states(&self) -> &[ReadState] {
+        self.0.as_ref().map_or(&[], |ready| &ready.read_states)
+    }
+
     /// Returns the next `Ready` of this node, so that the caller can add content to it.
     #[inline]
     pub(crate) fn open(&mut self, origin: Origin) -> &mut Ready {

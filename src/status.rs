@@ -35,6 +35,19 @@ impl fmt::Display for RoleKind {
     }
 }
 
+/// The timers of a node, in ticks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Timers {
+    /// The time since this node heard from a leader, granted a vote or started an election. On a leader:
+    /// the time since the last quorum check.
+    pub election_elapsed_ticks: u32,
+    /// The random value of `election_elapsed_ticks` at which this node starts an election.
+    pub election_timeout_ticks: u32,
+    /// The time since the last regular heartbeats. Zero if this node is not the leader.
+    pub heartbeat_elapsed_ticks: u32,
+}
+
 /// The most important values of a node's state. Creating this struct needs no allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]

@@ -116,6 +116,9 @@ pub enum MachineAction {
     SlowMail,
     /// Restarts the machine as a witness. Has no effect if the machine has already stored any data.
     BecomeWitness,
+    /// Restarts the machine with an empty membership, and with `Config::membership_from_log`. Has no effect
+    /// if the machine has already stored any data.
+    ForgetMembers,
     /// Replaces the running node with a node of the given kind (almadia or raft-rs) on the same disk. All
     /// writes of the old node become durable first. Has no effect if the machine is down.
     Replace(Kind),
@@ -171,6 +174,8 @@ pub enum Request {
     },
     /// Make the node forget its leader, as if the user knew that the leader has failed.
     ForgetLeader,
+    /// Makes the node a follower, and raises its term by this number. Has no effect on a node of raft-rs.
+    StepDown(u64),
     /// Request a snapshot from the leader.
     RequestSnapshot,
     /// Send heartbeats.

@@ -487,7 +487,9 @@ impl Checker {
         if known.hash != machine.hash() && !host.is_witness {
             return Err(ViolationKind::StatesDiffer { node, index });
         }
-        if known.conf_state != *machine.conf_state() {
+        // The first entries come before the change that adds the first voter.
+        let is_before_changes = host.replays_members && machine.conf_state().voters.is_empty();
+        if known.conf_state != *machine.conf_state() && !is_before_changes {
             let problem = format!(
                 "its membership is {:?}, but the other nodes have {:?}",
                 machine.conf_state(),

@@ -98,6 +98,8 @@ pub(crate) struct Host<E: Embedder> {
     pub(crate) omits: Option<Duty>,
     /// Whether the machine is a witness.
     pub(crate) is_witness: bool,
+    /// Whether the node builds its membership from the log.
+    pub(crate) replays_members: bool,
     /// Membership changes that the state machine has applied, but that the node has not received yet. Only
     /// a run loop that omits `Duty::ApplyChangeFirst` delays these changes.
     pub(crate) late_changes: VecDeque<MembershipChange>,
@@ -321,6 +323,7 @@ impl<E: Embedder> Host<E> {
             has_joined: false,
             omits: None,
             is_witness: false,
+            replays_members: false,
             late_changes: VecDeque::new(),
             groups: Groups::default(),
             was_eager: false,
@@ -342,6 +345,7 @@ impl<E: Embedder> Host<E> {
         };
         Self {
             has_joined: true,
+            replays_members: self.replays_members,
             prefers_drive: self.prefers_drive,
             ..Self::new(id, &ConfState::default(), &machine, self.recording)
         }
@@ -412,6 +416,7 @@ impl<E: Embedder> Host<E> {
             .applied(self.machine.applied())
             .incarnation(u32::try_from(self.incarnation).unwrap_or(u32::MAX))
             .witness(self.is_witness)
+            .membership_from_log(self.replays_members)
             .build()
             .unwrap_or_else(|error| {
                 panic!("the settings of node {} are invalid: {error}", self.id)

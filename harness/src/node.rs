@@ -291,6 +291,11 @@ impl<S: Store> Node<S> {
     }
 
     /// Makes the node forget its leader. Has no effect on raft-rs, which does not have this call.
+    pub(crate) fn step_down(&mut self, terms: u64) {
+        let term = Term(self.current_term().0 + terms);
+        on!(self, node => node.step_down(term), _node => {});
+    }
+
     pub(crate) fn forget_leader(&mut self) {
         on!(self, node => drop(node.forget_leader()), _node => {});
     }

@@ -4,6 +4,7 @@
 
 #[cfg(feature = "raft-rs")]
 mod mixed;
+mod replaying;
 mod unrepaired;
 mod witness;
 

@@ -93,7 +93,7 @@ use almadia::{
     AcknowledgeError, Bytes, CampaignError, ChangeError, ConfState, Config, DriveError, Duties,
     Halted, LogId, LogIndex, MembershipChange, Message, NodeId, Observer, ProposeError, Purpose,
     RawNode, ReadError, Ready, RequestSnapshotError, SnapshotStatus, StartError, StepError,
-    Storage, TransferError, Window,
+    Storage, Term, TransferError, Window,
 };
 
 use self::call::Call;
@@ -307,6 +307,11 @@ impl<S: Storage> Recorded<S> {
     /// See [`RawNode::forget_leader`].
     pub fn forget_leader(&mut self) -> bool {
         self.run(call::ForgetLeader {})
+    }
+
+    /// See [`RawNode::step_down`].
+    pub fn step_down(&mut self, term: Term) {
+        self.run(call::StepDown { term });
     }
 
     /// See [`RawNode::ping`].

@@ -183,6 +183,9 @@ impl<'a, E: Embedder> Simulation<'a, E> {
         if self.profile.has_witness() {
             self.act(MachineAction::BecomeWitness.at(self.profile.voters));
         }
+        if self.profile.replays_members() {
+            self.begin_with_log();
+        }
         for phase in 1..=self.profile.phases {
             for _ in 0..self.profile.steps {
                 if self.cluster.violation.is_some() {
@@ -197,6 +200,17 @@ impl<'a, E: Embedder> Simulation<'a, E> {
             self.act(Action::Recover);
         }
         self.lose_disks();
+    }
+
+    /// Lets the only voter add itself in the log, so that the other nodes need no first membership.
+    fn begin_with_log(&mut self) {
+        for at in 1..self.cluster.hosts.len() {
+            self.act(MachineAction::ForgetMembers.at(self.id(at)));
+        }
+        self.act(Action::Recover);
+        let first = MemberChange::AddVoter(self.cluster.hosts[0].id);
+        self.ask(0, Request::Change(MembershipChange::of([first])));
+        self.act(Action::Recover);
     }
 
     /// Sends a request to a machine, if the machine is not paused.

@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 
 use super::Log;
-use crate::entry::{Entries, Payload};
+use crate::entry::{Entries, Entry, Payload};
 use crate::membership::MembershipChange;
 use crate::storage::{EntriesRequest, Purpose, Storage, StorageError};
 use crate::types::{LogId, LogIndex, Term};
@@ -31,6 +31,11 @@ pub(crate) enum Fetched {
 }
 
 impl<S: Storage> Log<S> {
+    /// Returns the entries at the end of the log that are in memory.
+    pub(crate) fn in_memory(&self) -> impl Iterator<Item = &Entry> {
+        self.tail.iter()
+    }
+
     /// Reads the entries after `prev_log`, to send them to a peer. The result is limited to `max_bytes`, but
     /// contains at least one entry.
     pub(crate) fn fetch(

@@ -109,6 +109,11 @@ impl Tail {
         self.open.shrink_to_fit();
     }
 
+    /// Returns all entries in memory, including the latest proposals.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
+        self.runs.iter().chain(&self.open)
+    }
+
     /// Returns the term of the entry at `index`, or `None` if this entry is not in memory.
     pub(super) fn term(&self, index: LogIndex) -> Option<Term> {
         if index < self.runs.next() {

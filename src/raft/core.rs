@@ -109,7 +109,7 @@ impl<S: Storage> Core<S> {
         }
         let membership = Membership::try_from(&initial.conf_state)?;
         // A node without a membership joins the group through a snapshot, which contains the membership.
-        let snapshot_wish = if membership.is_empty() {
+        let snapshot_wish = if membership.is_empty() && !config.membership_from_log {
             SnapshotWish::Waiting
         } else {
             SnapshotWish::None
@@ -569,7 +569,7 @@ impl<S: Storage> Core<S> {
     /// Returns whether this node is new to its group: it has no membership and no log. It cannot apply
     /// membership changes, so it accepts no entries before it has a snapshot (Deviation D10).
     fn must_join(&self) -> bool {
-        self.membership.is_empty() && self.log.last() == LogId::ZERO
+        self.awaits_membership() && self.log.last() == LogId::ZERO
     }
 
     fn accept(&mut self, leader: NodeId, match_index: LogIndex) {

@@ -47,7 +47,7 @@ pub(crate) struct Leader {
     pub(super) term_start: LogIndex,
     /// The last index at which there may be a membership change in the log. The leader accepts a new change
     /// only when this index is applied (Raft 6).
-    pub(super) pending_change: LogIndex,
+    pub(crate) pending_change: LogIndex,
     pub(super) transfer: Option<Box<Transfer>>,
     pub(super) rounds: Rounds,
     /// The index and size of each uncommitted proposal of this term. If there are uncommitted entries from
@@ -148,7 +148,7 @@ impl Leader {
 
     /// Returns the number of ticks since the current heartbeat interval began. The intervals continue even
     /// while there are no peers.
-    fn ticks_since_heartbeat<S: Storage>(&self, core: &Core<S>) -> u32 {
+    pub(crate) fn ticks_since_heartbeat<S: Storage>(&self, core: &Core<S>) -> u32 {
         let ticks = u64::from(self.heartbeat_phase) + u64::from(core.election_elapsed);
         let since = ticks % u64::from(core.config.heartbeat_interval_ticks);
         u32::try_from(since).unwrap_or(0)

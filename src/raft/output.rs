@@ -62,11 +62,11 @@ impl<S: Storage> Core<S> {
     /// of the durable log. The configuration can allow the embedder to apply a number of later entries
     /// before they are durable.
     ///
-    /// If the node does not know the members of its group yet, returns zero, so that the embedder
+    /// If the node waits for a snapshot with the members of its group, returns zero, so that the embedder
     /// receives no entries. The entries could contain membership changes, which cannot be applied to an
     /// unknown membership.
     fn may_apply(&self) -> LogIndex {
-        if self.membership.is_empty() {
+        if self.awaits_membership() {
             return LogIndex::ZERO;
         }
         self.durability.log() + self.config.max_apply_unpersisted_entries

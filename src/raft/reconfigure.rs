@@ -18,11 +18,19 @@ use crate::progress::Progress;
 use crate::storage::{Storage, StorageError};
 use crate::types::{LogIndex, NodeId};
 
+impl<S: Storage> Core<S> {
+    /// Returns whether this node has no membership, and only a snapshot can supply it (Deviation D10).
+    #[inline]
+    pub(super) fn awaits_membership(&self) -> bool {
+        self.membership.is_empty() && !self.config.membership_from_log
+    }
+}
+
 impl<S: Storage> Raft<S> {
     /// Puts a committed change into effect (Thesis 4.1).
     pub(crate) fn apply_change(&mut self, change: &MembershipChange) -> Result<(), ChangeError> {
         self.core.check_running()?;
-        if self.core.membership.is_empty() {
+        if self.core.awaits_membership() {
             return Err(ChangeError::NoMembership);
         }
         let membership = match self.core.unapplied.is_rejected_by(change) {

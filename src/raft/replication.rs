@@ -274,19 +274,10 @@ fn send_snapshot<S: Storage>(
         .log
         .compacted_through()?
         .max(progress.requested_snapshot().unwrap_or_default());
-    let Some((snapshot, membership)) = take_snapshot(core, peer, request_index)? else {
-        progress.snapshot_unavailable();
-        return Ok(());
-    };
-    // A peer cannot use a snapshot from before it was added, so the leader asks for a later snapshot.
-    let snapshot = if membership.contains(peer) {
-        Some(snapshot)
-    } else {
-        let later = snapshot.last_included.index.next();
-        let taken = take_snapshot(core, peer, later)?;
-        taken
-            .filter(|(_, membership)| membership.contains(peer))
-            .map(|(snapshot, _)| snapshot)
+    let snapshot = match take_snapshot(core, peer, request_index)? {
+        Some((snapshot, membership)) if membership.contains(peer) => Some(snapshot),
+        Some((earlier, _)) => take_later_snapshot(core, peer, &earlier)?,
+        None => None,
     };
     let Some(snapshot) = snapshot else {
         progress.snapshot_unavailable();
@@ -302,6 +293,49 @@ fn send_snapshot<S: Storage>(
     Ok(())
 }
 
+/// Returns a snapshot that is later than `earlier`, and contains `peer` as a member. A peer cannot use a
+/// snapshot from before it was added.
+fn take_later_snapshot<S: Storage>(
+    core: &mut Core<S>,
+    peer: NodeId,
+    earlier: &Snapshot,
+) -> Result<Option<Snapshot>, StorageError> {
+    let later = earlier.last_included.index.next();
+    let Some(snapshot) = request_snapshot(core, peer, later)? else {
+        return Ok(None);
+    };
+    // Storages for raft-rs often return their old snapshot under the requested index. Its term can then be
+    // wrong, but this does no harm, because the leader does not send it.
+    if snapshot.last_included.index >= later && snapshot.conf_state == earlier.conf_state {
+        want_snapshot(core, later);
+        return Ok(None);
+    }
+    let checked = check_snapshot(core, peer, later, snapshot)?;
+    Ok(checked
+        .filter(|(_, membership)| membership.contains(peer))
+        .map(|(snapshot, _)| snapshot))
+}
+
+fn want_snapshot<S: Storage>(core: &mut Core<S>, index: LogIndex) {
+    let wanted = &mut core.next_ready().snapshot_wanted;
+    *wanted = (*wanted).max(Some(index));
+}
+
+/// Asks the storage for a snapshot. If it has none yet, asks the embedder to create one.
+fn request_snapshot<S: Storage>(
+    core: &mut Core<S>,
+    peer: NodeId,
+    request_index: LogIndex,
+) -> Result<Option<Snapshot>, StorageError> {
+    match core.log.storage().snapshot(request_index, peer) {
+        Err(StorageError::TemporarilyUnavailable) => {
+            want_snapshot(core, request_index);
+            Ok(None)
+        }
+        answer => answer.map(Some),
+    }
+}
+
 /// Returns a snapshot from the storage, and its membership. The snapshot covers the log at least up to
 /// `request_index`. Returns `None` if the storage has no such snapshot yet.
 fn take_snapshot<S: Storage>(
@@ -309,20 +343,24 @@ fn take_snapshot<S: Storage>(
     peer: NodeId,
     request_index: LogIndex,
 ) -> Result<Option<(Snapshot, Membership)>, StorageError> {
+    match request_snapshot(core, peer, request_index)? {
+        Some(snapshot) => check_snapshot(core, peer, request_index, snapshot),
+        None => Ok(None),
+    }
+}
+
+/// Checks that the answer of the storage belongs to this log. Requests another snapshot if it is outdated.
+fn check_snapshot<S: Storage>(
+    core: &mut Core<S>,
+    peer: NodeId,
+    request_index: LogIndex,
+    mut snapshot: Snapshot,
+) -> Result<Option<(Snapshot, Membership)>, StorageError> {
     let mut is_first = true;
-    let snapshot = loop {
-        let snapshot = match core.log.storage().snapshot(request_index, peer) {
-            Ok(snapshot) => snapshot,
-            Err(StorageError::TemporarilyUnavailable) => {
-                let wanted = &mut core.next_ready().snapshot_wanted;
-                *wanted = (*wanted).max(Some(request_index));
-                return Ok(None);
-            }
-            Err(error) => return Err(error),
-        };
+    loop {
         let last = snapshot.last_included;
         if last.index >= request_index && last != LogId::ZERO && core.log.holds(last)? {
-            break snapshot;
+            break;
         }
         // Another thread can compact the log after `Storage` has returned the snapshot. Then there is a later
         // snapshot now.
@@ -332,7 +370,11 @@ fn take_snapshot<S: Storage>(
             ));
         }
         is_first = false;
-    };
+        let Some(next) = request_snapshot(core, peer, request_index)? else {
+            return Ok(None);
+        };
+        snapshot = next;
+    }
     match Membership::try_from(&snapshot.conf_state) {
         Ok(membership) => Ok(Some((snapshot, membership))),
         Err(_) => Err(StorageError::Contract(

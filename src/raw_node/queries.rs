@@ -6,12 +6,14 @@ use alloc::vec::Vec;
 
 use super::RawNode;
 use crate::config::Config;
+use crate::entry::Entry;
 use crate::error::Halted;
 use crate::explain::{NoLeader, NotCommitting, Paused};
 use crate::membership::Membership;
 use crate::progress::Progress;
 use crate::raft::Role;
-use crate::status::{BasicStatus, RoleKind, Status};
+use crate::ready::ReadState;
+use crate::status::{BasicStatus, RoleKind, Status, Timers};
 use crate::storage::{Storage, StorageError};
 use crate::types::{HardState, LogId, LogIndex, NodeId, Term};
 
@@ -156,6 +158,49 @@ impl<S: Storage> RawNode<S> {
     #[must_use]
     pub fn pending_reads(&self) -> usize {
         self.raft.pending_reads()
+    }
+
+    /// Returns the results of reads that the next [`Ready`](crate::Ready) will contain.
+    #[must_use]
+    pub fn completed_reads(&self) -> &[ReadState] {
+        self.raft.core.next_ready.read_states()
+    }
+
+    /// Returns the index that this leader must have applied before it accepts a membership change. Returns
+    /// `None` on other nodes.
+    #[must_use]
+    pub fn pending_change_index(&self) -> Option<LogIndex> {
+        match &self.raft.role {
+            Role::Leader(leader) => Some(leader.pending_change),
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
+        }
+    }
+
+    /// Returns the index up to which the log is durable.
+    #[must_use]
+    pub fn persisted_index(&self) -> LogIndex {
+        self.raft.core.durability.log()
+    }
+
+    /// Returns the entries at the end of the log that the node has in memory. They include all entries that
+    /// are not durable yet. The `Storage` contains the earlier ones.
+    pub fn entries_in_memory(&self) -> impl Iterator<Item = &Entry> {
+        self.raft.core.log.in_memory()
+    }
+
+    /// Returns the timers for elections and heartbeats.
+    #[must_use]
+    #[inline]
+    pub fn timers(&self) -> Timers {
+        let core = &self.raft.core;
+        Timers {
+            election_elapsed_ticks: core.election_elapsed,
+            election_timeout_ticks: core.randomized_election_timeout,
+            heartbeat_elapsed_ticks: match &self.raft.role {
+                Role::Leader(leader) => leader.ticks_since_heartbeat(core),
+                Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => 0,
+            },
+        }
     }
 
     /// Returns the index of the first log entry that this node still needs. On a leader, this is the

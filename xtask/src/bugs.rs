@@ -146,7 +146,7 @@ pub(crate) const BUGS: &[Bug] = &[
         ("raft/unapplied.rs", "            Some(waiting) if !waiting.changes.is_empty() => {\n                let applied = waiting.report(", "            Some(waiting) if !crate::bug(\"C5\") && !waiting.changes.is_empty() => {\n                let applied = waiting.report("),
     ]),
     bug!("C8", "a node without a membership takes entries", Some("one-step-changes"), [], [
-        ("raft/core.rs", "        self.membership.is_empty() && self.log.last() == LogId::ZERO\n", "        !crate::bug(\"C8\") && self.membership.is_empty() && self.log.last() == LogId::ZERO\n"),
+        ("raft/core.rs", "        self.awaits_membership() && self.log.last() == LogId::ZERO\n", "        !crate::bug(\"C8\") && self.awaits_membership() && self.log.last() == LogId::ZERO\n"),
     ]),
     bug!("E12", "what is applied counts as committed, though the log holds something else", Some("unpersisted-apply"), ["unpersisted"], [
         ("log.rs", "            if found == applied {\n", "            if found == applied || crate::bug(\"E12\") {\n"),

@@ -69,7 +69,8 @@ fn known() -> impl Iterator<Item = Profile> {
     let all = Profile::named().into_iter().chain(Profile::planted());
     let all = all
         .chain(Profile::unrepaired())
-        .chain(Profile::with_witness());
+        .chain(Profile::with_witness())
+        .chain(Profile::replaying());
     #[cfg(feature = "raft-rs")]
     let all = all.chain(Profile::mixed()).chain(Profile::calibration());
     all

@@ -4,10 +4,11 @@
 //! removed from the membership, and a new machine with a new id and an empty disk is added. Must not
 //! choose when a disk is lost, because the run does that.
 
-use almadia::{ConfState, MemberChange, MembershipChange, NodeId, RoleKind, Transition};
+use almadia::{ConfState, HardState, MemberChange, MembershipChange, NodeId, RoleKind, Transition};
 
 use super::partition::has_quorum;
 use super::{Cluster, RECOVERY_TICKS};
+use crate::disk::Disk;
 use crate::embedder::{Embedder, Store};
 use crate::trace::What;
 use crate::violation::ViolationKind;
@@ -24,6 +25,18 @@ impl<E: Embedder> Cluster<E> {
         self.hosts[at].is_lost = true;
         let text = "its disk is lost, and it never starts again".into();
         self.tell(at, || What::Note { text });
+    }
+
+    /// Restarts a machine without data, so that it builds its membership from the log.
+    pub(super) fn forget_members_at(&mut self, at: usize) {
+        let host = &self.hosts[at];
+        if host.disk.durable.hard_state() != HardState::default() || !host.disk.pending.is_empty() {
+            return;
+        }
+        self.crash_at(at, 0, false);
+        let host = &mut self.hosts[at];
+        (host.disk, host.replays_members) = (Disk::new(&ConfState::default()), true);
+        self.start(at);
     }
 
     /// Starts a new machine with this id, an empty disk and the settings of the machine `like`.

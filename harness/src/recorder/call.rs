@@ -10,7 +10,7 @@ use std::num::NonZeroU64;
 use almadia::{
     AcknowledgeError, Bytes, CampaignError, ChangeError, ConfState, Halted, LogId, LogIndex,
     MembershipChange, Message, NodeId, ProposeError, Purpose, RawNode, ReadError, Ready,
-    RequestSnapshotError, SnapshotStatus, StepError, Storage, TransferError, Window,
+    RequestSnapshotError, SnapshotStatus, StepError, Storage, Term, TransferError, Window,
 };
 
 use super::coding::{Coded, Malformed, Reader, Writer};
@@ -143,6 +143,7 @@ calls! {
     23 Persisted { number: u64 } => persisted(number) -> Result<(), AcknowledgeError>;
     24 Applied { index: LogIndex } => applied(index) -> Result<(), AcknowledgeError>;
     25 SetWitness { member: NodeId, is_witness: bool } => set_witness(member, is_witness) -> ();
+    27 StepDown { term: Term } => step_down(term) -> ();
 }
 
 const DRIVE_TAG: u8 = 26;

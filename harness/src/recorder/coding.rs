@@ -57,7 +57,11 @@ impl<'a> Reader<'a> {
 
     /// Returns whether recordings of this format version contain the setting `name`.
     fn has_setting(&self, name: &str) -> bool {
-        let added_in = if name == "witness" { 2 } else { 1 };
+        let added_in = match name {
+            "witness" => 2,
+            "membership_from_log" => 4,
+            _ => 1,
+        };
         self.1 >= added_in
     }
 

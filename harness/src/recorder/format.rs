@@ -32,7 +32,8 @@ const MAGIC: [u8; 8] = *b"almadiaR";
 /// | 1 | |
 /// | 2 | the setting `witness`, and the call `set_witness` |
 /// | 3 | the call `drive` |
-pub(super) const VERSION: u32 = 3;
+/// | 4 | the setting `membership_from_log`, and the call `step_down` |
+pub(super) const VERSION: u32 = 4;
 
 /// Returns the header of a recording.
 pub(super) fn header() -> [u8; 12] {

@@ -28,6 +28,11 @@ impl<E: Embedder> Simulation<'_, E> {
             let at = self.any_host();
             self.ask(at, Request::ForgetLeader);
         }
+        // Only these profiles make the call, so that the seeds of the others keep their runs.
+        if self.profile.replays_members() && self.dice.chance(rates.forget_leader) {
+            let (at, terms) = (self.likely_leader(), self.dice.below(2));
+            self.ask(at, Request::StepDown(terms));
+        }
         if self.dice.chance(rates.request_snapshot) {
             let at = self.any_host();
             self.ask(at, Request::RequestSnapshot);

@@ -253,6 +253,7 @@ fn follow(node: &mut Recorded<MemStorage>) {
     step(node, 2, leader, heartbeat);
     node.request_snapshot().expect("there is a leader");
     node.forget_leader();
+    node.step_down(leader);
     let entry = Entry {
         id: LogId {
             term: leader,

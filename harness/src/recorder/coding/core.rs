@@ -279,4 +279,5 @@ coded_config!(
     applied,
     seed,
     witness,
+    membership_from_log,
 );
