@@ -1,19 +1,32 @@
 //! The message types of raft 0.7, and their conversion to bytes.
 //!
 //! With the feature `protobuf-codec`, the types come from the crate `raft-proto` 0.7, which needs `protobuf` 2. Without this
-//! feature, they come from `eraftpb.rs`, which uses `prost`.
+//! feature, they come from `eraftpb.rs`, which uses `prost` 0.14 with `prost-codec`, and `prost` 0.11 otherwise.
 
 #[cfg(feature = "protobuf-codec")]
+pub(crate) use raft_proto::ConfChangeI;
+
+#[cfg(not(feature = "protobuf-codec"))]
+pub(crate) use crate::eraftpb::ConfChangeI;
+
+/// The type of the fields `data` and `context`.
+#[cfg(any(feature = "protobuf-codec", feature = "prost-codec"))]
+pub(crate) type Data = bytes::Bytes;
+#[cfg(not(any(feature = "protobuf-codec", feature = "prost-codec")))]
+pub(crate) type Data = Vec<u8>;
+
+#[cfg(any(feature = "protobuf-codec", not(feature = "prost-codec")))]
 mod types {
     pub(crate) use protobuf::{Message as Encoded, ProtobufError as CodecError};
-    pub(crate) use raft_proto::ConfChangeI;
 
     pub(crate) fn to_bytes(message: &impl Encoded) -> Result<Vec<u8>, CodecError> {
         message.write_to_bytes()
     }
 
     pub(crate) fn from_bytes<T: Encoded>(bytes: &[u8]) -> Result<T, CodecError> {
-        T::parse_from_bytes(bytes)
+        let mut message = T::new();
+        message.merge_from_bytes(bytes)?;
+        Ok(message)
     }
 
     pub(crate) fn size_bytes(message: &impl Encoded) -> u64 {
@@ -21,11 +34,9 @@ mod types {
     }
 }
 
-#[cfg(not(feature = "protobuf-codec"))]
+#[cfg(all(feature = "prost-codec", not(feature = "protobuf-codec")))]
 mod types {
     pub(crate) use prost::{DecodeError as CodecError, Message as Encoded};
-
-    pub(crate) use crate::eraftpb::ConfChangeI;
 
     pub(crate) fn to_bytes(message: &impl Encoded) -> Result<Vec<u8>, CodecError> {
         Ok(message.encode_to_vec())

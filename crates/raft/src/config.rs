@@ -15,10 +15,8 @@ use crate::util::NO_LIMIT;
 const HEARTBEAT_TICK: usize = 2;
 
 /// The lowest value to which this crate sets `max_committed_bytes_per_ready` of the `almadia` node. That setting limits the
-/// committed entries that the application has received, but not reported as applied. At the limit, the application receives no
-/// further entries until it reports some as applied. raft 0.7 has no such limit, so its applications may report applied entries
-/// late. A low limit would often make them wait.
-const MAX_APPLYING: u64 = 64 << 20;
+/// committed entries that the node has returned, but that are not reported as applied.
+pub(crate) const MAX_APPLYING: u64 = 64 << 20;
 
 /// The settings of a node.
 #[derive(Clone, Debug)]
@@ -61,7 +59,7 @@ pub struct Config {
     /// The priority of the node in elections. If a candidate has a lower priority and the same log, the node refuses to vote for
     /// it. After a long time without a leader, the node votes for such a candidate too. Default: 0.
     pub priority: i64,
-    /// The maximum size of all uncommitted proposals, in bytes. The leader rejects proposals that would exceed this limit.
+    /// The maximum size of the data of all uncommitted commands, in bytes. The leader rejects proposals that would exceed this limit.
     /// Default: no limit.
     pub max_uncommitted_size: u64,
     /// The maximum size of the committed entries in one [`Ready`](crate::Ready), in bytes. One entry always fits. Default: no
@@ -124,44 +122,45 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::ConfigInvalid`], which names the first invalid setting.
+    /// Returns [`Error::ConfigInvalid`], which names the first invalid setting with the words of raft 0.7.
     pub fn validate(&self) -> Result<()> {
         let (min, max) = (self.min_election_tick(), self.max_election_tick());
         let is_lease = self.read_only_option == ReadOnlyOption::LeaseBased;
         let rules = [
-            (self.id != INVALID_ID, "id must not be 0".to_owned()),
+            (
+                self.id != INVALID_ID,
+                "invalid node id: it must not be 0".to_owned(),
+            ),
             (
                 self.heartbeat_tick > 0,
-                "heartbeat_tick must be at least 1".to_owned(),
+                "heartbeat tick must greater than 0".to_owned(),
             ),
             (
                 self.election_tick > self.heartbeat_tick,
-                "election_tick must be greater than heartbeat_tick".to_owned(),
+                "election tick must be greater than heartbeat tick".to_owned(),
             ),
             (
                 min >= self.election_tick,
                 format!(
-                    "min_election_tick is {min}, but must be at least election_tick ({})",
+                    "min election tick {min} must not be less than election_tick {}",
                     self.election_tick
                 ),
             ),
             (
                 min < max,
-                format!(
-                    "max_election_tick is {max}, but must be greater than min_election_tick ({min})"
-                ),
+                format!("min election tick {min} should be less than max election tick {max}"),
             ),
             (
                 self.max_inflight_msgs > 0,
-                "max_inflight_msgs must be at least 1".to_owned(),
+                "max inflight messages must be greater than 0".to_owned(),
             ),
             (
                 !is_lease || self.check_quorum,
-                "ReadOnlyOption::LeaseBased requires check_quorum".to_owned(),
+                "read_only_option == LeaseBased requires check_quorum == true".to_owned(),
             ),
             (
                 self.max_uncommitted_size >= self.max_size_per_msg,
-                "max_uncommitted_size must be at least max_size_per_msg".to_owned(),
+                "max uncommitted size should greater than max_size_per_msg".to_owned(),
             ),
         ];
         match rules.into_iter().find(|(is_kept, _)| !is_kept) {
@@ -186,7 +185,11 @@ impl Config {
             .priority(self.priority)
             .max_message_bytes(self.max_size_per_msg)
             .max_inflight_messages(self.max_inflight_msgs)
-            .max_uncommitted_bytes(self.max_uncommitted_size)
+            // This crate checks proposals itself, by the rules of raft 0.7.
+            .max_uncommitted_bytes(NO_LIMIT)
+            .validate_conf_changes(false)
+            .max_pending_reads(usize::MAX)
+            .membership_from_log(true)
             .max_committed_bytes_per_ready(self.max_committed_size_per_ready.max(MAX_APPLYING))
             .skip_commit_broadcast(self.skip_bcast_commit)
             .applied(applied)

@@ -8,7 +8,8 @@
 
 #![allow(
     clippy::needless_update,
-    reason = "the messages of `protobuf` 2 have more fields than those of `prost`"
+    clippy::useless_conversion,
+    reason = "the fields of the messages depend on the features"
 )]
 
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use almadia::{
 use almadia_proto::{Decode, Encode, decode_conf_change, decode_conf_change_v2};
 use bytes::Bytes;
 
-use crate::codec::{ConfChangeI, Encoded, from_bytes, to_bytes};
+use crate::codec::{ConfChangeI, Data, Encoded, from_bytes, to_bytes};
 use crate::eraftpb::{
     ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
@@ -50,13 +51,18 @@ pub(crate) fn entry_to_native(mut entry: Entry) -> Result<almadia::Entry> {
     Ok(almadia::Entry {
         id: LogId::new(entry.term, entry.index),
         payload: payload_to_native(&mut entry)?,
-        context: entry.take_context(),
+        context: entry.take_context().into(),
     })
 }
 
+/// Returns the context and the content of a proposed entry.
+pub(crate) fn proposal_to_native(mut entry: Entry) -> Result<(Bytes, Payload)> {
+    Ok((entry.take_context().into(), payload_to_native(&mut entry)?))
+}
+
 /// Moves the content out of an entry: a command or a membership change.
-pub(crate) fn payload_to_native(entry: &mut Entry) -> Result<Payload> {
-    let data = entry.take_data();
+fn payload_to_native(entry: &mut Entry) -> Result<Payload> {
+    let data = Bytes::from(entry.take_data());
     let change = match entry.get_entry_type() {
         EntryType::EntryNormal => return Ok(Payload::Data(data)),
         EntryType::EntryConfChange => decode_conf_change(&data),
@@ -97,7 +103,7 @@ pub(crate) fn conf_state_to_native(state: &ConfState) -> almadia::ConfState {
 }
 
 pub(crate) fn snapshot_to_native(mut snapshot: Snapshot) -> almadia::Snapshot {
-    let data = snapshot.take_data();
+    let data = snapshot.take_data().into();
     let metadata = snapshot.get_metadata();
     almadia::Snapshot {
         last_included: LogId::new(metadata.term, metadata.index),
@@ -197,10 +203,10 @@ pub(crate) fn entry(entry: &almadia::Entry) -> Entry {
     Entry {
         term: entry.id.term.0,
         index: entry.id.index.0,
-        data: data.clone(),
+        data: data.clone().into(),
         context: match entry.context.is_empty() {
-            true => Bytes::new(),
-            false => entry.context.clone(),
+            true => Data::new(),
+            false => entry.context.clone().into(),
         },
         ..Entry::default()
     }
@@ -246,7 +252,7 @@ pub(crate) fn snapshot(from: almadia::Snapshot) -> Snapshot {
     };
     metadata.set_conf_state(conf_state(&from.conf_state));
     let mut snapshot = Snapshot {
-        data: from.data,
+        data: from.data.into(),
         ..Snapshot::default()
     };
     snapshot.set_metadata(metadata);

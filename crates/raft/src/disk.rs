@@ -12,7 +12,7 @@ use almadia::{
 use crate::convert::{
     conf_state_to_native, entry_to_native, hard_state_to_native, snapshot_to_native,
 };
-use crate::eraftpb::{self, Entry};
+use crate::eraftpb::{self, Entry, HardState};
 use crate::errors;
 use crate::storage::{GetEntriesContext, RaftState, Storage};
 
@@ -117,7 +117,7 @@ fn error(error: errors::Error) -> StorageError {
 /// Usually, this is the first entry in the storage. But some storages forget the term of an entry when they remove the entry.
 /// For example, a storage has removed all entries up to 5, and does not know the term of entry 5. Then the node cannot use entry
 /// 6, but it can use entry 7, because the storage knows the term of entry 6. So this function returns 7. This is safe because
-/// the application has already applied entry 6, which `last_applied` in `raw_node.rs` checks.
+/// the application has applied entry 6, or receives it separately: see `start.rs`.
 pub(crate) fn first_known<T: Storage>(storage: &T) -> errors::Result<u64> {
     let first = storage.first_index()?;
     let is_known = first <= 1 || !is_compacted(&storage.term(first - 1));
@@ -134,7 +134,9 @@ const fn is_compacted(term: &errors::Result<u64>) -> bool {
 // raft 0.7 never asks for a removed entry or its term. So a storage may answer such requests in any way.
 impl<T: Storage> almadia::Storage for Place<T> {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
-        let state = self.get()?.initial_state().map_err(error)?;
+        let storage = self.get()?;
+        let mut state = storage.initial_state().map_err(error)?;
+        complete(&mut state.hard_state, storage).map_err(error)?;
         Ok(InitialState {
             hard_state: hard_state_to_native(&state.hard_state),
             conf_state: conf_state_to_native(&state.conf_state),
@@ -158,6 +160,9 @@ impl<T: Storage> almadia::Storage for Place<T> {
         if index.next().0 < storage.first_index().map_err(error)? {
             return Err(StorageError::Compacted);
         }
+        if index == LogIndex::ZERO {
+            return Ok(Term::ZERO);
+        }
         storage.term(index.0).map(Term).map_err(error)
     }
 
@@ -170,14 +175,64 @@ impl<T: Storage> almadia::Storage for Place<T> {
     }
 
     fn snapshot(&self, request_index: LogIndex, to: NodeId) -> Result<Snapshot, StorageError> {
-        let snapshot = self.get()?.snapshot(request_index.0, to.get());
-        let snapshot = snapshot.map_err(error)?;
-        if snapshot.get_metadata().index < request_index.0 {
-            // Some storages always return their last snapshot.
+        let storage = self.get()?;
+        let mut snapshot = snapshot_with(storage, request_index.0, to.get()).map_err(error)?;
+        let index = snapshot.get_metadata().index;
+        if index > storage.last_index().map_err(error)? {
             return Err(StorageError::TemporarilyUnavailable);
+        }
+        // Some storages write their current term into the snapshot.
+        if let Ok(term) = almadia::Storage::term(self, LogIndex(index)) {
+            snapshot.mut_metadata().term = term.0;
         }
         Ok(snapshot_to_native(snapshot))
     }
+}
+
+/// Returns a snapshot that really contains the entry at `index`.
+///
+/// raft 0.7 usually passes 0 as the index. Many storages answer a higher index with their old snapshot, and only replace its index.
+/// A follower that restores such a snapshot lacks commands. So this function passes the index only if the first answer is too old,
+/// and accepts the second answer only if its content differs.
+fn snapshot_with<T: Storage>(
+    storage: &T,
+    index: u64,
+    to: u64,
+) -> errors::Result<eraftpb::Snapshot> {
+    let is_recent = |it: &eraftpb::Snapshot| it.get_metadata().index >= index.max(1);
+    let last = storage.snapshot(0, to)?;
+    if is_recent(&last) {
+        return Ok(last);
+    }
+    let is_other = |it: &eraftpb::Snapshot| {
+        it.data != last.data
+            || it.get_metadata().get_conf_state() != last.get_metadata().get_conf_state()
+            || it.get_metadata().index > index
+    };
+    let requested = storage
+        .snapshot(index, to)
+        .ok()
+        .filter(|it| is_recent(it) && is_other(it));
+    requested.ok_or(errors::StorageError::SnapshotTemporarilyUnavailable.into())
+}
+
+/// Adds to a stored hard state what follows from the log.
+///
+/// Applications write the log and the hard state separately, so a crash can leave the hard state behind. The node has then sent
+/// nothing in the later term. Some applications also create their first snapshot or their first entries without a hard state.
+fn complete<T: Storage>(state: &mut HardState, storage: &T) -> errors::Result<()> {
+    let (start, last) = (
+        storage.first_index()?.saturating_sub(1),
+        storage.last_index()?,
+    );
+    let term = if last == 0 { 0 } else { storage.term(last)? };
+    // In this case, the node has lost its votes. The `almadia` node explains that.
+    let is_lost = state.term == 0 && last > start && term > 1;
+    if state.term < term && !is_lost {
+        (state.term, state.vote) = (term, 0);
+    }
+    state.commit = state.commit.max(start);
+    Ok(())
 }
 
 impl GetEntriesContext {

@@ -1,13 +1,17 @@
-//! The message types of raft 0.7, implemented with `prost` 0.14 in place of `protobuf` 2.
+//! The message types of raft 0.7, implemented with `prost` in place of `protobuf` 2.
 //!
 //! The fields, their accessor methods and the encoding are the same as in `raft-proto` 0.7. The crate `almadia-proto` contains
-//! the schema.
+//! the schema. With the feature `prost-codec`, the types use `prost` 0.14, and their data is `Bytes`. With `prost-0-11`, their
+//! data is `Vec<u8>`, and they also implement the traits of `protobuf` 2.
+
+mod accessors;
+mod encoding;
 
 use std::borrow::Cow;
-use std::sync::LazyLock;
 
-use bytes::Bytes;
-use prost::{DecodeError, Enumeration, Message as _};
+use prost::Enumeration;
+
+use crate::codec::Data;
 
 /// The kind of a log entry: a command, or one of the two forms of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
@@ -81,126 +85,6 @@ pub enum ConfChangeType {
     AddLearnerNode = 2,
 }
 
-macro_rules! accessor {
-    (number $field:ident: $type:ty, $get:ident $set:ident) => {
-        /// Returns the field of this name.
-        #[must_use]
-        pub const fn $get(&self) -> $type {
-            self.$field
-        }
-
-        /// Sets the field of this name.
-        pub const fn $set(&mut self, value: $type) {
-            self.$field = value;
-        }
-    };
-    (kind $field:ident: $type:ty, $get:ident) => {
-        /// Returns the field of this name.
-        #[must_use]
-        pub fn $get(&self) -> $type {
-            self.$field()
-        }
-    };
-    (list $field:ident: [$item:ty] $type:ty, $get:ident $set:ident $mut:ident $take:ident) => {
-        /// Returns the field of this name.
-        #[must_use]
-        pub fn $get(&self) -> &[$item] {
-            &self.$field
-        }
-
-        /// Sets the field of this name.
-        pub fn $set(&mut self, value: $type) {
-            self.$field = value;
-        }
-
-        /// Returns the field of this name, to change it.
-        pub const fn $mut(&mut self) -> &mut $type {
-            &mut self.$field
-        }
-
-        /// Removes and returns the content of the field of this name.
-        pub fn $take(&mut self) -> $type {
-            std::mem::take(&mut self.$field)
-        }
-    };
-    (message $field:ident: $type:ty, $get:ident $set:ident $mut:ident $take:ident $has:ident) => {
-        /// Returns the field of this name, or an empty value if the field is not set.
-        #[must_use]
-        pub fn $get(&self) -> &$type {
-            static EMPTY: LazyLock<$type> = LazyLock::new(Default::default);
-            self.$field.as_ref().unwrap_or_else(|| &EMPTY)
-        }
-
-        /// Sets the field of this name.
-        pub fn $set(&mut self, value: $type) {
-            self.$field = Some(value);
-        }
-
-        /// Returns a mutable reference to the field of this name. If the field is not set, sets it to an empty value first.
-        pub fn $mut(&mut self) -> &mut $type {
-            self.$field.get_or_insert_default()
-        }
-
-        /// Removes and returns the content of the field of this name. Returns an empty value if the field is not set.
-        pub fn $take(&mut self) -> $type {
-            self.$field.take().unwrap_or_default()
-        }
-
-        /// Returns whether the field of this name is set.
-        #[must_use]
-        pub const fn $has(&self) -> bool {
-            self.$field.is_some()
-        }
-    };
-}
-
-macro_rules! accessors {
-    ($($name:ident { $(($($field:tt)+))+ })+) => {$(
-        impl $name {
-            $(accessor!($($field)+);)+
-
-            /// Creates an empty message.
-            #[must_use]
-            pub fn new() -> Self {
-                Self::default()
-            }
-
-            /// Decodes a message.
-            ///
-            /// # Errors
-            ///
-            /// Returns an error if the bytes are not a message of this type.
-            pub fn parse_from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
-                Self::decode(bytes)
-            }
-
-            /// Returns the number of bytes that [`write_to_bytes`](Self::write_to_bytes) needs.
-            #[must_use]
-            pub fn compute_size(&self) -> u32 {
-                self.encoded_len() as u32
-            }
-
-            /// Encodes the message.
-            ///
-            /// # Errors
-            ///
-            /// Never returns an error. The method has this return type because raft 0.7 has it.
-            pub fn write_to_bytes(&self) -> Result<Vec<u8>, DecodeError> {
-                Ok(self.encode_to_vec())
-            }
-
-            /// Decodes these bytes, and merges the decoded fields into this message.
-            ///
-            /// # Errors
-            ///
-            /// Returns an error if the bytes are not a message of this type.
-            pub fn merge_from_bytes(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
-                self.merge(bytes)
-            }
-        }
-    )+};
-}
-
 /// One entry of the log.
 #[derive(Clone, PartialEq, prost::Message)]
 #[allow(
@@ -214,12 +98,14 @@ pub struct Entry {
     pub term: u64,
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    #[prost(bytes = "bytes", tag = "4")]
-    pub data: Bytes,
+    #[cfg_attr(feature = "prost-codec", prost(bytes = "bytes", tag = "4"))]
+    #[cfg_attr(not(feature = "prost-codec"), prost(bytes = "vec", tag = "4"))]
+    pub data: Data,
     #[prost(bool, tag = "5")]
     pub sync_log: bool,
-    #[prost(bytes = "bytes", tag = "6")]
-    pub context: Bytes,
+    #[cfg_attr(feature = "prost-codec", prost(bytes = "bytes", tag = "6"))]
+    #[cfg_attr(not(feature = "prost-codec"), prost(bytes = "vec", tag = "6"))]
+    pub context: Data,
 }
 
 /// The position of a snapshot in the log, and the members of the cluster at this position.
@@ -244,8 +130,9 @@ pub struct SnapshotMetadata {
     reason = "the schema in `almadia-proto` describes the fields"
 )]
 pub struct Snapshot {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub data: Bytes,
+    #[cfg_attr(feature = "prost-codec", prost(bytes = "bytes", tag = "1"))]
+    #[cfg_attr(not(feature = "prost-codec"), prost(bytes = "vec", tag = "1"))]
+    pub data: Data,
     #[prost(message, optional, tag = "2")]
     pub metadata: Option<SnapshotMetadata>,
 }
@@ -279,8 +166,9 @@ pub struct Message {
     pub reject: bool,
     #[prost(uint64, tag = "11")]
     pub reject_hint: u64,
-    #[prost(bytes = "bytes", tag = "12")]
-    pub context: Bytes,
+    #[cfg_attr(feature = "prost-codec", prost(bytes = "bytes", tag = "12"))]
+    #[cfg_attr(not(feature = "prost-codec"), prost(bytes = "vec", tag = "12"))]
+    pub context: Data,
     #[prost(uint64, tag = "13")]
     pub request_snapshot: u64,
     #[prost(uint64, tag = "14")]
@@ -338,8 +226,9 @@ pub struct ConfChange {
     pub change_type: i32,
     #[prost(uint64, tag = "3")]
     pub node_id: u64,
-    #[prost(bytes = "bytes", tag = "4")]
-    pub context: Bytes,
+    #[cfg_attr(feature = "prost-codec", prost(bytes = "bytes", tag = "4"))]
+    #[cfg_attr(not(feature = "prost-codec"), prost(bytes = "vec", tag = "4"))]
+    pub context: Data,
 }
 
 /// The change of one member in a [`ConfChangeV2`].
@@ -366,73 +255,9 @@ pub struct ConfChangeV2 {
     pub transition: i32,
     #[prost(message, repeated, tag = "2")]
     pub changes: Vec<ConfChangeSingle>,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub context: Bytes,
-}
-
-accessors! {
-    Entry {
-        (kind entry_type: EntryType, get_entry_type)
-        (number term: u64, get_term set_term)
-        (number index: u64, get_index set_index)
-        (list data: [u8] Bytes, get_data set_data mut_data take_data)
-        (number sync_log: bool, get_sync_log set_sync_log)
-        (list context: [u8] Bytes, get_context set_context mut_context take_context)
-    }
-    SnapshotMetadata {
-        (message conf_state: ConfState, get_conf_state set_conf_state mut_conf_state take_conf_state has_conf_state)
-        (number index: u64, get_index set_index)
-        (number term: u64, get_term set_term)
-    }
-    Snapshot {
-        (list data: [u8] Bytes, get_data set_data mut_data take_data)
-        (message metadata: SnapshotMetadata, get_metadata set_metadata mut_metadata take_metadata has_metadata)
-    }
-    Message {
-        (kind msg_type: MessageType, get_msg_type)
-        (number to: u64, get_to set_to)
-        (number from: u64, get_from set_from)
-        (number term: u64, get_term set_term)
-        (number log_term: u64, get_log_term set_log_term)
-        (number index: u64, get_index set_index)
-        (list entries: [Entry] Vec<Entry>, get_entries set_entries mut_entries take_entries)
-        (number commit: u64, get_commit set_commit)
-        (message snapshot: Snapshot, get_snapshot set_snapshot mut_snapshot take_snapshot has_snapshot)
-        (number reject: bool, get_reject set_reject)
-        (number reject_hint: u64, get_reject_hint set_reject_hint)
-        (list context: [u8] Bytes, get_context set_context mut_context take_context)
-        (number request_snapshot: u64, get_request_snapshot set_request_snapshot)
-        (number deprecated_priority: u64, get_deprecated_priority set_deprecated_priority)
-        (number commit_term: u64, get_commit_term set_commit_term)
-        (number priority: i64, get_priority set_priority)
-    }
-    HardState {
-        (number term: u64, get_term set_term)
-        (number vote: u64, get_vote set_vote)
-        (number commit: u64, get_commit set_commit)
-    }
-    ConfState {
-        (list voters: [u64] Vec<u64>, get_voters set_voters mut_voters take_voters)
-        (list learners: [u64] Vec<u64>, get_learners set_learners mut_learners take_learners)
-        (list voters_outgoing: [u64] Vec<u64>, get_voters_outgoing set_voters_outgoing mut_voters_outgoing take_voters_outgoing)
-        (list learners_next: [u64] Vec<u64>, get_learners_next set_learners_next mut_learners_next take_learners_next)
-        (number auto_leave: bool, get_auto_leave set_auto_leave)
-    }
-    ConfChange {
-        (number id: u64, get_id set_id)
-        (kind change_type: ConfChangeType, get_change_type)
-        (number node_id: u64, get_node_id set_node_id)
-        (list context: [u8] Bytes, get_context set_context mut_context take_context)
-    }
-    ConfChangeSingle {
-        (kind change_type: ConfChangeType, get_change_type)
-        (number node_id: u64, get_node_id set_node_id)
-    }
-    ConfChangeV2 {
-        (kind transition: ConfChangeTransition, get_transition)
-        (list changes: [ConfChangeSingle] Vec<ConfChangeSingle>, get_changes set_changes mut_changes take_changes)
-        (list context: [u8] Bytes, get_context set_context mut_context take_context)
-    }
+    #[cfg_attr(feature = "prost-codec", prost(bytes = "bytes", tag = "3"))]
+    #[cfg_attr(not(feature = "prost-codec"), prost(bytes = "vec", tag = "3"))]
+    pub context: Data,
 }
 
 impl Snapshot {

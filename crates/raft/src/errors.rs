@@ -1,4 +1,4 @@
-//! The errors of this crate.
+//! The errors of this crate. Their texts begin with those of raft 0.7, because programs search for these.
 
 use std::error::Error as StdError;
 use std::io;
@@ -17,22 +17,24 @@ pub enum Error {
     #[error("{0}")]
     Store(#[from] StorageError),
     /// The message cannot come from another node, because it is of a kind that only the node itself may create.
-    #[error("only the node itself may create this kind of message")]
+    #[error(
+        "raft: cannot step raft local message; only the node itself may create this kind of message"
+    )]
     StepLocalMsg,
     /// The sender of the message is not a member of the cluster.
-    #[error("the sender of the message is not a member of the cluster")]
+    #[error("raft: cannot step as peer not found; the sender is not a member of the cluster")]
     StepPeerNotFound,
     /// The proposal was not accepted. Try again later.
-    #[error("the proposal was not accepted; try again later")]
+    #[error("raft: proposal dropped; try again later")]
     ProposalDropped,
     /// A setting is wrong.
     #[error("{0}")]
     ConfigInvalid(String),
     /// A message cannot be encoded or decoded.
-    #[error("a message cannot be encoded or decoded: {0}")]
+    #[error("protobuf codec error {0:?}")]
     CodecError(#[from] CodecError),
     /// The node already belongs to this set of nodes.
-    #[error("node {id} is already one of the {set}")]
+    #[error("The node {id} already exists in the {set} set.")]
     Exists {
         /// The id of the node.
         id: u64,
@@ -40,7 +42,7 @@ pub enum Error {
         set: &'static str,
     },
     /// The node does not belong to this set of nodes.
-    #[error("node {id} is not one of the {set}")]
+    #[error("The node {id} is not in the {set} set.")]
     NotExists {
         /// The id of the node.
         id: u64,
@@ -51,7 +53,7 @@ pub enum Error {
     #[error("{0}")]
     ConfChangeError(String),
     /// The request for a snapshot was not accepted.
-    #[error("the request for a snapshot was not accepted; try again later")]
+    #[error("raft: request snapshot dropped; try again later")]
     RequestSnapshotDropped,
 }
 
@@ -82,23 +84,23 @@ impl PartialEq for Error {
 #[derive(Debug, Error)]
 pub enum StorageError {
     /// The requested entries were removed from the log, because a snapshot contains them.
-    #[error("the entries were removed from the log")]
+    #[error("log compacted")]
     Compacted,
     /// The log ends before the requested entries.
-    #[error("the log does not contain the entries yet")]
+    #[error("log unavailable")]
     Unavailable,
     /// The storage is still fetching the requested entries. Call
     /// [`RawNode::on_entries_fetched`](crate::RawNode::on_entries_fetched) when they are available.
-    #[error("the entries are being fetched")]
+    #[error("log is temporarily unavailable")]
     LogTemporarilyUnavailable,
     /// The snapshot is older than the log.
-    #[error("the snapshot is older than the log")]
+    #[error("snapshot out of date")]
     SnapshotOutOfDate,
     /// The storage is still creating the snapshot. The node asks for it again later.
-    #[error("the snapshot is being created")]
+    #[error("snapshot is temporarily unavailable")]
     SnapshotTemporarilyUnavailable,
     /// Any other error.
-    #[error("the storage has failed: {0}")]
+    #[error("unknown error {0}")]
     Other(#[from] Box<dyn StdError + Sync + Send>),
 }
 

@@ -40,8 +40,16 @@
 #[doc = include_str!("../README.md")]
 struct Readme;
 
+#[cfg(not(any(
+    feature = "protobuf-codec",
+    feature = "prost-codec",
+    feature = "prost-0-11"
+)))]
+compile_error!("enable one of the features `protobuf-codec`, `prost-codec` and `prost-0-11`");
+
+// The derived code names the crate `prost`.
 #[cfg(not(any(feature = "protobuf-codec", feature = "prost-codec")))]
-compile_error!("enable one of the features `protobuf-codec` and `prost-codec`");
+extern crate prost_0_11 as prost;
 
 mod codec;
 mod config;
@@ -50,12 +58,14 @@ mod disk;
 #[cfg(not(feature = "protobuf-codec"))]
 pub mod eraftpb;
 mod errors;
+mod held;
 mod output;
 mod raft;
 mod raft_log;
 pub mod raw_node;
 mod read_only;
 mod ready;
+mod start;
 mod status;
 mod step;
 pub mod storage;
@@ -67,7 +77,10 @@ pub use raft_proto::eraftpb;
 
 pub use crate::config::Config;
 pub use crate::errors::{Error, Result, StorageError};
-pub use crate::raft::{INVALID_ID, INVALID_INDEX, Raft, SoftState, StateRole};
+pub use crate::raft::{
+    CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, INVALID_ID, INVALID_INDEX, Raft,
+    SoftState, StateRole, vote_resp_msg_type,
+};
 pub use crate::raft_log::RaftLog;
 #[allow(deprecated, reason = "raft 0.7 has it")]
 pub use crate::raw_node::is_empty_snap;

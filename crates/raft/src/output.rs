@@ -9,9 +9,10 @@ use std::mem::take;
 
 use almadia::{Entries, LogIndex, Payload};
 
-use crate::config::Config;
+use crate::config::MAX_APPLYING;
 use crate::convert;
 use crate::eraftpb::Entry;
+use crate::held::{add_writes, next, prepend};
 use crate::raft::{Raft, SoftState};
 use crate::read_only::ReadState;
 use crate::ready::{LightReady, Ready};
@@ -23,14 +24,16 @@ pub(crate) struct Output {
     /// The output in the last `Ready`, until the application reports it as processed. If the application drops this `Ready`, the
     /// next one contains its writes again.
     returned: Option<Box<almadia::Ready>>,
-    /// Output that the application receives only in the next `Ready`, because a `LightReady` cannot contain writes.
-    held: Option<Box<almadia::Ready>>,
+    /// Whether `returned` combines several outputs of the `almadia` node.
+    is_combined: bool,
+    /// The number of the `Ready` that contains the vote of a single voter, until this vote is durable.
+    vote: Option<u64>,
     /// Committed entries that did not fit into the last `Ready`.
     committed: VecDeque<Entries>,
-    max_committed_size: u64,
+    /// The size of the entries that have left `committed`, since the `almadia` node has last had room for more.
+    taken_bytes: u64,
     /// The index of the last committed entry that the application has received.
     pub(crate) applying: u64,
-    read_states: Vec<ReadState>,
     /// The leader and the role that the application has received last.
     soft_state: SoftState,
     number: Number,
@@ -51,14 +54,14 @@ pub(crate) struct Number {
 }
 
 impl Output {
-    pub(crate) fn new<T: Storage>(raft: &Raft<T>, config: &Config) -> Self {
+    pub(crate) fn new<T: Storage>(raft: &Raft<T>, skipped: Option<Entries>) -> Self {
         Self {
             returned: None,
-            held: None,
-            committed: VecDeque::new(),
-            max_committed_size: config.max_committed_size_per_ready,
+            is_combined: false,
+            vote: None,
+            committed: skipped.into_iter().collect(),
+            taken_bytes: 0,
             applying: raft.raft_log.applied,
-            read_states: Vec::new(),
             soft_state: raft.soft_state(),
             number: Number::default(),
             unpersisted: VecDeque::new(),
@@ -69,9 +72,9 @@ impl Output {
     pub(crate) fn is_any<T: Storage>(&self, raft: &Raft<T>) -> bool {
         raft.raft_log.node.has_ready()
             || self.returned.as_ref().is_some_and(|it| has_writes(it))
-            || self.held.is_some()
+            || raft.held.ready.is_some()
             || !self.committed.is_empty()
-            || !self.read_states.is_empty()
+            || !raft.read_states.is_empty()
             || !raft.forwarded.is_empty()
             || self.soft_state != raft.soft_state()
     }
@@ -81,7 +84,11 @@ impl Output {
         let soft_state = raft.soft_state();
         let ss = (soft_state != self.soft_state).then_some(soft_state);
         self.soft_state = soft_state;
-        let next = self.held.take().or_else(|| raft.peek(next));
+        self.is_combined = raft.held.ready.is_some();
+        let next = match self.is_combined {
+            true => self.take_held(raft),
+            false => raft.peek(next),
+        };
         let next = match (self.returned.take(), next) {
             (Some(dropped), Some(mut next)) => {
                 add_writes(*dropped, &mut next);
@@ -99,7 +106,7 @@ impl Output {
                 number: self.number,
                 ss,
                 light,
-                read_states: take(&mut self.read_states),
+                read_states: take(&mut raft.read_states),
                 ..Ready::default()
             };
         };
@@ -108,20 +115,34 @@ impl Output {
         if !raft.forwarded.is_empty() {
             light.messages.append(&mut raft.forwarded);
         }
+        let mut persisted_messages = convert::messages(&mut next.messages_after_persist);
+        if self.vote.is_some() {
+            prepend(&mut persisted_messages, &mut light.messages);
+        }
         let snapshot = next.snapshot.as_deref().cloned();
         let ready = Ready {
             number: self.number,
             ss,
             hs: next.hard_state.map(convert::hard_state),
-            read_states: take(&mut self.read_states),
+            read_states: take(&mut raft.read_states),
             entries: convert::entries(&next.entries),
             snapshot: snapshot.map(convert::snapshot).unwrap_or_default(),
-            persisted_messages: convert::messages(&mut next.messages_after_persist),
+            persisted_messages,
             light,
             must_sync: next.must_sync,
         };
         self.returned = Some(next);
         ready
+    }
+
+    /// Returns the held output together with all later output, so that the application is never one `Ready` behind.
+    #[cold]
+    fn take_held<T: Storage>(&mut self, raft: &mut Raft<T>) -> Option<Box<almadia::Ready>> {
+        raft.hold_output();
+        if take(&mut raft.held.has_vote) {
+            self.vote = Some(self.number.own);
+        }
+        raft.held.ready.take()
     }
 
     /// Removes and returns the output that does not depend on a write.
@@ -132,7 +153,7 @@ impl Output {
     ) -> LightReady {
         for read in from.read_states.drain(..) {
             // raft 0.7 does not report dropped reads.
-            self.read_states.extend(read.outcome.map(|index| ReadState {
+            raft.read_states.extend(read.outcome.map(|index| ReadState {
                 index: index.0,
                 request_ctx: read.context.into(),
             }));
@@ -143,7 +164,7 @@ impl Output {
             self.applying = snapshot.last_included.index.0;
         }
         let committed_entries =
-            match self.committed.is_empty() && self.max_committed_size == NO_LIMIT {
+            match self.committed.is_empty() && raft.max_committed_size == NO_LIMIT {
                 true => self.return_committed(&from.committed_entries, raft),
                 false => {
                     self.committed.extend(from.committed_entries.drain(..));
@@ -160,7 +181,7 @@ impl Output {
 
     /// Removes and returns the committed entries that fit into one `Ready`.
     fn take_committed<T: Storage>(&mut self, raft: &mut Raft<T>) -> Vec<Entry> {
-        let (mut runs, mut room) = (Vec::new(), self.max_committed_size);
+        let (mut runs, mut room) = (Vec::new(), raft.max_committed_size);
         while let Some(run) = self.committed.pop_front() {
             let fits = |entry: &almadia::Entry| entry.size_bytes() <= room;
             let part = match runs.is_empty() || run.first().is_some_and(fits) {
@@ -176,7 +197,14 @@ impl Output {
                 break;
             }
         }
-        self.return_committed(&runs, raft)
+        let entries = self.return_committed(&runs, raft);
+        self.taken_bytes += runs.iter().map(Entries::size_bytes).sum::<u64>();
+        if self.taken_bytes > MAX_APPLYING / 2 {
+            // raft 0.7 returns further entries even if the application never reports any as applied.
+            self.taken_bytes = 0;
+            raft.call(|node| note_applied(node, Some(self.applying)));
+        }
+        entries
     }
 
     fn return_committed<T: Storage>(&mut self, runs: &[Entries], raft: &mut Raft<T>) -> Vec<Entry> {
@@ -186,6 +214,7 @@ impl Output {
                 raft.await_change(self.applying);
             }
         }
+        raft.note_committed(runs);
         convert::entries(runs)
     }
 
@@ -200,13 +229,14 @@ impl Output {
     ) -> LightReady {
         let returned = self.returned.take();
         let applied = applied.filter(|&index| raft.is_news(index, true));
+        self.vote = None;
         let has_returned_all = self.committed.is_empty();
-        let is_holding = self.held.is_some();
+        let is_plain = has_returned_all && !self.is_combined;
         let restored = returned.as_deref().and_then(restored);
-        let next = raft.call(|node| {
+        raft.call(|node| {
             // The node has returned this number and this index, so it refuses neither.
             match (returned, applied) {
-                (Some(ready), Some(_)) if has_returned_all => drop(node.advance(ready)),
+                (Some(ready), Some(_)) if is_plain => drop(node.advance(ready)),
                 (returned, _) => {
                     // This comes first, so that the node can use its memory again.
                     returned.into_iter().for_each(|it| node.recycle(it));
@@ -214,6 +244,9 @@ impl Output {
                 }
             }
             note_applied(node, applied.max(restored));
+        });
+        let is_holding = raft.held.ready.is_some();
+        let next = raft.peek(|node| {
             let next = next(node)?;
             // The held output waits for its write, and this number would report that write as durable too.
             if !next.must_sync && !is_holding {
@@ -230,9 +263,8 @@ impl Output {
                 ..LightReady::default()
             };
         };
-        if next.must_sync || self.held.is_some() {
-            self.hold(next);
-            return LightReady::default();
+        if next.must_sync || is_holding {
+            return self.hold_writes(next, raft);
         }
         let mut light = self.take_light(&mut next, raft);
         let mut waited = convert::messages(&mut next.messages_after_persist);
@@ -240,6 +272,31 @@ impl Output {
         light.commit_index = next.hard_state.map(|state| state.commit_index.0);
         self.number.native = next.number;
         raft.raft_log.node.recycle(next);
+        light
+    }
+
+    /// Keeps the writes of this output for the next `Ready`, because a `LightReady` cannot contain them. Returns the rest.
+    #[cold]
+    fn hold_writes<T: Storage>(
+        &mut self,
+        next: Box<almadia::Ready>,
+        raft: &mut Raft<T>,
+    ) -> LightReady {
+        raft.held.add(next);
+        let has_vote = raft.held.has_vote;
+        let Some(mut held) = raft
+            .held
+            .ready
+            .take_if(|it| it.snapshot.is_none() && !has_vote)
+        else {
+            return LightReady::default();
+        };
+        let mut light = self.take_light(&mut held, raft);
+        // The stored commit index must not be beyond the stored log.
+        light.commit_index = held
+            .hard_state
+            .map(|it| it.commit_index.0.min(raft.raft_log.persisted));
+        raft.held.ready = Some(held);
         light
     }
 
@@ -257,6 +314,7 @@ impl Output {
     /// Records that the writes of a `Ready` are durable, and also those of all earlier ones. `own` is the [`Number::own`] of
     /// this `Ready`.
     pub(crate) fn persisted<T: Storage>(&mut self, raft: &mut Raft<T>, own: u64) {
+        self.vote.take_if(|it| *it <= own);
         let (mut last, mut restored) = (None, None);
         while let Some(&(number, snapshot)) = self.unpersisted.front().filter(|it| it.0.own <= own)
         {
@@ -272,38 +330,6 @@ impl Output {
             });
         }
     }
-
-    /// Makes the `almadia` node read the entries that the storage has just fetched for it. The node must read them now, because
-    /// the storage need not keep them.
-    pub(crate) fn fetch<T: Storage>(&mut self, raft: &mut Raft<T>) {
-        if let Some(next) = raft.peek(next) {
-            self.hold(next);
-        }
-    }
-
-    /// Keeps this output until the application requests the next `Ready`.
-    fn hold(&mut self, mut next: Box<almadia::Ready>) {
-        if let Some(earlier) = self.held.take() {
-            let mut earlier = *earlier;
-            prepend(&mut next.messages, &mut earlier.messages);
-            prepend(
-                &mut next.messages_after_persist,
-                &mut earlier.messages_after_persist,
-            );
-            prepend(&mut next.read_states, &mut earlier.read_states);
-            if next.snapshot.is_none() {
-                prepend(&mut next.committed_entries, &mut earlier.committed_entries);
-            }
-            add_writes(earlier, &mut next);
-        }
-        self.held = Some(next);
-    }
-}
-
-/// Returns the new output of the `almadia` node, if there is any.
-fn next<S: almadia::Storage>(node: &mut almadia::RawNode<S>) -> Option<Box<almadia::Ready>> {
-    // An error can only mean that the node has halted. Then this crate panics.
-    node.ready().ok().flatten()
 }
 
 /// Returns the last index in the snapshot of a `Ready`, if there is a snapshot.
@@ -324,26 +350,4 @@ fn note_applied<S: almadia::Storage>(node: &mut almadia::RawNode<S>, applied: Op
 
 fn has_writes(ready: &almadia::Ready) -> bool {
     ready.hard_state.is_some() || ready.snapshot.is_some() || !ready.entries.is_empty()
-}
-
-fn prepend<T>(list: &mut Vec<T>, earlier: &mut Vec<T>) {
-    list.splice(..0, earlier.drain(..));
-}
-
-/// Adds the writes of an earlier `Ready` to a later one, because the application has not processed the earlier one.
-fn add_writes(earlier: almadia::Ready, to: &mut almadia::Ready) {
-    to.must_sync |= earlier.must_sync;
-    to.hard_state = to.hard_state.or(earlier.hard_state);
-    if to.snapshot.is_some() {
-        return;
-    }
-    to.snapshot = earlier.snapshot;
-    let first = to.entries.first().and_then(Entries::first_id);
-    let first = first.map_or(u64::MAX, |id| id.index.0);
-    let kept = earlier.entries.into_iter().filter_map(|run| {
-        let start = run.first_id()?.index.0;
-        let run = run.slice(0, first.saturating_sub(start) as usize);
-        (!run.is_empty()).then_some(run)
-    });
-    to.entries.splice(..0, kept);
 }

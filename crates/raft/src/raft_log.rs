@@ -2,9 +2,12 @@
 
 use almadia::LogIndex;
 
+use crate::convert;
 use crate::disk::Place;
-use crate::errors::{Error, Result};
-use crate::storage::Storage;
+use crate::eraftpb::{Entry, Snapshot};
+use crate::errors::{Error, Result, StorageError};
+use crate::storage::{GetEntriesContext, Storage};
+use crate::util::limit_size;
 
 /// The log of a node.
 pub struct RaftLog<T: Storage> {
@@ -14,6 +17,8 @@ pub struct RaftLog<T: Storage> {
     pub committed: u64,
     /// The index of the last entry that the application has reported as applied.
     pub applied: u64,
+    /// The index of the last entry that the application has reported as durable.
+    pub persisted: u64,
     /// The underlying `almadia` node, which contains all other state. It has the storage only during a call.
     pub(crate) node: almadia::RawNode<Place<T>>,
     /// The number of accepted entries that the `almadia` node has not appended to its log yet. It appends them when it is
@@ -29,6 +34,7 @@ impl<T: Storage> RaftLog<T> {
             store,
             committed: node.commit_index().0,
             applied: node.last_applied().0,
+            persisted: node.persisted_index().0,
             node,
             queued: 0,
         }
@@ -95,9 +101,101 @@ impl<T: Storage> RaftLog<T> {
             Ok(term) => Ok(term.map_or(0, |term| term.0)),
             // The term is not in memory, and the node cannot ask the storage now.
             Err(_) => match self.store.term(idx) {
-                Err(Error::Store(crate::StorageError::Compacted)) => Ok(0),
+                Err(Error::Store(StorageError::Compacted)) => Ok(0),
                 term => term,
             },
         }
+    }
+
+    /// Returns whether the entry at `idx` has this term.
+    #[must_use]
+    pub fn match_term(&self, idx: u64, term: u64) -> bool {
+        self.term(idx).is_ok_and(|it| it == term)
+    }
+
+    /// Returns whether a log that ends with this entry is at least as up-to-date as this log.
+    #[must_use]
+    pub fn is_up_to_date(&self, last_index: u64, term: u64) -> bool {
+        (term, last_index) >= (self.last_term(), self.last_index())
+    }
+
+    /// Returns the commit index, and the term of this entry. The term is 0 if the storage does not know it.
+    #[must_use]
+    pub fn commit_info(&self) -> (u64, u64) {
+        (self.committed, self.term(self.committed).unwrap_or(0))
+    }
+
+    /// Returns the entries from `idx` on, even if the application has not stored them yet. If they are larger than `max_size` bytes
+    /// in total, returns only the first ones that fit, but at least one entry.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Storage::entries`].
+    pub fn entries(
+        &self,
+        idx: u64,
+        max_size: impl Into<Option<u64>>,
+        context: GetEntriesContext,
+    ) -> Result<Vec<Entry>> {
+        self.slice(idx, self.node.last_log().index.0 + 1, max_size, context)
+    }
+
+    /// Like [`entries`](Self::entries), but only from `low` up to but not including `high`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Storage::entries`].
+    pub fn slice(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: impl Into<Option<u64>>,
+        context: GetEntriesContext,
+    ) -> Result<Vec<Entry>> {
+        if low < self.store.first_index()? {
+            return Err(StorageError::Compacted.into());
+        }
+        let (max_size, mut recent) = (max_size.into(), self.node.entries_in_memory().peekable());
+        let first_recent = recent
+            .peek()
+            .map_or(self.node.last_log().index.0 + 1, |it| it.id.index.0);
+        let stored = high.min(first_recent).saturating_sub(low);
+        if stored > 0 && low + stored > self.store.last_index()? + 1 {
+            // A snapshot that is not stored yet has replaced these entries.
+            return Err(StorageError::Compacted.into());
+        }
+        let mut entries = match stored {
+            0 => Vec::new(),
+            _ => self.store.entries(low, low + stored, max_size, context)?,
+        };
+        if entries.len() as u64 == stored {
+            entries.extend(
+                recent
+                    .filter(|it| (low..high).contains(&it.id.index.0))
+                    .map(convert::entry),
+            );
+        }
+        limit_size(&mut entries, max_size);
+        Ok(entries)
+    }
+
+    /// Returns all entries of the log.
+    ///
+    /// # Panics
+    ///
+    /// If the storage fails.
+    #[must_use]
+    pub fn all_entries(&self) -> Vec<Entry> {
+        let entries = self.entries(self.first_index(), None, GetEntriesContext::empty(false));
+        entries.unwrap_or_else(|error| panic!("the storage has failed: {error}"))
+    }
+
+    /// Returns a snapshot of the storage for the node `to`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Storage::snapshot`].
+    pub fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
+        self.store.snapshot(request_index, to)
     }
 }

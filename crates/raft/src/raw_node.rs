@@ -2,18 +2,19 @@
 //!
 //! This module contains the methods that applications call. `output.rs` converts the output of the underlying `almadia` node.
 
-use almadia::{LogId, LogIndex, NodeId, Payload};
+use almadia::{LogIndex, NodeId, Payload};
 use slog::Logger;
 
 use crate::codec::ConfChangeI;
 use crate::config::Config;
 use crate::convert;
-use crate::disk::{Place, first_known};
+use crate::disk::Place;
 use crate::eraftpb::{ConfState, Message, Snapshot};
-use crate::errors::{Error, Result, StorageError};
+use crate::errors::{Error, Result};
 use crate::output::Output;
-use crate::raft::Raft;
+use crate::raft::{CAMPAIGN_ELECTION, Raft};
 pub use crate::ready::{LightReady, Ready};
+use crate::start::Start;
 use crate::status::Status;
 pub use crate::step::is_local_msg;
 use crate::storage::{GetEntriesContext, Storage};
@@ -58,10 +59,11 @@ impl<T: Storage> RawNode<T> {
     /// Returns an error if a setting is invalid, if the storage cannot be read, or if data in the storage is missing.
     pub fn new(config: &Config, store: T, logger: &Logger) -> Result<Self> {
         config.validate()?;
-        let settings = config.to_native(last_applied(config, &store)?)?;
-        let node = almadia::RawNode::with_logger(settings, Place::new(store), logger);
+        let Start { applied, skipped } = Start::of(config, &store)?;
+        let node =
+            almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
         let raft = Raft::new(node.map_err(Error::other)?, config);
-        let output = Output::new(&raft, config);
+        let output = Output::new(&raft, skipped);
         Ok(Self { raft, output })
     }
 
@@ -90,8 +92,7 @@ impl<T: Storage> RawNode<T> {
     ///
     /// If the storage fails. The other methods of this type also panic in this case.
     pub fn tick(&mut self) -> bool {
-        // An error can only mean that the node has halted, and that panics.
-        drop(self.raft.call(almadia::RawNode::tick));
+        self.raft.tick();
         self.has_ready()
     }
 
@@ -132,7 +133,7 @@ impl<T: Storage> RawNode<T> {
         if let Some(purpose) = context.0 {
             self.raft.call(|node| node.on_entries_fetched(purpose));
             // The storage may have the entries only now.
-            self.output.fetch(&mut self.raft);
+            self.raft.hold_output();
         }
     }
 
@@ -153,8 +154,8 @@ impl<T: Storage> RawNode<T> {
 
     /// Proposes a membership change. When it is committed, pass it to [`apply_conf_change`](Self::apply_conf_change).
     ///
-    /// If the change is impossible, or if another change is in progress, the leader appends an empty entry in place of the
-    /// change.
+    /// If another change is in progress, the leader appends an empty entry in place of the change. It also does so for the end of a
+    /// joint configuration if there is none.
     ///
     /// # Errors
     ///
@@ -172,7 +173,7 @@ impl<T: Storage> RawNode<T> {
     ///
     /// * [`advance_apply`](Self::advance_apply) and [`advance_apply_to`](Self::advance_apply_to) reject the change immediately.
     /// * [`advance`](Self::advance) does not reject the change in the first call after you have received it. So you can still
-    ///   apply the change after this call. The second call rejects it.
+    ///   apply the change after this call. The second call rejects it, and so does the next tick, campaign or proposed change.
     ///
     /// # Errors
     ///
@@ -187,8 +188,7 @@ impl<T: Storage> RawNode<T> {
     ///
     /// Never returns an error. The method has this return type because raft 0.7 has it.
     pub fn campaign(&mut self) -> Result<()> {
-        // raft 0.7 reports no reason either.
-        drop(self.raft.call(almadia::RawNode::campaign));
+        self.raft.campaign(CAMPAIGN_ELECTION);
         Ok(())
     }
 
@@ -213,23 +213,22 @@ impl<T: Storage> RawNode<T> {
     /// Returns [`Error::RequestSnapshotDropped`] if this node is the leader, if it knows no leader, or if it is already
     /// installing a snapshot.
     pub fn request_snapshot(&mut self) -> Result<()> {
-        let requested = self.raft.call(almadia::RawNode::request_snapshot);
-        requested.map_err(|_| Error::RequestSnapshotDropped)
+        self.raft.request_snapshot()
     }
 
     /// Sends heartbeats now, if this node is the leader.
     pub fn ping(&mut self) {
-        self.raft.call(almadia::RawNode::ping);
+        self.raft.ping();
     }
 
     /// Changes [`Config::priority`].
     pub fn set_priority(&mut self, priority: i64) {
-        self.raft.call(|node| node.set_priority(priority));
+        self.raft.set_priority(priority);
     }
 
     /// Changes [`Config::skip_bcast_commit`].
     pub fn skip_bcast_commit(&mut self, skip: bool) {
-        self.raft.call(|node| node.set_skip_commit_broadcast(skip));
+        self.raft.skip_bcast_commit(skip);
     }
 
     /// Has no effect, like [`Config::batch_append`].
@@ -316,28 +315,4 @@ impl<T: Storage> RawNode<T> {
     pub fn mut_store(&mut self) -> &mut T {
         self.raft.mut_store()
     }
-}
-
-/// Returns the last entry that counts as applied when a node starts.
-///
-/// Usually, this is the entry at [`Config::applied`]. But if the log begins after that entry, a snapshot contains all entries
-/// before the log. In this case, the last entry before the log counts as applied.
-fn last_applied<T: Storage>(config: &Config, store: &T) -> Result<LogId> {
-    let start = first_known(store)?.saturating_sub(1);
-    if start >= store.first_index()? && config.applied < start {
-        let text = format!(
-            "the storage does not know the term of entry {}: set `Config::applied` to the last applied entry, or let \
-             `Storage::term` return the term of the last entry that was removed",
-            start - 1
-        );
-        return Err(Error::other(text));
-    }
-    let index = config.applied.max(start);
-    let term = match store.term(index) {
-        _ if index == 0 => 0,
-        // The end of the log is missing. The `almadia` node explains that.
-        Err(Error::Store(StorageError::Unavailable)) => store.initial_state()?.hard_state.term,
-        term => term?,
-    };
-    Ok(LogId::new(term, index))
 }

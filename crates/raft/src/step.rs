@@ -4,12 +4,12 @@
 //! something. For example, `MsgHup` starts an election. For such a message, this module calls the method of the node that does
 //! the same.
 
-use almadia::{NodeId, SnapshotStatus, StepError};
+use almadia::{MessageKind, NodeId, SnapshotStatus, StepError};
 
 use crate::convert;
 use crate::eraftpb::{Message, MessageType};
 use crate::errors::{Error, Result};
-use crate::raft::Raft;
+use crate::raft::{CAMPAIGN_ELECTION, Raft};
 use crate::storage::Storage;
 
 /// Returns whether a message of this kind can only come from the node itself, and never from another node.
@@ -57,8 +57,8 @@ impl<T: Storage> Raft<T> {
         }
         // Some applications create such a message in place of a call.
         if kind == MessageType::MsgReadIndex && [0, self.id].contains(&message.from) {
-            for mut entry in message.take_entries() {
-                self.read_index(entry.take_data().into());
+            for entry in message.take_entries() {
+                self.read_index(entry.get_data().to_vec());
             }
             return Ok(());
         }
@@ -72,7 +72,7 @@ impl<T: Storage> Raft<T> {
     fn step_local(&mut self, kind: MessageType, message: &Message) {
         let about = NodeId::new(message.from);
         match (kind, about) {
-            (MessageType::MsgHup, _) => self.become_candidate(),
+            (MessageType::MsgHup, _) => self.campaign(CAMPAIGN_ELECTION),
             (MessageType::MsgBeat, _) => self.ping(),
             (MessageType::MsgUnreachable, Some(id)) => {
                 self.call(|node| node.report_unreachable(id));
@@ -90,12 +90,26 @@ impl<T: Storage> Raft<T> {
     }
 
     fn refuse(&mut self, error: StepError) -> Result<()> {
-        // raft 0.7 drops these messages, and the sender tries again.
-        if matches!(error, StepError::Read(_) | StepError::Transfer(_)) {
-            return Ok(());
-        }
-        let refusal = if matches!(error, StepError::NotAMember { .. }) {
+        let is_response = |kind| {
+            use MessageKind::{
+                AppendEntriesResponse, HeartbeatResponse, PreVoteResponse, RequestVoteResponse,
+            };
+            matches!(
+                kind,
+                AppendEntriesResponse | HeartbeatResponse | PreVoteResponse | RequestVoteResponse
+            )
+        };
+        let refusal = if matches!(error, StepError::NotAMember { kind, .. } if is_response(kind)) {
             Error::StepPeerNotFound
+        } else if matches!(
+            error,
+            StepError::Read(_)
+                | StepError::Transfer(_)
+                | StepError::NotAMember { .. }
+                | StepError::SnapshotWithoutThisNode
+        ) {
+            // raft 0.7 drops these messages without an error, and the sender tries again.
+            return Ok(());
         } else {
             Error::other(error.to_string())
         };
@@ -106,10 +120,7 @@ impl<T: Storage> Raft<T> {
 
     fn step_proposals(&mut self, message: &mut Message) -> Result<()> {
         let entries = message.take_entries().into_iter();
-        let proposals = entries.map(|mut entry| {
-            let payload = convert::payload_to_native(&mut entry)?;
-            Ok((entry.take_context(), payload))
-        });
+        let proposals = entries.map(convert::proposal_to_native);
         self.propose_all(proposals.collect::<Result<_>>()?)
     }
 

@@ -115,6 +115,8 @@ pub trait Storage {
 
     /// Returns a snapshot for the node `to` that contains at least the entry at `request_index`.
     ///
+    /// The node first passes 0. Only if this snapshot is too old for the receiver, it asks again with the index that it needs.
+    ///
     /// # Errors
     ///
     /// Returns [`SnapshotTemporarilyUnavailable`](crate::StorageError::SnapshotTemporarilyUnavailable) while the snapshot is

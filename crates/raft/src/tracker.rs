@@ -1,9 +1,11 @@
 //! The members of a cluster, and the replication progress of each member.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
+use std::num::NonZeroU64;
 
-use almadia::NodeId;
+use almadia::quorum::VoteResult;
+use almadia::{LogIndex, Membership, NoLeader, NodeId, SnapshotStatus, Votes};
 
 use crate::convert;
 use crate::disk::Place;
@@ -135,15 +137,26 @@ impl Configuration {
     }
 }
 
+/// The settings of group commit.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Groups {
+    pub(crate) is_enabled: bool,
+    pub(crate) of: BTreeMap<NodeId, Option<NonZeroU64>>,
+}
+
 /// The members of a cluster, and the replication progress of each member.
 #[derive(Clone, Debug, Default)]
 pub struct ProgressTracker {
     conf: Configuration,
     progress: HashMap<u64, Progress>,
+    membership: Membership,
+    /// The answers in the current election of this node.
+    votes: Votes,
+    groups: Groups,
 }
 
 impl ProgressTracker {
-    pub(crate) fn new<T: Storage>(node: &almadia::RawNode<Place<T>>) -> Self {
+    pub(crate) fn new<T: Storage>(node: &almadia::RawNode<Place<T>>, groups: &Groups) -> Self {
         let status = node.status();
         let next = status.basic.last_log.index.next().0;
         // The progress of this node itself. Only a leader knows the progress of the other members.
@@ -170,7 +183,88 @@ impl ProgressTracker {
         Self {
             conf: Configuration::new(status.membership.to_conf_state()),
             progress,
+            membership: status.membership,
+            votes: match node.why_no_leader() {
+                Some(NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes)) => votes,
+                _ => Votes::default(),
+            },
+            groups: groups.clone(),
         }
+    }
+
+    /// Makes the `almadia` node probe the members for which the application has called [`Progress::become_probe`].
+    #[cold]
+    pub(crate) fn report_probes<T: Storage>(&self, node: &mut almadia::RawNode<Place<T>>) {
+        let probed = self
+            .progress
+            .iter()
+            .filter(|it| it.1.state == ProgressState::Probe);
+        for id in probed.filter_map(|it| NodeId::new(*it.0)) {
+            match node.progress(id).map(almadia::Progress::state) {
+                Some(almadia::ProgressState::Replicate { .. }) => node.report_unreachable(id),
+                Some(almadia::ProgressState::Snapshot { .. }) => {
+                    node.report_snapshot(id, SnapshotStatus::Failed)
+                }
+                Some(almadia::ProgressState::Probe { .. }) | None => {}
+            }
+        }
+    }
+
+    /// Returns the numbers of the voters that have granted and that have refused their vote in the current election of this node,
+    /// and the result.
+    #[must_use]
+    pub fn tally_votes(&self) -> (usize, usize, VoteResult) {
+        let mut tally = almadia::quorum::Tally::default();
+        let Votes {
+            granted, refused, ..
+        } = &self.votes;
+        granted.iter().for_each(|&id| tally.record(id, true));
+        refused.iter().for_each(|&id| tally.record(id, false));
+        (
+            granted.len(),
+            refused.len(),
+            self.membership.vote_result(&tally),
+        )
+    }
+
+    /// Returns whether these nodes include a majority of the voters.
+    #[must_use]
+    pub fn has_quorum<S: std::hash::BuildHasher>(
+        &self,
+        potential_quorum: &HashSet<u64, S>,
+    ) -> bool {
+        self.membership
+            .has_quorum(|id| potential_quorum.contains(&id.get()))
+    }
+
+    /// Returns whether [group commit](crate::Raft::enable_group_commit) is enabled.
+    #[must_use]
+    pub const fn group_commit(&self) -> bool {
+        self.groups.is_enabled
+    }
+
+    /// Returns the highest index that enough voters have stored to commit it. The flag is true if group commit has limited it to
+    /// entries that two groups have stored.
+    pub fn maximal_committed_index(&mut self) -> (u64, bool) {
+        let stored = |id: NodeId| LogIndex(self.get(id.get()).map_or(0, |it| it.matched));
+        if !self.groups.is_enabled {
+            return (self.membership.quorum_index(stored).0, false);
+        }
+        let grouped = self
+            .membership
+            .grouped_index(stored, |id| *self.groups.of.get(&id)?);
+        (grouped.index.0, grouped.spans_groups)
+    }
+
+    /// Returns the replication progress of a member, to call [`Progress::become_probe`]. The next call of the node discards all
+    /// other changes.
+    pub fn get_mut(&mut self, id: u64) -> Option<&mut Progress> {
+        self.progress.get_mut(&id)
+    }
+
+    /// Like [`get_mut`](Self::get_mut), for all members.
+    pub fn iter_mut(&mut self) -> impl ExactSizeIterator<Item = (&u64, &mut Progress)> {
+        self.progress.iter_mut()
     }
 
     /// Returns the members without their replication progress.
@@ -202,6 +296,12 @@ impl Progress {
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.paused || self.state == ProgressState::Snapshot
+    }
+
+    /// Makes the leader search again for the last entry that this member has. A snapshot on its way counts as lost.
+    pub const fn become_probe(&mut self) {
+        (self.state, self.paused, self.pending_snapshot) = (ProgressState::Probe, false, 0);
+        self.next_idx = self.matched + 1;
     }
 
     fn of_peer(peer: &almadia::Progress) -> Self {

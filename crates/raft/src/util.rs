@@ -30,6 +30,14 @@ pub fn limit_size<T: Encoded + Clone>(entries: &mut Vec<T>, max: Option<u64>) {
     entries.truncate(count.max(1));
 }
 
+/// Returns the approximate size of an encoded entry, in bytes.
+#[must_use]
+pub fn entry_approximate_size(e: &Entry) -> usize {
+    /// The usual size of the other fields, and of the tags.
+    const OVERHEAD_BYTES: usize = 12;
+    e.data.len() + e.context.len() + OVERHEAD_BYTES
+}
+
 /// Returns whether `ents` continues the entries in the message without a gap. Also returns true if one of the two lists is empty.
 #[must_use]
 pub fn is_continuous_ents(msg: &Message, ents: &[Entry]) -> bool {

@@ -1,6 +1,7 @@
 //! A storage in memory, for tests and examples.
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::{GetEntriesContext, RaftState, Storage};
 use crate::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
@@ -15,6 +16,11 @@ pub struct MemStorageCore {
     /// The index and the term of the entry directly before the log. This entry was removed, or a snapshot has replaced it. In
     /// a new storage, both numbers are 0.
     start: SnapshotMetadata,
+    /// Whether the next request for a snapshot fails.
+    is_snapshot_unavailable: AtomicBool,
+    /// Whether requests for entries fail if they may wait, and the context of the last such request.
+    is_log_unavailable: bool,
+    context: Mutex<Option<GetEntriesContext>>,
 }
 
 impl MemStorageCore {
@@ -77,6 +83,24 @@ impl MemStorageCore {
         Ok(())
     }
 
+    /// Makes the next call of [`Storage::snapshot`] return [`StorageError::SnapshotTemporarilyUnavailable`].
+    pub fn trigger_snap_unavailable(&mut self) {
+        *self.is_snapshot_unavailable.get_mut() = true;
+    }
+
+    /// Sets whether [`Storage::entries`] returns [`StorageError::LogTemporarilyUnavailable`] if its context allows this.
+    pub const fn trigger_log_unavailable(&mut self, v: bool) {
+        self.is_log_unavailable = v;
+    }
+
+    /// Removes and returns the context of the last request that has received this error.
+    pub fn take_get_entries_context(&mut self) -> Option<GetEntriesContext> {
+        self.context
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
+    }
+
     fn first_index(&self) -> u64 {
         self.start.index + 1
     }
@@ -117,6 +141,9 @@ impl MemStorageCore {
 
     /// Returns a snapshot at the commit index. It contains the members, but no data.
     fn snapshot(&self) -> Result<Snapshot> {
+        if self.is_snapshot_unavailable.swap(false, Ordering::Relaxed) {
+            return Err(StorageError::SnapshotTemporarilyUnavailable.into());
+        }
         let commit = self.state.hard_state.commit.max(self.start.index);
         let mut metadata = SnapshotMetadata {
             index: commit,
@@ -246,11 +273,15 @@ impl Storage for MemStorage {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
         let core = self.rl();
         let first = core.first_index();
         let from = low.checked_sub(first).ok_or(StorageError::Compacted)?;
+        if core.is_log_unavailable && context.can_async() {
+            *core.context.lock().unwrap_or_else(PoisonError::into_inner) = Some(context);
+            return Err(StorageError::LogTemporarilyUnavailable.into());
+        }
         let part = core
             .entries
             .get(from as usize..high.saturating_sub(first) as usize);

@@ -2,7 +2,7 @@
 //!
 //! `node.rs` is such a program. It is compiled with each of the two crates, and every scenario runs in clusters of either
 //! crate, and of both. Only the result is compared: how many rounds a cluster needs for it may differ. `rows.rs` contains
-//! smaller ones.
+//! smaller ones, and `generated.rs` builds programs from random choices.
 
 #![expect(
     clippy::duplicate_mod,
@@ -11,6 +11,7 @@
 
 mod behaviour;
 mod cluster;
+mod generated;
 mod ours;
 mod scenarios;
 mod theirs;

@@ -1,9 +1,9 @@
 //! The program with this crate.
 
 pub(crate) use ::raft;
-#[cfg(not(feature = "protobuf-codec"))]
+#[cfg(all(feature = "prost-codec", not(feature = "protobuf-codec")))]
 pub(crate) use prost::Message as Codec;
-#[cfg(feature = "protobuf-codec")]
+#[cfg(any(feature = "protobuf-codec", not(feature = "prost-codec")))]
 pub(crate) use protobuf::Message as Codec;
 
 #[path = "disk.rs"]
@@ -14,5 +14,9 @@ pub(crate) mod fetching;
 pub(crate) mod logs;
 #[path = "node.rs"]
 pub(crate) mod node;
+#[path = "generated/program.rs"]
+pub(crate) mod program;
 #[path = "rows.rs"]
 pub(crate) mod rows;
+#[path = "generated/storage.rs"]
+mod storage;

@@ -11,5 +11,9 @@ pub(crate) mod fetching;
 pub(crate) mod logs;
 #[path = "node.rs"]
 pub(crate) mod node;
+#[path = "generated/program.rs"]
+pub(crate) mod program;
 #[path = "rows.rs"]
 pub(crate) mod rows;
+#[path = "generated/storage.rs"]
+mod storage;

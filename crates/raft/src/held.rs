@@ -1,0 +1,61 @@
+//! Output that was taken from the `almadia` node, but that the application receives only in the next `Ready`.
+
+use almadia::Entries;
+
+#[derive(Default)]
+pub(crate) struct Held {
+    pub(crate) ready: Option<Box<almadia::Ready>>,
+    /// Whether this output contains a vote that the `almadia` node already counts as durable. No message may leave the node before
+    /// the vote really is durable.
+    pub(crate) has_vote: bool,
+}
+
+impl Held {
+    /// Adds later output.
+    pub(crate) fn add(&mut self, mut next: Box<almadia::Ready>) {
+        if let Some(earlier) = self.ready.take() {
+            let mut earlier = *earlier;
+            prepend(&mut next.messages, &mut earlier.messages);
+            prepend(
+                &mut next.messages_after_persist,
+                &mut earlier.messages_after_persist,
+            );
+            prepend(&mut next.read_states, &mut earlier.read_states);
+            if next.snapshot.is_none() {
+                prepend(&mut next.committed_entries, &mut earlier.committed_entries);
+            }
+            add_writes(earlier, &mut next);
+        }
+        self.ready = Some(next);
+    }
+}
+
+/// Returns the new output of the `almadia` node, if there is any.
+pub(crate) fn next<S: almadia::Storage>(
+    node: &mut almadia::RawNode<S>,
+) -> Option<Box<almadia::Ready>> {
+    // An error can only mean that the node has halted. Then this crate panics.
+    node.ready().ok().flatten()
+}
+
+pub(crate) fn prepend<T>(list: &mut Vec<T>, earlier: &mut Vec<T>) {
+    list.splice(..0, earlier.drain(..));
+}
+
+/// Adds the writes of an earlier `Ready` to a later one, because the application has not processed the earlier one.
+pub(crate) fn add_writes(earlier: almadia::Ready, to: &mut almadia::Ready) {
+    to.must_sync |= earlier.must_sync;
+    to.hard_state = to.hard_state.or(earlier.hard_state);
+    if to.snapshot.is_some() {
+        return;
+    }
+    to.snapshot = earlier.snapshot;
+    let first = to.entries.first().and_then(Entries::first_id);
+    let first = first.map_or(u64::MAX, |id| id.index.0);
+    let kept = earlier.entries.into_iter().filter_map(|run| {
+        let start = run.first_id()?.index.0;
+        let run = run.slice(0, first.saturating_sub(start) as usize);
+        (!run.is_empty()).then_some(run)
+    });
+    to.entries.splice(..0, kept);
+}

@@ -1,0 +1,104 @@
+//! Committed membership changes.
+//!
+//! The `almadia` node counts a change as applied only after a call of `apply_conf_change`. With raft 0.7, an application rejects a
+//! change by omitting this call. So this module makes the call for the application, with a change that has no effect.
+
+use almadia::{ChangeError, MemberChange, MembershipChange, MembershipError};
+
+use super::Raft;
+use crate::codec::ConfChangeI;
+use crate::convert;
+use crate::eraftpb::ConfState;
+use crate::errors::{Error, Result};
+use crate::storage::Storage;
+
+/// A committed membership change that the application has received, but has not passed to `apply_conf_change` yet.
+pub(super) struct Change {
+    index: u64,
+    /// Whether a call of `advance` has already reported this change as applied. If so, the next report of applied entries
+    /// rejects the change. Until then, the application can still pass the change to `apply_conf_change`.
+    is_late: bool,
+}
+
+impl<T: Storage> Raft<T> {
+    /// Adds a committed membership change to `changes`, because the application receives it now. `index` is the index of its
+    /// log entry.
+    pub(crate) fn await_change(&mut self, index: u64) {
+        let is_late = false;
+        self.changes.push(Change { index, is_late });
+    }
+
+    /// Does the same as [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change).
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the change is impossible. In this case, the members do not change.
+    pub fn apply_conf_change(&mut self, cc: &impl ConfChangeI) -> Result<ConfState> {
+        let change = convert::change_to_native(cc)?;
+        let is_awaited = !self.changes.is_empty();
+        self.changes.drain(..usize::from(is_awaited));
+        let error = match self.call(|node| node.apply_conf_change(&change)) {
+            Ok(members) => return Ok(convert::conf_state(&members)),
+            Err(error) => error,
+        };
+        if is_awaited {
+            self.reject();
+        }
+        let is_joint = cc.as_v2().enter_joint().is_some();
+        let ChangeError::Membership(error) = error else {
+            return Err(Error::ConfChangeError(error.to_string()));
+        };
+        let is_empty = self.raft_log.node.membership().is_empty();
+        let text = match (error, is_joint) {
+            (MembershipError::AlreadyJoint, true) => "config is already joint",
+            (MembershipError::AlreadyJoint, false) => {
+                "can't apply simple config change in joint config"
+            }
+            (MembershipError::NotJoint, _) => "can't leave a non-joint config",
+            (MembershipError::NeedsJoint, _) => {
+                "more than one voter changed without entering joint config"
+            }
+            (MembershipError::NoVoters, true) if is_empty => "can't make a zero-voter config joint",
+            (MembershipError::NoVoters, _) => "removed all voters",
+            _ => return Err(Error::ConfChangeError(error.to_string())),
+        };
+        Err(Error::ConfChangeError(text.to_owned()))
+    }
+
+    /// Processes a report that the application has applied all entries up to `applied`. Returns false if the `almadia` node
+    /// already knows this, and so does not need the report.
+    ///
+    /// Also rejects each membership change up to `applied` that the application has not passed to `apply_conf_change`. This is
+    /// how an application rejects a change.
+    ///
+    /// If `is_advance` is true, the report comes from a call of `advance`. Such a call reports all received entries as applied,
+    /// but the application may apply a membership change only after the call. So the first such report does not reject the
+    /// change. The next report of any kind rejects it, if the application has still not applied it.
+    pub(crate) fn is_news(&mut self, applied: u64, is_advance: bool) -> bool {
+        if !self.changes.is_empty() {
+            let is_pending = |it: &Change| it.index > applied || is_advance && !it.is_late;
+            let before = self.changes.len();
+            self.changes.retain(is_pending);
+            for change in &mut self.changes {
+                change.is_late = change.index <= applied;
+            }
+            (self.changes.len()..before).for_each(|_| self.reject());
+        }
+        applied != self.raft_log.applied
+    }
+
+    /// Rejects the changes that `advance` has reported as applied. They would prevent elections and further changes.
+    pub(super) fn reject_late_changes(&mut self) {
+        while self.changes.first().is_some_and(|it| it.is_late) {
+            self.changes.remove(0);
+            self.reject();
+        }
+    }
+
+    /// Rejects the oldest committed membership change that is not applied yet. The change then has no effect.
+    fn reject(&mut self) {
+        let nothing = MembershipChange::of([MemberChange::Nothing]);
+        // The node expects no call for an impossible change, so it may refuse this one.
+        drop(self.call(|node| node.apply_conf_change(&nothing)));
+    }
+}

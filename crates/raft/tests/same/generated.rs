@@ -1,0 +1,94 @@
+//! Generated programs do the same with both crates.
+//!
+//! A seed selects the `choices` of a program, and a list of operations. `program.rs` and `storage.rs` are this program. `world.rs`
+//! runs it three times: with raft 0.7.0, with this crate, and with both in one cluster.
+//!
+//! `ALMADIA_RAFT_SEEDS` and `ALMADIA_RAFT_FIRST` set the number of seeds and the first one.
+
+pub(crate) mod choices;
+pub(crate) mod world;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::{env, panic, thread};
+
+use self::choices::{Choices, Weather};
+use self::world::{Crates, Failure, run};
+
+thread_local! {
+    /// Whether this thread expects panics. To print them would take most of the time.
+    static IS_QUIET: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Returns how the comparison has ended, or the difference.
+fn compare(seed: u64) -> Result<&'static str, String> {
+    let choices = Choices::of(seed);
+    let expected = match run(seed, choices, Crates::Theirs) {
+        Ok(result) => result,
+        Err(Failure::TheirPanic(_)) => return Ok("raft 0.7.0 panics"),
+        Err(Failure::Other(_)) => return Ok("raft 0.7.0 ends without equal replicas"),
+    };
+    for crates in [Crates::Ours, Crates::Both] {
+        let difference = match run(seed, choices, crates) {
+            Ok(result) if result == expected || choices.weather != Weather::Calm => continue,
+            Ok(result) => format!("{result:?}\nin place of\n{expected:?}"),
+            Err(Failure::TheirPanic(_)) => {
+                return Ok("the same, but raft 0.7.0 panics in the mixed cluster");
+            }
+            Err(Failure::Other(text)) => text,
+        };
+        return Err(format!(
+            "seed {seed}, {crates:?}: {difference}\n{choices:?}"
+        ));
+    }
+    Ok("the same")
+}
+
+fn number(variable: &str, default: u64) -> u64 {
+    env::var(variable).map_or(default, |it| it.parse().expect("it is a number"))
+}
+
+#[test]
+fn generated_programs_do_the_same() {
+    let (first, count) = (
+        number("ALMADIA_RAFT_FIRST", 0),
+        number("ALMADIA_RAFT_SEEDS", 400),
+    );
+    let hook = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        if !IS_QUIET.get() {
+            hook(info)
+        }
+    }));
+    let threads = thread::available_parallelism().map_or(1, usize::from);
+    let work = |start: usize| {
+        IS_QUIET.set(true);
+        let seeds = (first..first + count).skip(start).step_by(threads);
+        let progress = |&seed: &u64| {
+            if seed % 10_000 == 9_999 {
+                eprintln!("seed {seed}")
+            }
+        };
+        seeds.inspect(progress).map(compare).collect::<Vec<_>>()
+    };
+    let results: Vec<_> = thread::scope(|scope| {
+        let all: Vec<_> = (0..threads)
+            .map(|it| scope.spawn(move || work(it)))
+            .collect();
+        all.into_iter().flat_map(|it| it.join().unwrap()).collect()
+    });
+    let (mut counts, mut differences) = (BTreeMap::<_, u64>::new(), Vec::new());
+    for result in results {
+        match result {
+            Ok(end) => *counts.entry(end).or_default() += 1,
+            Err(difference) => differences.push(difference),
+        }
+    }
+    println!("{} differences, {counts:#?}", differences.len());
+    assert!(differences.is_empty(), "{}", differences.join("\n\n"));
+    let same = counts.get("the same").copied().unwrap_or(0);
+    assert!(
+        count < 100 || same > count * 2 / 3,
+        "too few programs work with raft 0.7.0"
+    );
+}

@@ -1,0 +1,408 @@
+//! A generated program: how it starts a node, and its run loop.
+
+use std::mem::take;
+
+#[allow(
+    unused_imports,
+    reason = "prost needs it for nothing that is used here"
+)]
+use super::Codec as _;
+use super::raft::prelude::*;
+use super::raft::{Error, StateRole};
+use super::storage::{Disk, Log, Machine};
+use crate::generated::choices::{Choices, First};
+use crate::generated::world::{Members, Process, View};
+use crate::{Change, Mail, Style};
+
+struct Program {
+    choices: Choices,
+    node: RawNode<Disk>,
+    /// The members with which the program starts if it has stored none, and those that it then applies itself.
+    first: ConfState,
+    to_apply: Vec<u64>,
+    /// The highest index that any run has applied. Until it is reached again, the members can be wrong.
+    reached: u64,
+    /// Entries for the thread that applies them.
+    unapplied: Vec<Entry>,
+    /// The last `Ready` that the thread of the disk has, the messages that wait for it, and the log that a crash would leave.
+    unpersisted: Option<(u64, Vec<Message>, Log)>,
+}
+
+fn single(kind: ConfChangeType, id: u64) -> ConfChange {
+    let mut change = ConfChange::default();
+    change.set_change_type(kind);
+    change.set_node_id(id);
+    change
+}
+
+/// Starts a node with these voters. Only a founder uses [`Choices::first`].
+pub(crate) fn start(
+    id: u64,
+    choices: Choices,
+    voters: &[u64],
+    is_founder: bool,
+) -> Box<dyn Process> {
+    let mut disk = Disk::new(choices);
+    let (mut first, mut to_apply) = (ConfState::from((voters.to_vec(), vec![])), Vec::new());
+    disk.machine.members = first.clone();
+    match choices.first {
+        _ if !is_founder => {}
+        First::Stored => {}
+        First::Snapshot => {
+            disk.machine.applied = 1;
+            disk.restore(&disk.machine.snapshot(1));
+        }
+        First::Applied => {
+            (to_apply, disk.machine.members) = (take(&mut first.voters), ConfState::default())
+        }
+        First::Proposed => first = ConfState::default(),
+        First::Written => {
+            for index in take(&mut first.voters) {
+                let mut entry = Entry {
+                    term: 1,
+                    index,
+                    ..Default::default()
+                };
+                entry.set_entry_type(EntryType::EntryConfChange);
+                entry.set_data(
+                    single(ConfChangeType::AddNode, index)
+                        .write_to_bytes()
+                        .unwrap()
+                        .into(),
+                );
+                disk.append(&[entry]);
+                (disk.log.hard_state.term, disk.log.hard_state.commit) = (1, index);
+            }
+            disk.machine.members = ConfState::default();
+        }
+    }
+    let node = open(id, choices, disk);
+    let mut program = Program {
+        choices,
+        node,
+        first,
+        to_apply,
+        reached: 0,
+        unapplied: Vec::new(),
+        unpersisted: None,
+    };
+    program.apply_first_members();
+    Box::new(program)
+}
+
+fn open(id: u64, choices: Choices, disk: Disk) -> RawNode<Disk> {
+    let limit = if choices.has_small_limits {
+        1
+    } else {
+        u64::MAX
+    };
+    let is_new = disk.log.hard_state.term == 0;
+    let config = Config {
+        id,
+        applied: if choices.stores_applied && !is_new {
+            disk.machine.applied
+        } else {
+            0
+        },
+        // With a single value, a run can be repeated. The world varies the clocks.
+        election_tick: 12,
+        max_election_tick: 13,
+        heartbeat_tick: 2,
+        pre_vote: choices.pre_vote,
+        check_quorum: choices.check_quorum,
+        max_size_per_msg: limit,
+        max_committed_size_per_ready: limit,
+        ..Default::default()
+    };
+    RawNode::new(
+        &config,
+        disk,
+        &slog::Logger::root(slog::Discard, slog::o!()),
+    )
+    .unwrap()
+}
+
+impl Program {
+    fn apply_first_members(&mut self) {
+        if self.node.store().machine.members.voters.is_empty() {
+            for &id in &self.to_apply {
+                let members = self
+                    .node
+                    .apply_conf_change(&single(ConfChangeType::AddNode, id));
+                self.node.mut_store().machine.members = members.unwrap();
+            }
+        }
+    }
+
+    fn apply_change(&mut self, entry: &Entry) {
+        let members = match entry.get_entry_type() {
+            EntryType::EntryNormal => return,
+            EntryType::EntryConfChange => {
+                let mut change = ConfChange::default();
+                change.merge_from_bytes(&entry.data).unwrap();
+                self.node.apply_conf_change(&change)
+            }
+            EntryType::EntryConfChangeV2 => {
+                let mut change = ConfChangeV2::default();
+                change.merge_from_bytes(&entry.data).unwrap();
+                self.node.apply_conf_change(&change)
+            }
+        };
+        if let Ok(members) = members {
+            self.node.mut_store().machine.members = members;
+        }
+    }
+
+    fn apply(&mut self, entries: Vec<Entry>) {
+        for entry in entries {
+            let machine = &mut self.node.mut_store().machine;
+            // The snapshot contains this entry.
+            if entry.index <= machine.applied {
+                continue;
+            }
+            assert_eq!(entry.index, machine.applied + 1, "an entry is missing");
+            machine.applied = entry.index;
+            if entry.get_entry_type() == EntryType::EntryNormal {
+                machine.commands.extend_from_slice(&entry.data);
+            }
+            self.reached = self.reached.max(entry.index);
+            self.apply_change(&entry);
+        }
+    }
+
+    /// The other threads finish their work.
+    fn hear_from_threads(&mut self, messages: &mut Vec<Message>) {
+        if let Some((number, waiting, _)) = self.unpersisted.take() {
+            self.node.on_persist_ready(number);
+            messages.extend(waiting);
+        }
+        if let Some(last) = self.unapplied.last().map(|it| it.index) {
+            let entries = take(&mut self.unapplied);
+            self.apply(entries);
+            self.node.advance_apply_to(last);
+        }
+    }
+
+    fn write(&mut self, ready: &Ready, messages: &mut Vec<Message>) {
+        if !ready.snapshot().is_empty() {
+            let entries = take(&mut self.unapplied);
+            self.apply(entries);
+            self.node.mut_store().restore(ready.snapshot());
+        } else if self.choices.style == Style::PersistLater && self.unpersisted.is_none() {
+            self.unpersisted = Some((0, Vec::new(), self.node.store().log.clone()));
+        }
+        messages.extend_from_slice(ready.messages());
+        let disk = self.node.mut_store();
+        disk.append(ready.entries());
+        if let Some(hard_state) = ready.hs() {
+            disk.log.hard_state = hard_state.clone();
+        }
+    }
+
+    fn process(&mut self, messages: &mut Vec<Message>) {
+        let mut ready = self.node.ready();
+        self.write(&ready, messages);
+        let (committed, persisted) = (
+            ready.take_committed_entries(),
+            ready.take_persisted_messages(),
+        );
+        let mut light = match self.choices.style {
+            Style::Plain => {
+                self.apply(committed);
+                self.node.advance(ready)
+            }
+            Style::AdvanceFirst => {
+                let light = self.node.advance(ready);
+                self.apply(committed);
+                light
+            }
+            Style::ApplyLater => {
+                self.unapplied.extend(committed);
+                self.node.advance_append(ready)
+            }
+            Style::PersistLater => {
+                return self.persist_later(ready, committed, persisted, messages);
+            }
+        };
+        messages.extend(persisted.into_iter().chain(light.take_messages()));
+        if let Some(commit) = light.commit_index() {
+            self.node.mut_store().log.hard_state.commit = commit;
+        }
+        if self.choices.style == Style::ApplyLater {
+            return self.unapplied.extend(light.take_committed_entries());
+        }
+        self.apply(light.take_committed_entries());
+        if self.choices.reports_applied {
+            self.node.advance_apply();
+        }
+    }
+
+    fn persist_later(
+        &mut self,
+        ready: Ready,
+        committed: Vec<Entry>,
+        persisted: Vec<Message>,
+        messages: &mut Vec<Message>,
+    ) {
+        let (number, has_snapshot) = (ready.number(), !ready.snapshot().is_empty());
+        self.node.advance_append_async(ready);
+        self.unapplied.extend(committed);
+        let waiting = self.unpersisted.get_or_insert_default();
+        waiting.0 = number;
+        waiting.1.extend(persisted);
+        if has_snapshot {
+            self.hear_from_threads(messages);
+        }
+    }
+}
+
+impl Process for Program {
+    fn tick(&mut self) {
+        self.node.tick();
+    }
+
+    fn lead(&mut self, may_force: bool) {
+        let raft = &mut self.node.raft;
+        if may_force && self.choices.forces_leader && raft.promotable() {
+            raft.become_candidate();
+            raft.become_leader();
+        } else {
+            self.node.campaign().unwrap();
+        }
+    }
+
+    fn propose(&mut self, command: u8) -> bool {
+        self.node.propose(vec![], vec![command]).is_ok()
+    }
+
+    fn change(&mut self, change: &Change) {
+        let kinds = [
+            (ConfChangeType::AddNode, &change.voters),
+            (ConfChangeType::AddLearnerNode, &change.learners),
+            (ConfChangeType::RemoveNode, &change.removed),
+        ];
+        let singles: Vec<_> = kinds
+            .iter()
+            .flat_map(|(kind, ids)| ids.iter().map(|&id| single(*kind, id)))
+            .collect();
+        if let [only] = &singles[..] {
+            return drop(self.node.propose_conf_change(vec![], only.clone()));
+        }
+        let mut joint = ConfChangeV2::default();
+        for it in singles {
+            let mut part = ConfChangeSingle::default();
+            part.set_change_type(it.get_change_type());
+            part.set_node_id(it.node_id);
+            joint.mut_changes().push(part);
+        }
+        drop(self.node.propose_conf_change(vec![], joint));
+    }
+
+    fn transfer(&mut self, to: u64) {
+        self.node.transfer_leader(to);
+    }
+
+    fn step(&mut self, bytes: &[u8]) {
+        let mut message = Message::default();
+        message.merge_from_bytes(bytes).unwrap();
+        let result = self.node.step(message);
+        assert!(
+            matches!(
+                result,
+                Ok(()) | Err(Error::StepPeerNotFound | Error::ProposalDropped)
+            ),
+            "{result:?}"
+        );
+    }
+
+    fn report_snapshot(&mut self, to: u64, has_arrived: bool) {
+        let status = if has_arrived {
+            SnapshotStatus::Finish
+        } else {
+            SnapshotStatus::Failure
+        };
+        self.node.report_snapshot(to, status);
+    }
+
+    fn compact(&mut self) {
+        let disk = self.node.mut_store();
+        if disk.machine.applied >= self.reached {
+            disk.compact();
+            if let Some((.., durable)) = &mut self.unpersisted {
+                *durable = disk.log.clone();
+            }
+        }
+    }
+
+    fn restart(&mut self) {
+        let mut disk = self.node.store().clone();
+        if let Some((.., durable)) = self.unpersisted.take() {
+            disk.log = durable;
+        }
+        self.unapplied.clear();
+        let hard_state = &mut disk.log.hard_state;
+        if hard_state.term > 0 {
+            hard_state.commit = hard_state.commit.max(disk.machine.applied);
+        }
+        let mut saved = Machine::of(&disk.log.snapshot);
+        if disk.log.snapshot.is_empty() {
+            saved.members = self.first.clone();
+        }
+        if !self.choices.stores_members {
+            disk.machine.members = saved.members;
+        }
+        if !self.choices.stores_applied {
+            (disk.machine.applied, disk.machine.commands) = (saved.applied, saved.commands);
+        }
+        let mut entries = disk.log.entries.clone();
+        entries.retain(|it| {
+            saved.applied < it.index
+                && it.index <= disk.machine.applied
+                && !self.choices.stores_members
+        });
+        self.node = open(self.node.raft.id, self.choices, disk);
+        self.apply_first_members();
+        entries.iter().for_each(|it| self.apply_change(it));
+    }
+
+    fn work(&mut self) -> Vec<Mail> {
+        let mut messages = Vec::new();
+        self.hear_from_threads(&mut messages);
+        for _ in 0..if self.choices.loops { 1000 } else { 1 } {
+            if !self.node.has_ready() {
+                break;
+            }
+            self.process(&mut messages);
+        }
+        let mail = |message: Message| Mail {
+            from: self.node.raft.id,
+            to: message.to,
+            has_snapshot: message.get_msg_type() == MessageType::MsgSnapshot,
+            bytes: message.write_to_bytes().unwrap(),
+        };
+        messages.into_iter().map(mail).collect()
+    }
+
+    fn view(&self) -> View<'_> {
+        let (raft, machine) = (&self.node.raft, &self.node.store().machine);
+        let is_busy =
+            self.node.has_ready() || self.unpersisted.is_some() || !self.unapplied.is_empty();
+        View {
+            leads: (raft.state == StateRole::Leader).then_some(raft.term),
+            leader: raft.leader_id,
+            last_index: raft.raft_log.last_index(),
+            applied: machine.applied,
+            commands: &machine.commands,
+            is_busy,
+        }
+    }
+
+    fn members(&self) -> Members {
+        let members = &self.node.store().machine.members;
+        Members {
+            voters: members.voters.iter().copied().collect(),
+            learners: members.learners.iter().copied().collect(),
+            outgoing: members.voters_outgoing.iter().copied().collect(),
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! A cluster of generated programs, its network, and the operations of its users.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::choices::{Changes, Choices, Dice, First, Joiner, Weather};
+use crate::{Change, Mail, ours, theirs};
+
+/// The number of operations in a run.
+const OPERATIONS: u8 = 24;
+/// The number of rounds after which a cluster counts as stuck: after one operation, and at the end.
+const CALM_ROUNDS: usize = 120;
+const HEALING_ROUNDS: usize = 2000;
+/// The command that shows that the cluster still makes progress.
+const LAST: u8 = u8::MAX;
+
+/// What the world does with a program, whichever crate it uses.
+pub(crate) trait Process {
+    fn tick(&mut self);
+    fn lead(&mut self, may_force: bool);
+    fn propose(&mut self, command: u8) -> bool;
+    fn change(&mut self, change: &Change);
+    fn transfer(&mut self, to: u64);
+    fn step(&mut self, message: &[u8]);
+    fn report_snapshot(&mut self, to: u64, has_arrived: bool);
+    fn compact(&mut self);
+    fn restart(&mut self);
+    /// Runs the run loop once, and returns its messages.
+    fn work(&mut self) -> Vec<Mail>;
+    fn view(&self) -> View<'_>;
+    fn members(&self) -> Members;
+}
+
+#[derive(Debug)]
+pub(crate) struct View<'a> {
+    /// The term in which the node leads.
+    pub(crate) leads: Option<u64>,
+    pub(crate) leader: u64,
+    pub(crate) last_index: u64,
+    pub(crate) applied: u64,
+    pub(crate) commands: &'a [u8],
+    pub(crate) is_busy: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Members {
+    pub(crate) voters: BTreeSet<u64>,
+    pub(crate) learners: BTreeSet<u64>,
+    pub(crate) outgoing: BTreeSet<u64>,
+}
+
+impl Members {
+    fn all(&self) -> Vec<u64> {
+        (&(&self.voters | &self.learners) | &self.outgoing)
+            .into_iter()
+            .collect()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Crates {
+    Theirs,
+    Ours,
+    Both,
+}
+
+#[derive(Debug)]
+pub(super) enum Failure {
+    TheirPanic(#[expect(dead_code, reason = "it helps to debug")] String),
+    Other(String),
+}
+
+/// The commands that all members have applied, and the members that each of them knows.
+pub(super) type End = (Vec<u8>, BTreeMap<u64, Members>);
+
+struct World {
+    choices: Choices,
+    /// The nodes that use raft 0.7.0, as bits.
+    theirs: u64,
+    /// The node that was called last.
+    called: Option<u64>,
+    nodes: BTreeMap<u64, Box<dyn Process>>,
+    mails: Vec<Mail>,
+    /// The random numbers for faults. Operations have their own, so they are the same in all runs of a seed.
+    dice: Dice,
+    has_faults: bool,
+    isolated: u64,
+    /// The node whose clock runs while there are no elections.
+    pacemaker: u64,
+    /// The nodes that any leader has had as members.
+    known: BTreeSet<u64>,
+    /// The longest list of commands that any node has applied.
+    history: Vec<u8>,
+}
+
+pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Failure> {
+    let theirs = match crates {
+        Crates::Theirs => u64::MAX,
+        Crates::Ours => 0,
+        Crates::Both => 0x5555_5555 << (seed / 7 % 2),
+    };
+    let mut world = World {
+        choices,
+        theirs,
+        called: None,
+        nodes: BTreeMap::new(),
+        mails: Vec::new(),
+        dice: Dice::new(!seed),
+        has_faults: false,
+        isolated: 0,
+        pacemaker: 1,
+        known: BTreeSet::new(),
+        history: Vec::new(),
+    };
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        world.run(&mut Dice::new(seed ^ 1 << 63))
+    }));
+    let panic = match result {
+        Ok(end) => {
+            return end.map_err(|text| Failure::Other(format!("{text}\n{}", world.describe())));
+        }
+        Err(panic) => panic,
+    };
+    let text = panic
+        .downcast_ref::<String>()
+        .map(String::as_str)
+        .or(panic.downcast_ref().copied());
+    let text = format!(
+        "node {:?} panics: {}",
+        world.called,
+        text.unwrap_or_default()
+    );
+    match world.called.is_some_and(|id| theirs >> id & 1 == 1) {
+        true => Err(Failure::TheirPanic(text)),
+        false => Err(Failure::Other(text)),
+    }
+}
+
+impl World {
+    fn run(&mut self, dice: &mut Dice) -> Result<End, String> {
+        let founders: Vec<u64> = (1..=self.choices.founders).collect();
+        founders
+            .iter()
+            .for_each(|&id| self.start(id, &founders, true));
+        self.node(1).lead(true);
+        if self.choices.first == First::Proposed {
+            self.node(1).change(&Change {
+                voters: vec![1],
+                ..Change::default()
+            });
+        }
+        self.come_to_rest();
+        self.has_faults = self.choices.weather != Weather::Calm;
+        for command in 0..OPERATIONS {
+            let numbers = [100, 720, 100].map(|end| dice.below(end));
+            self.operate(command, numbers);
+            match self.choices.weather {
+                // Without other nodes, it does not depend on the crate what has happened after a round.
+                Weather::Calm if self.is_alone() && self.choices.changes != Changes::Joint => {
+                    self.round()
+                }
+                Weather::Calm => self.come_to_rest(),
+                Weather::Lossy | Weather::Stormy => (0..numbers[2] % 16).for_each(|_| self.round()),
+            }
+            self.check_history()?;
+        }
+        self.heal()
+    }
+
+    fn start(&mut self, id: u64, voters: &[u64], is_founder: bool) {
+        self.called = Some(id);
+        let start = if self.theirs >> id & 1 == 1 {
+            theirs::program::start
+        } else {
+            ours::program::start
+        };
+        self.nodes
+            .insert(id, start(id, self.choices, voters, is_founder));
+    }
+
+    fn node(&mut self, id: u64) -> &mut dyn Process {
+        self.called = Some(id);
+        &mut **self.nodes.get_mut(&id).expect("it was started")
+    }
+
+    fn leader(&self) -> Option<u64> {
+        let terms = self
+            .nodes
+            .iter()
+            .filter_map(|(&id, it)| Some((it.view().leads?, id)));
+        terms.max().map(|it| it.1)
+    }
+
+    fn is_alone(&self) -> bool {
+        self.leader()
+            .is_some_and(|id| self.nodes[&id].members().all() == [id])
+            && self.nodes.len() == 1
+    }
+
+    /// Carries out the operation that these random numbers select.
+    fn operate(&mut self, command: u8, [kind, target, variant]: [usize; 3]) {
+        let (weather, is_stormy) = (
+            self.choices.weather,
+            self.choices.weather == Weather::Stormy,
+        );
+        let Some(leader) = self.leader() else {
+            self.isolated = 0;
+            return;
+        };
+        let members = self.nodes[&leader].members();
+        let all = members.all();
+        let id = all
+            .get(target % all.len().max(1))
+            .copied()
+            .unwrap_or(leader);
+        self.known.extend(&all);
+        match kind {
+            0..35 => drop(self.node(id).propose(command)),
+            35..50 => self.add(leader, id, variant),
+            50..58 if id != leader || is_stormy && variant < 20 => {
+                let mut change = Change::default();
+                match self.choices.changes != Changes::Voters && variant % 2 == 0 {
+                    true if members.learners.contains(&id) => change.voters.push(id),
+                    true => change.learners.push(id),
+                    false => change.removed.push(id),
+                }
+                self.node(leader).change(&change);
+            }
+            58..68 if self.choices.compacts && variant < 50 => self.node(id).compact(),
+            58..68 if self.choices.compacts => all.iter().for_each(|&id| self.node(id).compact()),
+            68..77 if is_stormy || weather == Weather::Calm && self.can_lead(id, leader) => {
+                self.node(leader).transfer(id);
+                self.pacemaker = id;
+                // The leader still leads, so the cluster would seem to be at rest.
+                (0..if is_stormy { 0 } else { 8 }).for_each(|_| self.round());
+            }
+            77..90 if id != leader || is_stormy => self.node(id).restart(),
+            77..90
+                if members.voters.len() == 1
+                    && members.outgoing.is_empty()
+                    && weather == Weather::Calm =>
+            {
+                self.come_to_rest();
+                self.node(id).restart();
+                self.node(id).lead(true);
+                self.node(id).propose(command);
+                self.come_to_rest();
+            }
+            90..93 => self.node(leader).lead(false),
+            93.. if is_stormy => self.isolated = [leader, id, 0][variant % 3],
+            _ => {}
+        }
+    }
+
+    fn can_lead(&self, id: u64, leader: u64) -> bool {
+        let is_voter = |at: u64| self.nodes[&at].members().voters.contains(&id);
+        is_voter(id) && is_voter(leader) && self.is_at_rest()
+    }
+
+    /// Starts a node, and adds it. A joint change also removes the node `old`.
+    fn add(&mut self, leader: u64, old: u64, variant: usize) {
+        let (members, id) = (self.nodes[&leader].members(), self.nodes.len() as u64 + 1);
+        if members.all().len() >= 5 {
+            return;
+        }
+        let voters: Vec<u64> = match self.choices.joiner {
+            Joiner::Empty => Vec::new(),
+            Joiner::FirstMembers => (1..=self.choices.founders).collect(),
+            Joiner::CurrentMembers => members.voters.iter().copied().chain([id]).collect(),
+        };
+        self.start(id, &voters, false);
+        let mut change = Change::default();
+        match self.choices.changes {
+            Changes::Learners | Changes::Joint if variant < 40 => change.learners.push(id),
+            Changes::Joint if old != leader => {
+                (change.voters, change.removed) = (vec![id], vec![old])
+            }
+            Changes::Voters | Changes::Learners | Changes::Joint => change.voters.push(id),
+        }
+        self.node(leader).change(&change);
+    }
+
+    /// Advances the clocks, runs each run loop once, and delivers the messages.
+    fn round(&mut self) {
+        let is_stormy = self.choices.weather == Weather::Stormy;
+        let removed = if is_stormy && !self.has_faults {
+            self.removed()
+        } else {
+            BTreeSet::new()
+        };
+        for id in 1..=self.nodes.len() as u64 {
+            let ticks = match is_stormy {
+                true => self.dice.chance(60) && !removed.contains(&id),
+                false => self.nodes[&id].view().leads.is_some(),
+            };
+            if ticks {
+                self.node(id).tick();
+            }
+            let mails = self.node(id).work();
+            self.mails.extend(mails);
+        }
+        for mail in std::mem::take(&mut self.mails) {
+            if self.has_faults && self.dice.chance(10) {
+                self.mails.push(mail);
+                continue;
+            }
+            let is_lost = self.has_faults
+                && (self.dice.chance(8) || [mail.from, mail.to].contains(&self.isolated));
+            if !is_lost && self.nodes.contains_key(&mail.to) {
+                self.node(mail.to).step(&mail.bytes);
+            }
+            if mail.has_snapshot {
+                self.node(mail.from).report_snapshot(mail.to, !is_lost);
+            }
+        }
+    }
+
+    /// Returns the nodes that are not members any more. They still vote, but the operator keeps them from campaigning.
+    fn removed(&self) -> BTreeSet<u64> {
+        let latest = self.nodes.values().max_by_key(|it| it.view().applied);
+        let members = latest.map(|it| it.members().all()).unwrap_or_default();
+        self.known
+            .iter()
+            .copied()
+            .filter(|it| !members.contains(it))
+            .collect()
+    }
+
+    fn is_at_rest(&self) -> bool {
+        self.leader().is_some_and(|leader| {
+            let (members, last) = (
+                self.nodes[&leader].members(),
+                self.nodes[&leader].view().last_index,
+            );
+            let has_all = |id: &u64| {
+                let view = self.nodes[id].view();
+                view.applied == last && view.leader == leader
+            };
+            members.outgoing.is_empty() && members.all().iter().chain([&leader]).all(has_all)
+        })
+    }
+
+    fn come_to_rest(&mut self) {
+        let mut quiet = 0;
+        for round in 0..CALM_ROUNDS {
+            if self.leader().is_none() && round % 20 == 19 {
+                // The first campaign had to wait for membership changes.
+                self.node(self.pacemaker).lead(false);
+            }
+            self.round();
+            quiet = if self.is_at_rest() { quiet + 1 } else { 0 };
+            // Programs with threads need some rounds for a step.
+            if quiet > 4 || quiet > 1 && self.nodes.values().all(|it| !it.view().is_busy) {
+                return;
+            }
+        }
+    }
+
+    fn check_history(&mut self) -> Result<(), String> {
+        for (id, node) in &self.nodes {
+            let commands = node.view().commands;
+            if commands.starts_with(&self.history) {
+                self.history = commands.to_vec();
+            } else if !self.history.starts_with(commands) {
+                return Err(format!(
+                    "node {id} has other commands than {:?}",
+                    self.history
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the faults, and waits until all members have applied a new command.
+    fn heal(&mut self) -> Result<End, String> {
+        self.has_faults = false;
+        let mut proposed_in = None;
+        for round in 0..HEALING_ROUNDS {
+            self.round();
+            let Some(leader) = self.leader() else {
+                continue;
+            };
+            let (members, term) = (
+                self.nodes[&leader].members().all(),
+                self.nodes[&leader].view().leads,
+            );
+            self.known.extend(&members);
+            if proposed_in != term && self.node(leader).propose(LAST) {
+                proposed_in = term;
+            }
+            if self.choices.compacts && round % 20 == 19 {
+                members.iter().for_each(|&id| self.node(id).compact());
+            }
+            if self.is_at_rest() && self.nodes[&leader].view().commands.ends_with(&[LAST]) {
+                self.check_history()?;
+                let has_all = |id: &u64| self.nodes[id].view().commands == self.history;
+                let known = members.iter().map(|&id| (id, self.nodes[&id].members()));
+                let end = members
+                    .iter()
+                    .all(has_all)
+                    .then(|| (self.history.clone(), known.collect()));
+                return end.ok_or_else(|| "a member lacks commands".to_owned());
+            }
+        }
+        Err("the cluster makes no progress".to_owned())
+    }
+
+    fn describe(&self) -> String {
+        let lines = self
+            .nodes
+            .iter()
+            .map(|(id, it)| format!("{id}: {:?} {:?}", it.view(), it.members()));
+        lines.collect::<Vec<_>>().join("\n")
+    }
+}
