@@ -101,6 +101,8 @@ pub struct Raft<T: Storage> {
     elections: Elections,
     /// The committed membership changes that the application has received, but has not passed to `apply_conf_change` yet.
     changes: Vec<Change>,
+    /// The index of the [skipped entry](crate::start::Start::skipped), while it is a membership change that is not applied.
+    pub(crate) skipped_change: Option<u64>,
     groups: Groups,
     tracker: OnceLock<ProgressTracker>,
     election_tick: usize,
@@ -130,6 +132,7 @@ impl<T: Storage> Raft<T> {
             proposals: Proposals::new(config.max_uncommitted_size),
             elections: Elections::default(),
             changes: Vec::new(),
+            skipped_change: None,
             groups: Groups::default(),
             tracker: OnceLock::new(),
             election_tick: config.election_tick,

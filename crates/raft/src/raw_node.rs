@@ -62,7 +62,12 @@ impl<T: Storage> RawNode<T> {
         let Start { applied, skipped } = Start::of(config, &store)?;
         let node =
             almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
-        let raft = Raft::new(node.map_err(Error::other)?, config);
+        let mut raft = Raft::new(node.map_err(Error::other)?, config);
+        let change = skipped
+            .iter()
+            .flatten()
+            .find(|it| matches!(it.payload, Payload::Change(_)));
+        raft.skipped_change = change.map(|it| it.id.index.0);
         let output = Output::new(&raft, skipped);
         Ok(Self { raft, output })
     }

@@ -108,6 +108,8 @@ pub(super) const IN_ENGINE: &[Fault] = &[
     ("restore-final", "a failed restore stops the group", "host_engine/shared.rs", "if «is_restore» && !is_permanent", Never),
     ("snapshot-unchecked", "a running host does not notice that its snapshot is deleted", "host_engine/host/compaction.rs", "«self.check_snapshots();»", Skip),
     ("saves-blocked", "hanging snapshots stop the other groups", "host_engine/host/compaction.rs", "filter(|it| «!it.is_hanging(self.ticks)»)", Always),
+    ("old-copy-applies", "an old copy of a directory applies entries that were replaced", "host_engine/links/admission.rs", "if «!peer.has_admitted» {", Never),
+    ("conditions-stale", "a removed host keeps leading, because another disk was once full", "host_engine/host/routing.rs", "«self.cluster.hosts.forget_conditions();»", Skip),
     ("closed-ignored", "a member is removed although a closed group needs it", "host_engine/host/members.rs", "«closed.push(id.0);»", Skip),
     ("cancelled-success", "a cancelled addition reports success", "host_engine/host/members.rs", "return Some(«Err(WriteError::Cancelled)»);", Use("Ok(())")),
     ("early-success", "a change reports success before the groups have completed it", "host_engine/host/members.rs", "«incomplete.push(id.0);»", Skip),

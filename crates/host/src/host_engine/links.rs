@@ -107,6 +107,8 @@ struct Peer {
     lanes: [Lane; 2],
     /// The time of the last frame from the replica.
     heard: Duration,
+    /// Whether the replica has accepted a connection of this process, and so does not know it as an old copy.
+    has_admitted: bool,
 }
 
 pub(super) struct Links {
@@ -467,7 +469,8 @@ impl Links {
                 return self.connections.close(link);
             }
         };
-        self.peers.entry(peer).or_default().address = Some(address);
+        let peer = self.peers.entry(peer).or_default();
+        (peer.address, peer.has_admitted) = (Some(address), true);
     }
 
     fn received(&mut self, link: Link, is_open: &dyn Fn(GroupId) -> bool) {

@@ -94,6 +94,12 @@ impl Liveness {
         };
     }
 
+    /// Forgets which hosts have reported a full disk, or that they must not lead.
+    pub(crate) fn forget_conditions(&mut self) {
+        self.full.clear();
+        self.unfit.clear();
+    }
+
     /// Returns the hosts that have reported something that keeps them from working as leaders.
     pub(crate) fn unable_to_lead(&self) -> impl Iterator<Item = NodeId> {
         self.full.union(&self.unfit).copied()

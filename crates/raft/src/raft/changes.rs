@@ -3,7 +3,7 @@
 //! The `almadia` node counts a change as applied only after a call of `apply_conf_change`. With raft 0.7, an application rejects a
 //! change by omitting this call. So this module makes the call for the application, with a change that has no effect.
 
-use almadia::{ChangeError, MemberChange, MembershipChange, MembershipError};
+use almadia::{ChangeError, LogIndex, MemberChange, MembershipChange, MembershipError};
 
 use super::Raft;
 use crate::codec::ConfChangeI;
@@ -35,15 +35,21 @@ impl<T: Storage> Raft<T> {
     /// Returns an error if the change is impossible. In this case, the members do not change.
     pub fn apply_conf_change(&mut self, cc: &impl ConfChangeI) -> Result<ConfState> {
         let change = convert::change_to_native(cc)?;
-        let is_awaited = !self.changes.is_empty();
-        self.changes.drain(..usize::from(is_awaited));
-        let error = match self.call(|node| node.apply_conf_change(&change)) {
+        let awaited = self.changes.drain(..self.changes.len().min(1)).next();
+        let applied = self.call(|node| node.apply_conf_change(&change));
+        if let Some(Change { index, .. }) = awaited {
+            if applied.is_err() {
+                self.reject();
+            }
+            if self.elections.waits_for_changes() {
+                // In raft 0.7, this node already leads. So the application may report the entry only after a later `Ready`.
+                drop(self.call(|node| node.applied(LogIndex(index))));
+            }
+        }
+        let error = match applied {
             Ok(members) => return Ok(convert::conf_state(&members)),
             Err(error) => error,
         };
-        if is_awaited {
-            self.reject();
-        }
         let is_joint = cc.as_v2().enter_joint().is_some();
         let ChangeError::Membership(error) = error else {
             return Err(Error::ConfChangeError(error.to_string()));
@@ -75,6 +81,7 @@ impl<T: Storage> Raft<T> {
     /// but the application may apply a membership change only after the call. So the first such report does not reject the
     /// change. The next report of any kind rejects it, if the application has still not applied it.
     pub(crate) fn is_news(&mut self, applied: u64, is_advance: bool) -> bool {
+        self.skipped_change.take_if(|index| *index <= applied);
         if !self.changes.is_empty() {
             let is_pending = |it: &Change| it.index > applied || is_advance && !it.is_late;
             let before = self.changes.len();

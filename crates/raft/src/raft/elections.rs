@@ -52,6 +52,12 @@ pub(super) struct Elections {
     timeout: Option<Timeout>,
 }
 
+impl Elections {
+    pub(super) const fn waits_for_changes(&self) -> bool {
+        self.refused_at.is_some()
+    }
+}
+
 /// An election timeout that the application has chosen. It lasts while the term and the role stay the same.
 struct Timeout {
     ticks: usize,
@@ -64,6 +70,9 @@ impl<T: Storage> Raft<T> {
     /// Advances the clock by one tick.
     pub fn tick(&mut self) {
         self.reject_late_changes();
+        if self.skipped_change.is_some() && self.state == StateRole::Follower {
+            return;
+        }
         let timers = self.raft_log.node.timers();
         let left = timers
             .election_timeout_ticks
@@ -89,7 +98,7 @@ impl<T: Storage> Raft<T> {
     /// whether it begins with pre-votes, so the argument has no effect.
     pub fn campaign(&mut self, _campaign_type: &'static [u8]) {
         self.reject_late_changes();
-        if self.state != StateRole::Leader {
+        if self.state != StateRole::Leader && self.skipped_change.is_none() {
             // raft 0.7 reports no reason either.
             drop(self.call(almadia::RawNode::campaign));
         }

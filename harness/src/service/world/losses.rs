@@ -149,18 +149,23 @@ impl<const DISK: bool> World<'_, DISK> {
                     .as_ref()
                     .is_some_and(|it| it.id.run > taken) =>
             {
-                self.note(format_args!(
-                    "{} gets an old copy of its directory",
-                    name(at)
-                ));
-                self.end_process(at, false);
-                self.mark_damaged(at);
-                disk.set_capacity(None);
-                (self.machines[at].disk, self.machines[at].is_old_copy) = (disk, true);
-                self.totals.old_copies += 1;
-                self.start(at);
+                self.put_back(at, disk);
             }
             Some(_) => {}
         }
+    }
+
+    /// Starts a host with an old copy of its directory.
+    pub(super) fn put_back(&mut self, at: usize, disk: SimDisk) {
+        self.note(format_args!(
+            "{} gets an old copy of its directory",
+            name(at)
+        ));
+        self.end_process(at, false);
+        self.mark_damaged(at);
+        disk.set_capacity(None);
+        (self.machines[at].disk, self.machines[at].is_old_copy) = (disk, true);
+        self.totals.old_copies += 1;
+        self.start(at);
     }
 }

@@ -21,7 +21,7 @@ type Promise<W> = (usize, fn(&mut W));
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise(&mut self, number: usize) {
-        let promises: [Promise<Self>; 29] = [
+        let promises: [Promise<Self>; 31] = [
             (3, Self::large_commands_cause_no_election),
             (3, Self::broken_leaders_hand_over),
             (5, Self::leaving_hosts_are_not_chosen),
@@ -49,6 +49,8 @@ impl<const DISK: bool> World<'_, DISK> {
             (2, Self::a_cancelled_opening_ends),
             (3, Self::an_incomplete_replacement_is_reported),
             (3, Self::waiting_calls_name_members),
+            (3, Self::an_old_copy_applies_no_replaced_entries),
+            (2, Self::a_removed_host_passes_its_groups_on),
             (1, Self::a_missing_snapshot_is_written_again),
             (1, Self::hanging_snapshots_stop_no_other_group),
         ];

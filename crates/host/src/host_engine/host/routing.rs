@@ -48,6 +48,8 @@ impl Engine {
                 if let Some(hosted) = self.touch(id) {
                     hosted.removed();
                 }
+                // The group has dropped its requests. The next frame can already add this replica again.
+                self.send_own_requests();
             }
             Frame::Unfit(id) => {
                 if let Some(hosted) = self.groups.get_mut(&id) {
@@ -89,6 +91,10 @@ impl Engine {
         let is_removed = first.is_some_and(|it| it.group.is_removed());
         // Without the first group, this host learns of no changes of the members. As a leader, it could not carry them out.
         let knows_members = !is_removed && first.is_some_and(|it| !it.is_machine_stuck());
+        if is_removed {
+            // A removed host gets no keepalives, but must still pass its groups to the others.
+            self.cluster.hosts.forget_conditions();
+        }
         for (&id, hosted) in &mut self.groups {
             if is_removed && !hosted.group.was_member() {
                 // A group that has never added this replica would not report its removal.

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use almadia::NodeId;
+use almadia::{Body, LogIndex, Message, NodeId};
 use bytes::Bytes;
 
 use super::connections::Connections;
@@ -189,10 +189,11 @@ impl Links {
             // The host was started again, perhaps with another copy of its directory.
             return self.connections.close(link);
         }
-        self.peers.entry(from).or_default().heard = now;
+        let peer = self.peers.entry(from).or_default();
+        peer.heard = now;
         while let Some(content) = read_frame(buffer, MAX_FRAME_BYTES).transpose() {
             let frame = content.and_then(|content| Frame::decode_from(content, from));
-            let Some(frame) = frame
+            let Some(mut frame) = frame
                 .ok()
                 .filter(|it| inbound.confirms || !it.needs_supervision())
             else {
@@ -201,7 +202,25 @@ impl Links {
             if let Frame::Alive(life) = frame {
                 self.starts.reported(replica, life.last_write);
             }
+            if !peer.has_admitted {
+                distrust_commit(&mut frame);
+            }
             self.reports.push_back(Report::Frame(from, frame));
         }
+    }
+}
+
+/// Removes the commit index from a heartbeat. The leader relies on what an earlier process has acknowledged. If the directory is an
+/// old copy, the log can contain other entries up to this index, and the host would apply them.
+fn distrust_commit(frame: &mut Frame) {
+    if let Frame::Message(
+        _,
+        Message {
+            body: Body::Heartbeat(heartbeat),
+            ..
+        },
+    ) = frame
+    {
+        heartbeat.leader_commit = LogIndex::ZERO;
     }
 }

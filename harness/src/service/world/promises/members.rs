@@ -1,11 +1,13 @@
 //! The promises about changes of the members.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use almadia_host::{Obstacle, Problem, State};
 
 use super::FOREVER;
 use crate::service::network::SECOND;
 use crate::service::world::operator::Presence;
-use crate::service::world::{FIRST, World};
+use crate::service::world::{FIRST, SMALL_LOG_BYTES, World};
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(super) fn a_removal_waits_for_closed_groups(&mut self) {
@@ -52,6 +54,22 @@ impl<const DISK: bool> World<'_, DISK> {
             while self.change.is_some() && self.step(end) {}
         }
         self.crash(1 - leaves);
+    }
+
+    /// The last keepalive that the removed host receives reports a full disk.
+    pub(super) fn a_removed_host_passes_its_groups_on(&mut self) {
+        let group = self.second_group();
+        let leaves = usize::from(self.status(1, group).is_leader);
+        self.fill_disk(1 - leaves, FOREVER);
+        self.machines[1 - leaves].broken_until = FOREVER;
+        self.machines[1 - leaves]
+            .breakdown
+            .snapshot_error
+            .store(true, Relaxed);
+        (0..12).for_each(|_| self.write(leaves, group, SMALL_LOG_BYTES / 16));
+        self.pass(SECOND);
+        self.begin_change(None, Some(leaves));
+        self.pass(3 * SECOND);
     }
 
     pub(super) fn lost_members_can_be_removed(&mut self) {

@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia_host::{OpenError, Problem, ReplicaError, host_engine};
 
 use super::FOREVER;
-use crate::service::network::SECOND;
+use crate::service::network::{SECOND, Time};
 use crate::service::world::disasters::reader;
+use crate::service::world::losses::copy_of;
 use crate::service::world::process::Tool;
 use crate::service::world::{FIRST, SMALL_LOG_BYTES, World};
 
@@ -159,6 +160,39 @@ impl<const DISK: bool> World<'_, DISK> {
             world.statuses().is_some()
         });
         self.fill_log(0, group);
+    }
+
+    /// The copy contains entries that were never committed. It hears the new leader before it learns that it is outdated.
+    pub(super) fn an_old_copy_applies_no_replaced_entries(&mut self) {
+        self.climate.has_names = true;
+        let (old, others) = self.cut_off_leader();
+        (0..3).for_each(|_| self.write_and_wait(old));
+        self.end_process(old, false);
+        let copy = copy_of(&self.machines[old].disk);
+        self.write(others[0], FIRST, 0);
+        self.wait_until("no other host leads", 10 * SECOND, |world| {
+            !world.is_calling("write")
+        });
+        self.calm();
+        if !DISK {
+            self.end_process(old, false);
+            // Only its own connections are slow, because it has to look up the names.
+            self.dns_fault = (self.now + SECOND, false);
+            self.put_back(old, copy);
+        }
+    }
+
+    /// Returns the leader, and the other hosts, which no longer hear from it.
+    fn cut_off_leader(&mut self) -> (usize, [usize; 2]) {
+        let leader = self.calm();
+        let others = [1, 2].map(|it| (leader + it) % 3);
+        for direction in others.map(|at| self.network.directions_to(at)).concat() {
+            self.network.stall(direction, Time::MAX);
+        }
+        others
+            .iter()
+            .for_each(|&at| self.network.cut_until[leader][at] = FOREVER);
+        (leader, others)
     }
 
     pub(super) fn reads_end_on_a_full_disk(&mut self) {
