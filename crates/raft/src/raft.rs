@@ -103,6 +103,8 @@ pub struct Raft<T: Storage> {
     changes: Vec<Change>,
     /// The index of the [skipped entry](crate::start::Start::skipped), while it is a membership change that is not applied.
     pub(crate) skipped_change: Option<u64>,
+    /// The index of the last change that the application has passed to `apply_conf_change`.
+    applied_change: u64,
     groups: Groups,
     tracker: OnceLock<ProgressTracker>,
     election_tick: usize,
@@ -133,6 +135,7 @@ impl<T: Storage> Raft<T> {
             elections: Elections::default(),
             changes: Vec::new(),
             skipped_change: None,
+            applied_change: 0,
             groups: Groups::default(),
             tracker: OnceLock::new(),
             election_tick: config.election_tick,

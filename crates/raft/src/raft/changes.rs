@@ -41,9 +41,9 @@ impl<T: Storage> Raft<T> {
             if applied.is_err() {
                 self.reject();
             }
+            self.applied_change = index;
             if self.elections.waits_for_changes() {
-                // In raft 0.7, this node already leads. So the application may report the entry only after a later `Ready`.
-                drop(self.call(|node| node.applied(LogIndex(index))));
+                self.report_applied_change();
             }
         }
         let error = match applied {
@@ -92,6 +92,15 @@ impl<T: Storage> Raft<T> {
             (self.changes.len()..before).for_each(|_| self.reject());
         }
         applied != self.raft_log.applied
+    }
+
+    /// Reports the entry of the last applied change as applied, so that this node can campaign. Some applications report entries
+    /// only with the next `Ready`, and a node without a leader may never have one.
+    pub(super) fn report_applied_change(&mut self) {
+        if self.applied_change > self.raft_log.applied {
+            let index = LogIndex(self.applied_change);
+            drop(self.call(|node| node.applied(index)));
+        }
     }
 
     /// Rejects the changes that `advance` has reported as applied. They would prevent elections and further changes.

@@ -77,6 +77,9 @@ impl<T: Storage> Raft<T> {
         let left = timers
             .election_timeout_ticks
             .saturating_sub(timers.election_elapsed_ticks);
+        if left <= 1 && self.state == StateRole::Follower {
+            self.report_applied_change();
+        }
         let ticks = match &mut self.elections.timeout {
             Some(timeout)
                 if timers.election_elapsed_ticks as usize + timeout.withheld + 1

@@ -41,11 +41,37 @@ same! {
     a_restored_snapshot_is_not_reported: "1 entries";
     a_removed_term_is_unknown: "Ok";
     the_application_creates_a_local_message: "Ok, Candidate";
+    a_removed_term_and_the_applied_index_are_unknown: "Ok";
+}
+
+same! {
+    items,
+    a_leader_campaigns_again: "term 1, vote 1, 1 entries";
+    the_log_is_read_before_it_is_stored: "[[1, 2, 3], [2], []], persisted 1, change 3, (1, 1)";
+    votes_are_counted: "(2, 1, Pending)";
+    the_election_timeout_is_chosen: "[Some(20), Some(29), Some(39)]";
+    a_leader_counts_ticks_and_reads: "2 7, reads 0 1";
+    a_follower_is_probed_again: "true true (1, false)";
+    entries_are_committed_in_groups: "true [(1, Some(false)), (2, Some(true))]";
+    a_leader_is_demoted: "Follower of 3 in 5, proposes to 3";
+    only_data_counts_as_uncommitted: r#"["Ok", "Ok", "Ok", "ProposalDropped", "Ok"] 4"#;
+    a_change_follows_a_rejected_one: "[EntryConfChange, EntryConfChange]";
+    large_entries_come_though_nothing_is_reported: "11";
+    the_hard_state_is_one_write_behind: "2 entries";
 }
 
 different! {
-    logs,
-    a_removed_term_and_the_applied_index_are_unknown: "Ok", "Io";
+    items,
+    a_single_voter_sends_before_its_vote_is_stored: "[true, true, true]", "[false, false, true]";
+}
+
+#[test]
+fn error_texts_begin_with_those_of_raft_0_7() {
+    let (theirs, ours) = (theirs::items::error_texts(), ours::items::error_texts());
+    assert_eq!((theirs.len(), ours.len()), (25, 25));
+    for (theirs, ours) in theirs.iter().zip(&ours) {
+        assert!(ours.starts_with(theirs), "{ours} in place of {theirs}");
+    }
 }
 
 same! {

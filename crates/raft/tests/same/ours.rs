@@ -10,6 +10,8 @@ pub(crate) use protobuf::Message as Codec;
 mod disk;
 #[path = "fetching.rs"]
 pub(crate) mod fetching;
+#[path = "items.rs"]
+pub(crate) mod items;
 #[path = "logs.rs"]
 pub(crate) mod logs;
 #[path = "node.rs"]

@@ -25,13 +25,13 @@ pub(super) fn start<S: Storage>(config: &Config, storage: S) -> Result<RawNode<S
     RawNode::new(config, storage, &logger)
 }
 
-fn single_voter() -> RawNode<MemStorage> {
+pub(super) fn single_voter() -> RawNode<MemStorage> {
     let storage = MemStorage::new_with_conf_state((vec![1], vec![]));
     start(&config(1), storage).unwrap()
 }
 
 /// A node of three, of which node 2 leads.
-fn follower(config: &Config) -> RawNode<MemStorage> {
+pub(super) fn follower(config: &Config) -> RawNode<MemStorage> {
     let storage = MemStorage::new_with_conf_state((vec![1, 2, 3], vec![]));
     let mut node = start(config, storage).unwrap();
     node.step(message(MessageType::MsgHeartbeat, 2, 1)).unwrap();
@@ -56,7 +56,7 @@ pub(super) fn message(kind: MessageType, from: u64, term: u64) -> Message {
     message
 }
 
-fn write(node: &mut RawNode<MemStorage>, ready: &Ready) {
+pub(super) fn write(node: &mut RawNode<MemStorage>, ready: &Ready) {
     let mut storage = node.mut_store().wl();
     storage.append(ready.entries()).unwrap();
     if let Some(hard_state) = ready.hs() {
@@ -65,7 +65,7 @@ fn write(node: &mut RawNode<MemStorage>, ready: &Ready) {
 }
 
 /// Does everything that the node wants. Returns the messages, and the committed entries.
-fn settle(node: &mut RawNode<MemStorage>) -> (Vec<Message>, Vec<Entry>) {
+pub(super) fn settle(node: &mut RawNode<MemStorage>) -> (Vec<Message>, Vec<Entry>) {
     let (mut messages, mut committed) = (Vec::new(), Vec::new());
     while node.has_ready() {
         let mut ready = node.ready();
@@ -216,7 +216,7 @@ pub(crate) fn a_follower_campaigns_after_a_rejected_change() -> String {
 }
 
 /// Adds two learners, in two steps.
-fn joint_change(transition: ConfChangeTransition) -> ConfChangeV2 {
+pub(super) fn joint_change(transition: ConfChangeTransition) -> ConfChangeV2 {
     let mut change = ConfChangeV2::default();
     change.set_transition(transition);
     for id in [2, 3] {

@@ -7,6 +7,8 @@ pub(crate) use raft_rs as raft;
 mod disk;
 #[path = "fetching.rs"]
 pub(crate) mod fetching;
+#[path = "items.rs"]
+pub(crate) mod items;
 #[path = "logs.rs"]
 pub(crate) mod logs;
 #[path = "node.rs"]

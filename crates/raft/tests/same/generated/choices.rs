@@ -148,6 +148,9 @@ impl Choices {
         if choices.first == First::Proposed {
             choices.founders = 1;
         }
+        // Otherwise no new member can ever receive a snapshot that contains it.
+        choices.compacts |=
+            choices.first == First::Snapshot && !matches!(choices.snapshots, OnRequest | Slow);
         if choices.knows_members() && dice.chance(60) {
             choices.weather = Weather::Stormy;
         }
@@ -166,8 +169,12 @@ impl Choices {
             Joiner::FirstMembers => self.first != First::Written,
             Joiner::CurrentMembers => false,
         };
-        // Such a node applies old changes to new members. Only additions and removals of voters have the same result then.
-        let repeats_changes = self.stores_members && !self.stores_applied;
-        joins_well && (!repeats_changes || self.changes == Changes::Voters)
+        // Only additions and removals of voters have the same result when they are repeated.
+        joins_well && (!self.repeats_changes() || self.changes == Changes::Voters)
+    }
+
+    /// Returns whether a restarted node applies its old changes to its latest members.
+    pub(crate) const fn repeats_changes(self) -> bool {
+        self.stores_members && !self.stores_applied
     }
 }

@@ -130,7 +130,7 @@ pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Fa
         world.called,
         text.unwrap_or_default()
     );
-    match world.called.is_some_and(|id| theirs >> id & 1 == 1) {
+    match world.called.is_some_and(|id| world.is_theirs(id)) {
         true => Err(Failure::TheirPanic(text)),
         false => Err(Failure::Other(text)),
     }
@@ -169,13 +169,17 @@ impl World {
 
     fn start(&mut self, id: u64, voters: &[u64], is_founder: bool) {
         self.called = Some(id);
-        let start = if self.theirs >> id & 1 == 1 {
+        let start = if self.is_theirs(id) {
             theirs::program::start
         } else {
             ours::program::start
         };
         self.nodes
             .insert(id, start(id, self.choices, voters, is_founder));
+    }
+
+    const fn is_theirs(&self, id: u64) -> bool {
+        self.theirs >> id & 1 == 1
     }
 
     fn node(&mut self, id: u64) -> &mut dyn Process {
@@ -217,6 +221,9 @@ impl World {
         match kind {
             0..35 => drop(self.node(id).propose(command)),
             35..50 => self.add(leader, id, variant),
+            // The removal of the last voter fails now, but would succeed when it is repeated.
+            50..58
+                if id == leader && members.voters.len() == 1 && self.choices.repeats_changes() => {}
             50..58 if id != leader || is_stormy && variant < 20 => {
                 let mut change = Change::default();
                 match self.choices.changes != Changes::Voters && variant % 2 == 0 {
@@ -336,7 +343,12 @@ impl World {
                 let view = self.nodes[id].view();
                 view.applied == last && view.leader == leader
             };
-            members.outgoing.is_empty() && members.all().iter().chain([&leader]).all(has_all)
+            // If its program applies entries after `advance`, a leader of raft 0.7 can miss the end of a joint change.
+            let may_stay_joint = self.is_theirs(leader)
+                && self.theirs != u64::MAX
+                && self.choices.weather != Weather::Calm;
+            (members.outgoing.is_empty() || may_stay_joint)
+                && members.all().iter().chain([&leader]).all(has_all)
         })
     }
 
@@ -391,7 +403,7 @@ impl World {
             if self.choices.compacts && round % 20 == 19 {
                 members.iter().for_each(|&id| self.node(id).compact());
             }
-            if self.is_at_rest() && self.nodes[&leader].view().commands.ends_with(&[LAST]) {
+            if self.is_at_rest() && self.nodes[&leader].view().commands.contains(&LAST) {
                 self.check_history()?;
                 let has_all = |id: &u64| self.nodes[id].view().commands == self.history;
                 let known = members.iter().map(|&id| (id, self.nodes[&id].members()));
