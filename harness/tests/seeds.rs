@@ -90,6 +90,16 @@ fn every_seed_keeps_every_promise_and_recovers() {
 }
 
 #[test]
+fn nodes_that_build_their_membership_from_the_log_keep_every_promise() {
+    for profile in Profile::replaying() {
+        let runs = (0..25)
+            .map(|seed| run(seed, &profile).unwrap_or_else(|it| panic!("{}: {it}", profile.name)));
+        let changes: u64 = runs.map(|it| it.changes).sum();
+        assert!(changes > 100, "{}: {changes} changes", profile.name);
+    }
+}
+
+#[test]
 fn equal_seeds_make_equal_runs() {
     for seed in 0..32 {
         let profile = Profile::of_seed(seed);

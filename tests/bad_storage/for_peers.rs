@@ -206,6 +206,18 @@ fn a_peer_waits_for_a_snapshot_that_knows_it() {
     }
 }
 
+/// Storages that are ported from raft-rs often do this. The term of the old snapshot is then wrong for its new index.
+#[test]
+fn an_old_snapshot_under_a_later_index_stops_no_leader() {
+    let mut node = leader_that_has_to_send_a_snapshot();
+    let (last, members) = (node.last_log(), ConfState::of_voters([id(1), id(3)]));
+    node.storage_mut().snapshot = Some(Ok(snapshot(2, 4, members.clone())));
+    node.storage_mut().later = Some(Ok(snapshot(2, last.index.0, members)));
+    assert!(last.term.0 > 2);
+    assert!(sent_to_two(&settle(&mut node)).is_empty());
+    assert_eq!(node.halted(), None);
+}
+
 /// Entries to be applied that have to be fetched first: asked for again after a tick, and not
 /// again and again before.
 #[test]

@@ -546,3 +546,14 @@ fn a_wait_begins_anew_for_who_had_none() {
     assert_eq!(refused.role(), RoleKind::Follower);
     assert!(refused.ticks_until_action() >= 10);
 }
+
+#[test]
+fn a_leader_that_steps_down_keeps_its_vote_until_a_later_term() {
+    let mut node = leader(1, 3, &[]);
+    for (term, expected, vote) in [(0, 1, Some(id(1))), (5, 5, None)] {
+        node.step_down(almadia::Term(term));
+        let state = node.hard_state();
+        assert_eq!((node.role(), node.leader()), (RoleKind::Follower, None));
+        assert_eq!((state.current_term.0, state.voted_for), (expected, vote));
+    }
+}

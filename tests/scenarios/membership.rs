@@ -311,3 +311,23 @@ fn a_change_counts_for_its_parts() {
     assert_eq!(change.size_bytes(), 2 * 16 + 3);
     assert_eq!(MembershipChange::leave_joint().size_bytes(), 0);
 }
+
+#[test]
+fn a_node_builds_its_membership_from_the_log_only_on_request() {
+    let additions = [1, 2].map(|it| almadia::Entry {
+        payload: almadia::Payload::Change(
+            MembershipChange::of([MemberChange::AddVoter(id(it))]).into(),
+        ),
+        ..entry(1, it)
+    });
+    let append = Body::AppendEntries(almadia::AppendEntries {
+        prev_log: almadia::LogId::ZERO,
+        leader_commit: index(2),
+        entries: additions.into(),
+    });
+    for (is_enabled, voters) in [(false, vec![]), (true, vec![id(1), id(2)])] {
+        let mut node = open(settings(2).membership_from_log(is_enabled), disk(0, &[]));
+        tell(&mut node, 1, 1, append.clone());
+        assert_eq!(node.membership().voters(), voters);
+    }
+}

@@ -101,11 +101,11 @@ pub struct Entry {
     #[cfg_attr(feature = "prost-codec", prost(bytes = "bytes", tag = "4"))]
     #[cfg_attr(not(feature = "prost-codec"), prost(bytes = "vec", tag = "4"))]
     pub data: Data,
-    #[prost(bool, tag = "5")]
-    pub sync_log: bool,
     #[cfg_attr(feature = "prost-codec", prost(bytes = "bytes", tag = "6"))]
     #[cfg_attr(not(feature = "prost-codec"), prost(bytes = "vec", tag = "6"))]
     pub context: Data,
+    #[prost(bool, tag = "5")]
+    pub sync_log: bool,
 }
 
 /// The position of a snapshot in the log, and the members of the cluster at this position.
@@ -160,8 +160,12 @@ pub struct Message {
     pub entries: Vec<Entry>,
     #[prost(uint64, tag = "8")]
     pub commit: u64,
+    #[prost(uint64, tag = "15")]
+    pub commit_term: u64,
     #[prost(message, optional, tag = "9")]
     pub snapshot: Option<Snapshot>,
+    #[prost(uint64, tag = "13")]
+    pub request_snapshot: u64,
     #[prost(bool, tag = "10")]
     pub reject: bool,
     #[prost(uint64, tag = "11")]
@@ -169,12 +173,8 @@ pub struct Message {
     #[cfg_attr(feature = "prost-codec", prost(bytes = "bytes", tag = "12"))]
     #[cfg_attr(not(feature = "prost-codec"), prost(bytes = "vec", tag = "12"))]
     pub context: Data,
-    #[prost(uint64, tag = "13")]
-    pub request_snapshot: u64,
     #[prost(uint64, tag = "14")]
     pub deprecated_priority: u64,
-    #[prost(uint64, tag = "15")]
-    pub commit_term: u64,
     #[prost(int64, tag = "16")]
     pub priority: i64,
 }
@@ -220,8 +220,6 @@ pub struct ConfState {
     reason = "the schema in `almadia-proto` describes the fields"
 )]
 pub struct ConfChange {
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
     #[prost(enumeration = "ConfChangeType", tag = "2")]
     pub change_type: i32,
     #[prost(uint64, tag = "3")]
@@ -229,6 +227,8 @@ pub struct ConfChange {
     #[cfg_attr(feature = "prost-codec", prost(bytes = "bytes", tag = "4"))]
     #[cfg_attr(not(feature = "prost-codec"), prost(bytes = "vec", tag = "4"))]
     pub context: Data,
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
 }
 
 /// The change of one member in a [`ConfChangeV2`].

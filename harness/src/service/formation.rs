@@ -23,12 +23,17 @@ pub(super) fn check(seed: u64) {
 }
 
 fn form(seed: u64, count: usize) {
-    let mut world = World::new(seed, count);
+    let (mut world, mut may_swap) = (World::new(seed, count), true);
     for _ in 0..world.dice.below(300) {
         let (from, to) = (world.dice.position(count), world.dice.position(count));
         match world.dice.below(100) {
             0 => world.restart(from),
             1 => world.wipe(from),
+            2 if may_swap && world.disks.iter().all(|it| it.plan.is_none()) => {
+                // After a second swap, a host that has moved could not be distinguished from one with two addresses.
+                may_swap = false;
+                world.swap(from, to);
+            }
             _ => world.exchange(from, to),
         }
         let crashes = world.dice.chance(50);
@@ -49,6 +54,7 @@ fn form(seed: u64, count: usize) {
     for disk in &world.disks {
         let plan = disk.plan.as_ref().filter(|_| disk.has_started);
         let plan = plan.expect("every host belongs to a cluster");
+        assert_eq!(plan.members.len(), count, "the plan lacks a listed host");
         assert_eq!(
             Some(plan.cluster),
             cluster,
@@ -126,6 +132,12 @@ impl World {
         self.wiped += 1;
         self.disks[at] = empty(self.random());
         self.restart(at);
+    }
+
+    /// Restarts two hosts, each at the address of the other one.
+    fn swap(&mut self, first: usize, second: usize) {
+        self.disks.swap(first, second);
+        [first, second].into_iter().for_each(|at| self.restart(at));
     }
 
     fn decide(&mut self, at: usize, crashes: bool) {

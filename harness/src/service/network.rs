@@ -266,6 +266,20 @@ impl Network {
             .collect()
     }
 
+    /// Ends the limits of all links, also for the bytes that are on their way.
+    pub(super) fn end_slowness(&mut self, now: Time) {
+        self.slow_until = Default::default();
+        let soon = now + SECOND;
+        for (&stream, ends) in &mut self.streams {
+            for (side, end) in ends.iter_mut().enumerate() {
+                if end.sent.back().is_some_and(|it| it.0 > soon) {
+                    end.sent.iter_mut().for_each(|it| it.0 = it.0.min(soon));
+                    self.due.push((soon, (stream, side)));
+                }
+            }
+        }
+    }
+
     /// Delivers nothing in this direction before the time `until`.
     pub(super) fn stall(&mut self, (stream, side): Direction, until: Time) {
         if let Some(ends) = self.streams.get_mut(&stream) {

@@ -42,6 +42,7 @@ pub(super) const IN_PARTS: &[Fault] = &[
     ("snapshot-log", "the old log stays when a snapshot replaces it", "parts/storage.rs", "«batch.begin_after(group, snapshot.last_included);»", Skip),
     ("vote-unwritten", "the vote is not written if there are entries", "parts/storage.rs", "Some(hard_state) = «hard_state» {", Use("hard_state.filter(|_| entries.is_empty())")),
     ("two-clusters", "a host starts before all others have stored the plan", "parts/formation.rs", "«holds + is_gone == plan.members.len()» {", Always),
+    ("plan-short", "a host that has moved counts as two listed hosts", "parts/formation.rs", "|| «!self.doubtful.is_empty()» {", Never),
     ("plan-lost", "a host says that it has a plan before it is durable", "parts/formation.rs", "= has_started; «Next::Store»", First("return if has_started { Next::Start } else { Next::Wait(Waiting::ForOthers) };")),
     ("recovered-log", "a recovered cluster lacks the end of the log", "parts/recovery.rs", "«replica.apply(&[entries?], drop)?;»", Skip),
     ("snapshot-unsynced", "a snapshot has its name before it is durable", "snapshots.rs", "«self.file.sync()?;»", Skip),

@@ -104,6 +104,8 @@ enum Role {
 struct Peer {
     /// The address at which this host has last reached the replica, or the address that the replica has announced.
     address: Option<String>,
+    /// The address that the replica has announced. With outdated results of DNS, this host may have reached it at another one.
+    announced: Option<String>,
     lanes: [Lane; 2],
     /// The time of the last frame from the replica.
     heard: Duration,
@@ -206,18 +208,22 @@ impl Links {
         known.take(MAX_OTHERS).collect()
     }
 
-    /// Opens a link to a replica. Tries its last known address first, and then all listed addresses.
+    /// Opens a link to a replica. Tries its known addresses first, and then all listed addresses.
     fn dial(
         &mut self,
         to: NodeId,
         purpose: fn(ClusterId, ReplicaId) -> Purpose,
         role: Role,
     ) -> Link {
-        let last = self.peers.get(&to).and_then(|peer| peer.address.as_ref());
-        let is_other = |it: &&String| Some(*it) != last && Some(*it) != self.address.as_ref();
-        let addresses = last
-            .into_iter()
-            .chain(self.greeting.listed.iter().filter(is_other));
+        let peer = self.peers.get(&to).into_iter();
+        let known = peer.flat_map(|it| it.address.iter().chain(&it.announced));
+        let listed = self
+            .greeting
+            .listed
+            .iter()
+            .filter(|&it| Some(it) != self.address.as_ref());
+        let mut seen = BTreeSet::new();
+        let addresses = known.chain(listed).filter(|&it| seen.insert(it));
         let hello = self.hello(purpose(
             self.cluster.unwrap_or(ClusterId(0)),
             ReplicaId(to.get()),
@@ -257,6 +263,7 @@ impl Links {
             if let Some(id) = NodeId::new(id.0) {
                 let peer = self.peers.entry(id).or_default();
                 peer.address.get_or_insert_with(|| member.address.clone());
+                peer.announced.get_or_insert_with(|| member.address.clone());
             }
         }
     }

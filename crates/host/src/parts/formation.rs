@@ -171,6 +171,9 @@ pub struct Formation {
     random: ClusterId,
     /// The last greeting from each address, and the tick at which it arrived.
     greetings: BTreeMap<String, (Greeting, u64)>,
+    /// The addresses at which the same replica has answered as at another one, until it answers there again. Either a host has two
+    /// addresses, or it has moved. In the second case, a plan would lack the host that has the old address now.
+    doubtful: BTreeSet<String>,
     now: u64,
     /// Whether the host may only join an existing cluster, and not form a new one.
     only_joins: bool,
@@ -187,6 +190,7 @@ impl Formation {
             greeting,
             random,
             greetings: BTreeMap::new(),
+            doubtful: BTreeSet::new(),
             now: 0,
             only_joins: false,
         }
@@ -224,9 +228,20 @@ impl Formation {
     /// The list of addresses contains this host too, so the greeting can come from this host itself. Greetings from addresses
     /// outside the list are ignored, unless this host [only joins](Self::only_joining) a cluster.
     pub fn greeted(&mut self, address: &str, greeting: Greeting) {
-        if self.only_joins || self.greeting.listed.contains(address) {
-            self.greetings
-                .insert(address.to_owned(), (greeting, self.now));
+        if !self.only_joins && !self.greeting.listed.contains(address) {
+            return;
+        }
+        let replica = greeting.identity.replica;
+        let earlier = self
+            .greetings
+            .insert(address.to_owned(), (greeting, self.now));
+        self.doubtful.remove(address);
+        let same = self
+            .greetings
+            .iter()
+            .filter(|it| it.1.0.identity.replica == replica);
+        if earlier.is_none_or(|it| it.0.identity.replica != replica) && same.clone().count() > 1 {
+            self.doubtful.extend(same.map(|it| it.0.clone()));
         }
     }
 
@@ -307,7 +322,7 @@ impl Formation {
         let me = self.greeting.identity.replica;
         let is_first = self.hosts().all(|(_, host)| host.identity.replica >= me);
         let are_empty = self.hosts().all(|(_, host)| host.identity.plan.is_none());
-        if waiting != Waiting::ForOthers || !is_first || !are_empty {
+        if waiting != Waiting::ForOthers || !is_first || !are_empty || !self.doubtful.is_empty() {
             return Next::Wait(waiting);
         }
         let members = self.hosts().map(|(address, host)| {

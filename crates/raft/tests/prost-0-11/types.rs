@@ -42,7 +42,7 @@ macro_rules! program {
             MessageType::values().len(),
             decoded.msg_type().as_str_name(),
         );
-        format!("{bytes:?} {decoded:?} {data:?} {error} {kinds:?}")
+        format!("{bytes:?} {change:?} {decoded:?} {data:?} {error} {kinds:?}")
     }};
 }
 

@@ -281,7 +281,7 @@ impl<const DISK: bool> World<'_, DISK> {
             }
         }
         self.network.cut_until = Default::default();
-        self.network.slow_until = Default::default();
+        self.network.end_slowness(now);
         self.dns_fault.0 = 0;
         self.repair();
     }

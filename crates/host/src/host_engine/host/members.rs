@@ -230,9 +230,12 @@ impl Engine {
             }
         }
         // A removed host does not learn that such a group was deleted, or that the other hosts have completed the change.
-        let has_no_leader = |&id: &u64| self.groups[&GroupId(id)].group.node().leader().is_none();
+        let is_alone = |&id: &u64| {
+            let node = self.groups[&GroupId(id)].group.node();
+            node.leader().is_none() || node.membership().members() == [node.id()]
+        };
         let is_blind = self.groups[&FIRST_GROUP].group.is_removed()
-            && (!closed.is_empty() || incomplete.iter().any(has_no_leader));
+            && (!closed.is_empty() || incomplete.iter().any(is_alone));
         waiter.blind_ticks = if is_blind { waiter.blind_ticks + 1 } else { 0 };
         if waiter.blind_ticks > BLIND_TICKS {
             return Some(Err(WriteError::Stopped));

@@ -66,7 +66,9 @@ impl Links {
         };
         let now = self.connections.now;
         let peer = self.peers.entry(from).or_default();
-        peer.address = hello.address.clone().or(peer.address.take());
+        if hello.address.is_some() {
+            (peer.address, peer.announced) = (hello.address.clone(), hello.address.clone());
+        }
         peer.lanes.iter_mut().for_each(Lane::hurry);
         let role = match hello.purpose {
             Purpose::Greet | Purpose::Frames(..) => Role::Inbound(Inbound {
