@@ -177,9 +177,12 @@ impl<const DISK: bool> World<'_, DISK> {
     /// Describes all hosts for the report of a failed run.
     pub(super) fn describe(&self) -> String {
         let mut lines = Vec::new();
-        for (at, group) in
-            (0..MACHINES).flat_map(|at| self.group_ids().into_iter().map(move |it| (at, it)))
-        {
+        for (at, group) in (0..MACHINES).flat_map(|at| {
+            self.group_ids()
+                .into_iter()
+                .chain(self.deleted.clone())
+                .map(move |it| (at, it))
+        }) {
             let Some(it) = self.handle(at, group).map(Handle::status) else {
                 continue;
             };

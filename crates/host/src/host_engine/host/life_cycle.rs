@@ -88,6 +88,10 @@ impl LifeCycle {
         self.lists.earlier.iter().copied()
     }
 
+    pub(super) fn is_deleted(&self, id: GroupId) -> bool {
+        self.lists.deleted.contains(&id.0)
+    }
+
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
         self.ended.iter().filter_map(|(id, ended)| {
             let state = ended.status.lock().state.clone();

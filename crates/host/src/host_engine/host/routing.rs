@@ -65,6 +65,10 @@ impl Engine {
     }
 
     fn step(&mut self, id: GroupId, message: Message) {
+        if self.life_cycle.is_deleted(id) && !self.member_ids().contains(&message.from) {
+            // A removed host does not learn from the first group that it no longer needs this one.
+            return self.links.send(message.from, Frame::Removed(id));
+        }
         let bytes = write_bytes(&message);
         if bytes > 0 && !self.accept_entries(id, bytes) {
             // The leader sends these entries again.
