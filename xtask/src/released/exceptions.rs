@@ -47,11 +47,18 @@ const PRE_VOTES_ALONE: &str = "expects that voters protect their leader with pre
 const LOG_TEXT: &str = "waits for the text of a log message";
 
 /// The exceptions among the tests of commit 2f2ccf8.
-pub(super) const OF_2F2CCF8: &[Exception] = &[Exception {
-    part: Part::Host,
-    scope: Scope::Test("files::a_missing_file_is_found"),
-    reason: "expects that a log opens without its newest file; its host then lost acknowledged writes",
-}];
+pub(super) const OF_2F2CCF8: &[Exception] = &[
+    Exception {
+        part: Part::Raft,
+        scope: Scope::Test("behaviour::a_removed_term_and_the_applied_index_are_unknown"),
+        reason: "expects an error at a start that works with raft 0.7",
+    },
+    Exception {
+        part: Part::Host,
+        scope: Scope::Test("files::a_missing_file_is_found"),
+        reason: "expects that a log opens without its newest file; its host then lost acknowledged writes",
+    },
+];
 
 /// The exceptions among the tests of commit 875fdea.
 pub(super) const OF_875FDEA: &[Exception] = &[
