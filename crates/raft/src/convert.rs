@@ -46,10 +46,47 @@ const END_WITHOUT_DATA: ChangeForm = ChangeForm::V1 { id: 0 };
 
 // --- To the `almadia` node ---
 
+/// Returns the term that the `almadia` node uses for the entry at this index. Some applications create their first snapshot or their
+/// first entries with the term 0, which no entry can have.
+#[inline]
+pub(crate) fn term_to_native(term: u64, index: u64) -> u64 {
+    term.max(index.min(1))
+}
+
+#[inline]
+fn log_id(term: u64, index: u64) -> LogId {
+    LogId::new(term_to_native(term, index), index)
+}
+
+/// Completes a rare message. Some transports carry only the fields that older versions of the crate `raft` had.
+fn complete(message: &mut Message) {
+    use MessageType::{
+        MsgRequestPreVote, MsgRequestPreVoteResponse, MsgRequestVote, MsgRequestVoteResponse,
+    };
+
+    let kind = message.get_msg_type();
+    if [MsgRequestVote, MsgRequestPreVote].contains(&kind) {
+        message.log_term = term_to_native(message.log_term, message.index);
+    }
+    let is_of_election = [
+        MsgRequestVote,
+        MsgRequestPreVote,
+        MsgRequestVoteResponse,
+        MsgRequestPreVoteResponse,
+    ]
+    .contains(&kind);
+    if is_of_election && message.commit_term == 0 {
+        message.commit = 0;
+    }
+    if message.request_snapshot > 0 && message.reject_hint == 0 && message.log_term > 0 {
+        message.reject_hint = message.request_snapshot;
+    }
+}
+
 #[inline]
 pub(crate) fn entry_to_native(mut entry: Entry) -> Result<almadia::Entry> {
     Ok(almadia::Entry {
-        id: LogId::new(entry.term, entry.index),
+        id: log_id(entry.term, entry.index),
         payload: payload_to_native(&mut entry)?,
         context: entry.take_context().into(),
     })
@@ -106,7 +143,7 @@ pub(crate) fn snapshot_to_native(mut snapshot: Snapshot) -> almadia::Snapshot {
     let data = snapshot.take_data().into();
     let metadata = snapshot.get_metadata();
     almadia::Snapshot {
-        last_included: LogId::new(metadata.term, metadata.index),
+        last_included: log_id(metadata.term, metadata.index),
         conf_state: conf_state_to_native(metadata.get_conf_state()),
         data,
     }
@@ -133,7 +170,7 @@ pub(crate) fn message_to_native(message: &mut Message, to: NodeId) -> Result<alm
                 }
             };
             Body::AppendEntries(AppendEntries {
-                prev_log: LogId::new(message.log_term, message.index),
+                prev_log: log_id(message.log_term, message.index),
                 leader_commit: commit,
                 entries,
             })
@@ -175,6 +212,7 @@ pub(crate) fn message_to_native(message: &mut Message, to: NodeId) -> Result<alm
         | MessageType::MsgReadIndexResp
         | MessageType::MsgRequestPreVote
         | MessageType::MsgRequestPreVoteResponse => {
+            complete(message);
             return almadia::Message::decode(to_bytes(message)?.into()).map_err(Error::other);
         }
     };

@@ -10,9 +10,9 @@ use almadia::{
 };
 
 use crate::convert::{
-    conf_state_to_native, entry_to_native, hard_state_to_native, snapshot_to_native,
+    conf_state_to_native, entry_to_native, hard_state_to_native, snapshot_to_native, term_to_native,
 };
-use crate::eraftpb::{self, Entry, HardState};
+use crate::eraftpb::{self, Entry};
 use crate::errors;
 use crate::storage::{GetEntriesContext, RaftState, Storage};
 
@@ -30,6 +30,16 @@ impl<T> Place<T> {
 
     pub(crate) const fn empty() -> Self {
         Self(None)
+    }
+
+    /// Returns the storage.
+    ///
+    /// # Panics
+    ///
+    /// If a call of the node has panicked.
+    #[must_use]
+    pub fn into_inner(self) -> T {
+        *self.0.expect("no call of the node is running")
     }
 
     /// Exchanges the contents of two containers.
@@ -120,15 +130,24 @@ fn error(error: errors::Error) -> StorageError {
 /// the application has applied entry 6, or receives it separately: see `start.rs`.
 pub(crate) fn first_known<T: Storage>(storage: &T) -> errors::Result<u64> {
     let first = storage.first_index()?;
-    let is_known = first <= 1 || !is_compacted(&storage.term(first - 1));
-    Ok(if is_known { first } else { first + 1 })
+    Ok(first + u64::from(first > 1 && term(storage, first - 1)?.is_none()))
 }
 
-const fn is_compacted(term: &errors::Result<u64>) -> bool {
-    matches!(
-        term,
-        Err(errors::Error::Store(errors::StorageError::Compacted))
-    )
+/// Returns the term of an entry, or `None` if the storage has removed the entry and has forgotten its term.
+pub(crate) fn term<T: Storage>(storage: &T, index: u64) -> errors::Result<Option<u64>> {
+    use errors::StorageError::{Compacted, Unavailable};
+
+    let first = storage.first_index()?;
+    if index == 0 || index + 1 < first {
+        return Ok((first <= 1).then_some(0));
+    }
+    match storage.term(index) {
+        Err(errors::Error::Store(Compacted)) => Ok(None),
+        Err(errors::Error::Store(Unavailable)) if index < first => Ok(None),
+        // The first snapshot of a cluster has the index 1, or no entries after it.
+        Ok(0) if 1 < index && index < first && first <= storage.last_index()? => Ok(None),
+        term => Ok(Some(term_to_native(term?, index))),
+    }
 }
 
 // raft 0.7 never asks for a removed entry or its term. So a storage may answer such requests in any way.
@@ -136,7 +155,7 @@ impl<T: Storage> almadia::Storage for Place<T> {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         let storage = self.get()?;
         let mut state = storage.initial_state().map_err(error)?;
-        complete(&mut state.hard_state, storage).map_err(error)?;
+        complete(&mut state, storage).map_err(error)?;
         Ok(InitialState {
             hard_state: hard_state_to_native(&state.hard_state),
             conf_state: conf_state_to_native(&state.conf_state),
@@ -151,19 +170,18 @@ impl<T: Storage> almadia::Storage for Place<T> {
         }
         let context = GetEntriesContext::new(request.purpose);
         let entries = storage.entries(low, high, request.max_bytes, context);
-        let entries = entries.map_err(error)?.into_iter().map(entry_to_native);
+        // Some storages ignore the end of the range.
+        let entries = entries
+            .map_err(error)?
+            .into_iter()
+            .take((high - low) as usize)
+            .map(entry_to_native);
         entries.collect::<errors::Result<Entries>>().map_err(error)
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
-        let storage = self.get()?;
-        if index.next().0 < storage.first_index().map_err(error)? {
-            return Err(StorageError::Compacted);
-        }
-        if index == LogIndex::ZERO {
-            return Ok(Term::ZERO);
-        }
-        storage.term(index.0).map(Term).map_err(error)
+        let term = term(self.get()?, index.0).map_err(error)?;
+        term.map(Term).ok_or(StorageError::Compacted)
     }
 
     fn first_index(&self) -> Result<LogIndex, StorageError> {
@@ -220,14 +238,18 @@ fn snapshot_with<T: Storage>(
 ///
 /// Applications write the log and the hard state separately, so a crash can leave the hard state behind. The node has then sent
 /// nothing in the later term. Some applications also create their first snapshot or their first entries without a hard state.
-fn complete<T: Storage>(state: &mut HardState, storage: &T) -> errors::Result<()> {
+fn complete<T: Storage>(state: &mut RaftState, storage: &T) -> errors::Result<()> {
+    let RaftState {
+        hard_state: state,
+        conf_state,
+    } = state;
     let (start, last) = (
         storage.first_index()?.saturating_sub(1),
         storage.last_index()?,
     );
-    let term = if last == 0 { 0 } else { storage.term(last)? };
-    // In this case, the node has lost its votes. The `almadia` node explains that.
-    let is_lost = state.term == 0 && last > start && term > 1;
+    let term = term(storage, last)?.unwrap_or(0);
+    // A member has then lost its votes, and the `almadia` node explains that. A node that joins has not voted yet.
+    let is_lost = state.term == 0 && last > start && term > 1 && !conf_state.voters.is_empty();
     if state.term < term && !is_lost {
         (state.term, state.vote) = (term, 0);
     }

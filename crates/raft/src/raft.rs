@@ -61,7 +61,7 @@ pub struct SoftState {
     pub raft_state: StateRole,
 }
 
-/// The state of a node. The public fields are copies, so changing one of them has no effect on the node.
+/// The state of a node. The public fields are copies, so changing one of them has no effect, unless its description says so.
 pub struct Raft<T: Storage> {
     /// The id of the node.
     pub id: u64,
@@ -80,17 +80,9 @@ pub struct Raft<T: Storage> {
     /// The index that this leader must have applied before it accepts a membership change. 0 on other nodes.
     pub pending_conf_index: u64,
     /// The number of ticks since this node has heard from a leader. On a leader: since it has last checked its majority.
+    ///
+    /// On other nodes than the leader, you can change this field directly before a tick.
     pub election_elapsed: usize,
-    /// The value of [`Config::max_inflight_msgs`].
-    pub max_inflight: usize,
-    /// The value of [`Config::max_size_per_msg`].
-    pub max_msg_size: u64,
-    /// The value of [`Config::check_quorum`].
-    pub check_quorum: bool,
-    /// The value of [`Config::pre_vote`].
-    pub pre_vote: bool,
-    /// The current [priority](Config::priority).
-    pub priority: i64,
     /// Messages to send with the next output: proposals for the leader, and replies to rejected messages.
     pub(crate) forwarded: Vec<Message>,
     /// The results of reads for the next `Ready`.
@@ -122,11 +114,6 @@ impl<T: Storage> Raft<T> {
             raft_log: RaftLog::new(node),
             pending_conf_index: 0,
             election_elapsed: 0,
-            max_inflight: config.max_inflight_msgs,
-            max_msg_size: config.max_size_per_msg,
-            check_quorum: config.check_quorum,
-            pre_vote: config.pre_vote,
-            priority: config.priority,
             forwarded: Vec::new(),
             read_states: Vec::new(),
             held: Held::default(),

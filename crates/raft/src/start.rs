@@ -4,7 +4,7 @@ use almadia::{Entries, LogId};
 
 use crate::config::Config;
 use crate::convert::entry_to_native;
-use crate::disk::first_known;
+use crate::disk::{first_known, term};
 use crate::errors::{Error, Result, StorageError};
 use crate::storage::{GetEntriesContext, Storage};
 
@@ -25,15 +25,10 @@ impl Start {
             .then(|| committed_entry(store, start))
             .transpose()?;
         let index = config.applied.max(start);
-        let term = match index {
-            0 => 0,
-            _ => match store.term(index) {
-                // The end of the log is missing. The `almadia` node explains that.
-                Err(Error::Store(StorageError::Unavailable)) => {
-                    store.initial_state()?.hard_state.term
-                }
-                term => term?,
-            },
+        let term = match term(store, index) {
+            // The end of the log is missing. The `almadia` node explains that.
+            Err(Error::Store(StorageError::Unavailable)) => store.initial_state()?.hard_state.term,
+            term => term?.ok_or(StorageError::Compacted)?,
         };
         let applied = LogId::new(term, index);
         Ok(Self { applied, skipped })

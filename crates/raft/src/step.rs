@@ -9,7 +9,7 @@ use almadia::{MessageKind, NodeId, SnapshotStatus, StepError};
 use crate::convert;
 use crate::eraftpb::{Message, MessageType};
 use crate::errors::{Error, Result};
-use crate::raft::{CAMPAIGN_ELECTION, Raft};
+use crate::raft::{CAMPAIGN_ELECTION, CAMPAIGN_TRANSFER, Raft};
 use crate::storage::Storage;
 
 /// Returns whether a message of this kind can only come from the node itself, and never from another node.
@@ -55,17 +55,46 @@ impl<T: Storage> Raft<T> {
             self.transfer_leader(message.from);
             return Ok(());
         }
-        // Some applications create such a message in place of a call.
-        if kind == MessageType::MsgReadIndex && [0, self.id].contains(&message.from) {
-            for entry in message.take_entries() {
-                self.read_index(entry.get_data().to_vec());
-            }
+        if [0, self.id].contains(&message.from) && self.step_own(message)? {
             return Ok(());
         }
         let me = self.raft_log.node.id();
         let message = convert::message_to_native(message, me)?;
         self.call(|node| node.step(message))
             .or_else(|error| self.refuse(error))
+    }
+
+    /// Processes a message that the application has created in place of a call. Returns false for other kinds of messages.
+    #[cold]
+    fn step_own(&mut self, message: &mut Message) -> Result<bool> {
+        let kind = message.get_msg_type();
+        if kind == MessageType::MsgReadIndex {
+            message
+                .take_entries()
+                .into_iter()
+                .for_each(|it| self.read_index(it.get_data().to_vec()));
+        } else if kind == MessageType::MsgTimeoutNow {
+            self.campaign(CAMPAIGN_TRANSFER);
+        } else if kind == MessageType::MsgSnapshot {
+            // The `almadia` node accepts snapshots only from a leader. This one does not exist, and gets no answer.
+            message.from = u64::MAX;
+            message.term = self
+                .term
+                .max(message.get_snapshot().get_metadata().term)
+                .max(1);
+            self.receive(message)?;
+            self.call(almadia::RawNode::forget_leader);
+            self.hold_output();
+            if let Some(ready) = &mut self.held.ready {
+                ready.messages.retain(|it| it.to.get() != u64::MAX);
+                ready
+                    .messages_after_persist
+                    .retain(|it| it.to.get() != u64::MAX);
+            }
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     /// Processes a local message, which represents a method call.

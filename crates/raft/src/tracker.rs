@@ -227,6 +227,15 @@ impl ProgressTracker {
         )
     }
 
+    /// Returns the answers in the current election of this node, by the ids of the voters.
+    #[must_use]
+    pub fn votes(&self) -> HashMap<u64, bool> {
+        let granted = self.votes.granted.iter().map(|id| (id.get(), true));
+        granted
+            .chain(self.votes.refused.iter().map(|id| (id.get(), false)))
+            .collect()
+    }
+
     /// Returns whether these nodes include a majority of the voters.
     #[must_use]
     pub fn has_quorum<S: std::hash::BuildHasher>(

@@ -62,8 +62,9 @@ impl Elections {
 struct Timeout {
     ticks: usize,
     of: (Term, RoleKind),
-    /// The number of ticks that the `almadia` node has not received, because its own timeout is shorter.
-    withheld: usize,
+    /// The elapsed ticks as the application counts them, and as the `almadia` node has counted them at the last call.
+    elapsed: usize,
+    native: u32,
 }
 
 impl<T: Storage> Raft<T> {
@@ -80,19 +81,20 @@ impl<T: Storage> Raft<T> {
         if left <= 1 && self.state == StateRole::Follower {
             self.report_applied_change();
         }
-        let ticks = match &mut self.elections.timeout {
-            Some(timeout)
-                if timers.election_elapsed_ticks as usize + timeout.withheld + 1
-                    >= timeout.ticks =>
-            {
-                left.max(1)
-            }
-            Some(timeout) if left <= 1 => {
-                timeout.withheld += 1;
-                0
-            }
+        let is_changed = self.election_elapsed != timers.election_elapsed_ticks as usize;
+        if is_changed && self.state != StateRole::Leader {
+            self.set_randomized_election_timeout(self.randomized_election_timeout());
+        }
+        let Some(timeout) = &mut self.elections.timeout else {
             // An error can only mean that the node has halted, and that panics.
-            Some(_) | None => return drop(self.call(almadia::RawNode::tick)),
+            return drop(self.call(almadia::RawNode::tick));
+        };
+        timeout.elapsed += 1;
+        // Until the timeout of the application has passed, the clock of the `almadia` node stops before its own timeout.
+        let ticks = if timeout.elapsed >= timeout.ticks {
+            left.max(1)
+        } else {
+            u32::from(left > 1)
         };
         drop(self.call(|node| node.tick_many(ticks)));
     }
@@ -147,11 +149,11 @@ impl<T: Storage> Raft<T> {
     /// Replaces the random election timeout, until the term or the role of this node changes. Has no effect on a leader.
     pub fn set_randomized_election_timeout(&mut self, t: usize) {
         let node = &self.raft_log.node;
-        let withheld = self.elections.timeout.as_ref().map_or(0, |it| it.withheld);
         self.elections.timeout = Some(Timeout {
             ticks: t,
             of: (node.current_term(), node.role()),
-            withheld,
+            elapsed: self.election_elapsed,
+            native: node.timers().election_elapsed_ticks,
         });
         self.continue_election();
     }
@@ -218,12 +220,10 @@ impl<T: Storage> Raft<T> {
         elections
             .timeout
             .take_if(|it| it.of != now || it.of.1 == RoleKind::Leader);
-        if let Some(timeout) = elections
-            .timeout
-            .as_mut()
-            .filter(|_| elapsed + 1 < node.timers().election_timeout_ticks)
-        {
-            timeout.withheld = 0;
+        if let Some(timeout) = &mut elections.timeout {
+            if std::mem::replace(&mut timeout.native, elapsed) > elapsed {
+                timeout.elapsed = 0;
+            }
         }
         self.release_queue();
         self.refresh();
@@ -234,15 +234,18 @@ impl<T: Storage> Raft<T> {
     fn show_election(&mut self) {
         let elections = &self.elections;
         self.leader_id = elections.named.map_or(self.leader_id, |it| it.1);
-        self.election_elapsed += elections.timeout.as_ref().map_or(0, |it| it.withheld);
+        self.election_elapsed = elections
+            .timeout
+            .as_ref()
+            .map_or(self.election_elapsed, |it| it.elapsed);
         let leads_soon = (self.state == StateRole::Candidate || elections.refused_at.is_some())
             && self.is_only_voter();
-        self.raft_log.queued = 0;
         if leads_soon {
             (self.state, self.leader_id) = (StateRole::Leader, self.id);
-            // This also counts the entry that opens the term.
-            self.raft_log.queued = self.proposals.queue.len() as u64 + 1;
         }
+        // This also counts the entry that opens the term.
+        let queued = self.proposals.queue.len() as u64 + 1;
+        self.raft_log.queued = if leads_soon || queued > 1 { queued } else { 0 };
         self.elections.is_special = leads_soon
             || elections.has_claim
             || elections.named.is_some()

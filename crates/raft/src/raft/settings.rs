@@ -42,7 +42,6 @@ impl<T: Storage> Raft<T> {
 
     /// Changes [`Config::priority`](crate::Config::priority).
     pub fn set_priority(&mut self, priority: i64) {
-        self.priority = priority;
         self.call(|node| node.set_priority(priority));
     }
 

@@ -57,6 +57,12 @@ same! {
     only_data_counts_as_uncommitted: r#"["Ok", "Ok", "Ok", "ProposalDropped", "Ok"] 4"#;
     a_change_follows_a_rejected_one: "[EntryConfChange, EntryConfChange]";
     large_entries_come_though_nothing_is_reported: "11";
+    the_first_snapshot_has_no_term: "[2, 3], 0 messages";
+    a_node_sends_itself_its_first_snapshot: "[2, 3], 0 messages";
+    a_node_tells_itself_to_campaign: "Candidate";
+    the_elapsed_time_is_changed: "[1, 2]";
+    a_vote_request_lacks_a_field: "votes for 3";
+    a_joining_node_has_no_hard_state_yet: "Ok";
     the_hard_state_is_one_write_behind: "2 entries";
 }
 

@@ -295,3 +295,78 @@ pub(crate) fn error_texts() -> Vec<String> {
     );
     errors.iter().map(Error::to_string).collect()
 }
+
+fn first_snapshot(term: u64) -> Snapshot {
+    let mut snapshot = Snapshot::default();
+    let metadata = snapshot.mut_metadata();
+    (metadata.index, metadata.term) = (1, term);
+    metadata.mut_conf_state().voters.push(1);
+    snapshot
+}
+
+fn commits(node: &mut RawNode<MemStorage>) -> String {
+    node.campaign().unwrap();
+    node.propose(vec![], b"a".to_vec()).unwrap();
+    let (messages, committed) = settle(node);
+    format!(
+        "{:?}, {} messages",
+        committed.iter().map(|it| it.index).collect::<Vec<_>>(),
+        messages.len()
+    )
+}
+
+pub(crate) fn the_first_snapshot_has_no_term() -> String {
+    let storage = MemStorage::new();
+    storage.wl().apply_snapshot(first_snapshot(0)).unwrap();
+    commits(&mut start(&config(1), storage).unwrap())
+}
+
+pub(crate) fn a_node_sends_itself_its_first_snapshot() -> String {
+    let mut node = start(&config(1), MemStorage::new()).unwrap();
+    let mut install = message(MessageType::MsgSnapshot, 1, 1);
+    install.set_snapshot(first_snapshot(1));
+    node.step(install).unwrap();
+    let ready = node.ready();
+    node.store()
+        .wl()
+        .apply_snapshot(ready.snapshot().clone())
+        .unwrap();
+    write(&mut node, &ready);
+    node.advance(ready);
+    commits(&mut node)
+}
+
+pub(crate) fn a_node_tells_itself_to_campaign() -> String {
+    let mut node = follower(&config(1));
+    node.step(message(MessageType::MsgTimeoutNow, 1, 1))
+        .unwrap();
+    format!("{:?}", node.raft.state)
+}
+
+pub(crate) fn the_elapsed_time_is_changed() -> String {
+    let terms = [0, 100].map(|elapsed| {
+        let mut node = follower(&config(1));
+        for _ in 0..if elapsed == 0 { 100 } else { 1 } {
+            node.raft.election_elapsed = elapsed;
+            node.tick();
+        }
+        node.raft.term
+    });
+    format!("{terms:?}")
+}
+
+/// The transport does not know the field `commit_term`.
+pub(crate) fn a_vote_request_lacks_a_field() -> String {
+    let mut node = follower(&config(1));
+    let mut request = message(MessageType::MsgRequestVote, 3, 2);
+    (request.index, request.log_term, request.commit) = (4, 1, 3);
+    node.step(request).unwrap();
+    format!("votes for {}", node.raft.vote)
+}
+
+/// The process has ended between the first entries of a new node and its first hard state.
+pub(crate) fn a_joining_node_has_no_hard_state_yet() -> String {
+    let storage = MemStorage::new();
+    storage.wl().append(&[super::rows::entry(1, 3)]).unwrap();
+    name(start(&config(1), storage))
+}
