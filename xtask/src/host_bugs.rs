@@ -22,14 +22,12 @@ const FIRST_SEEDS: &str = "6";
 const CONTROL_SEEDS: &str = "200";
 
 /// The faults that the simulator does not find in a few hundred runs. Each would take minutes, so they run only if they are named.
-const MISSED: [&str; 8] = [
-    "addresses-forgotten",
+const MISSED: [&str; 6] = [
     "batches-forgotten",
     "broken-chosen",
     "dead-transfer",
     "groups-unlisted",
     "removal-unconfirmed",
-    "silent-damage",
     "two-clusters",
 ];
 
