@@ -377,7 +377,12 @@ impl<const LEN: usize> From<[Entry; LEN]> for Entries {
 
 impl FromIterator<Entry> for Entries {
     fn from_iter<I: IntoIterator<Item = Entry>>(entries: I) -> Self {
-        entries.into_iter().collect::<Vec<_>>().into()
+        let entries = entries.into_iter();
+        match entries.size_hint().0 {
+            0 => entries.collect::<Vec<_>>().into(),
+            // If the length is known, the entries are created in their final place.
+            _ => Self::of_batch(entries.collect()),
+        }
     }
 }
 

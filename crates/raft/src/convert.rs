@@ -59,6 +59,7 @@ fn log_id(term: u64, index: u64) -> LogId {
 }
 
 /// Completes a rare message. Some transports carry only the fields that older versions of the crate `raft` had.
+#[cold]
 fn complete(message: &mut Message) {
     use MessageType::{
         MsgRequestPreVote, MsgRequestPreVoteResponse, MsgRequestVote, MsgRequestVoteResponse,
@@ -83,13 +84,36 @@ fn complete(message: &mut Message) {
     }
 }
 
-#[inline]
 pub(crate) fn entry_to_native(mut entry: Entry) -> Result<almadia::Entry> {
     Ok(almadia::Entry {
         id: log_id(entry.term, entry.index),
         payload: payload_to_native(&mut entry)?,
         context: entry.take_context().into(),
     })
+}
+
+/// Moves the content out of entries.
+#[inline(always)]
+fn entries_to_native(entries: &mut [Entry]) -> Result<Entries> {
+    let command = |entry: &mut Entry| almadia::Entry {
+        id: log_id(entry.term, entry.index),
+        payload: Payload::Data(std::mem::take(&mut entry.data).into()),
+        context: std::mem::take(&mut entry.context).into(),
+    };
+    let are_commands = entries
+        .iter()
+        .all(|it| it.get_entry_type() == EntryType::EntryNormal);
+    match entries {
+        [] => Ok(Entries::empty()),
+        // A single entry needs no list.
+        [only] if are_commands => Ok([command(only)].into()),
+        _ if are_commands => Ok(entries.iter_mut().map(command).collect()),
+        _ => entries
+            .iter_mut()
+            .map(std::mem::take)
+            .map(entry_to_native)
+            .collect(),
+    }
 }
 
 /// Returns the context and the content of a proposed entry.
@@ -100,10 +124,19 @@ pub(crate) fn proposal_to_native(mut entry: Entry) -> Result<(Bytes, Payload)> {
 /// Moves the content out of an entry: a command or a membership change.
 fn payload_to_native(entry: &mut Entry) -> Result<Payload> {
     let data = Bytes::from(entry.take_data());
-    let change = match entry.get_entry_type() {
-        EntryType::EntryNormal => return Ok(Payload::Data(data)),
-        EntryType::EntryConfChange => decode_conf_change(&data),
-        EntryType::EntryConfChangeV2 => decode_conf_change_v2(&data),
+    match entry.get_entry_type() {
+        EntryType::EntryNormal => Ok(Payload::Data(data)),
+        kind @ (EntryType::EntryConfChange | EntryType::EntryConfChangeV2) => {
+            change_payload(kind, &data)
+        }
+    }
+}
+
+#[cold]
+fn change_payload(kind: EntryType, data: &Bytes) -> Result<Payload> {
+    let change = match kind == EntryType::EntryConfChange {
+        true => decode_conf_change(data),
+        false => decode_conf_change_v2(data),
     };
     let mut change = change.map_err(Error::other)?;
     if data.is_empty() {
@@ -157,18 +190,7 @@ pub(crate) fn message_to_native(message: &mut Message, to: NodeId) -> Result<alm
     let commit = LogIndex(message.commit);
     let body = match message.get_msg_type() {
         MessageType::MsgAppend => {
-            let entries = match message.get_entries().len() {
-                0 => Entries::empty(),
-                // A single entry needs no list.
-                1 => [entry_to_native(std::mem::take(
-                    &mut message.mut_entries()[0],
-                ))?]
-                .into(),
-                _ => {
-                    let entries = message.take_entries().into_iter().map(entry_to_native);
-                    entries.collect::<Result<Entries>>()?
-                }
-            };
+            let entries = entries_to_native(message.mut_entries())?;
             Body::AppendEntries(AppendEntries {
                 prev_log: log_id(message.log_term, message.index),
                 leader_commit: commit,
@@ -226,17 +248,20 @@ pub(crate) fn message_to_native(message: &mut Message, to: NodeId) -> Result<alm
 
 // --- From the `almadia` node ---
 
-#[inline]
+#[cold]
+fn change_entry(entry: &almadia::Entry, change: &MembershipChange) -> Entry {
+    let mut converted: Entry = parse(entry);
+    if converted.data.is_empty() && change.form != END_WITHOUT_DATA {
+        converted.set_data(END.into());
+    }
+    converted
+}
+
+#[inline(always)]
 pub(crate) fn entry(entry: &almadia::Entry) -> Entry {
     let data = match &entry.payload {
         Payload::Data(data) => data,
-        Payload::Change(change) => {
-            let mut converted: Entry = parse(entry);
-            if converted.data.is_empty() && change.form != END_WITHOUT_DATA {
-                converted.set_data(END.into());
-            }
-            return converted;
-        }
+        Payload::Change(change) => return change_entry(entry, change),
     };
     Entry {
         term: entry.id.term.0,
@@ -256,7 +281,10 @@ pub(crate) fn entries(runs: &[Entries]) -> Vec<Entry> {
         return Vec::new();
     }
     let mut converted = Vec::with_capacity(runs.iter().map(Entries::len).sum());
-    converted.extend(runs.iter().flatten().map(entry));
+    for run in runs {
+        // With a known length, each entry is created where it stays.
+        converted.extend(run[..].iter().map(entry));
+    }
     converted
 }
 
@@ -305,7 +333,11 @@ pub(crate) fn message(from: almadia::Message) -> Message {
 
 #[inline]
 pub(crate) fn messages(from: &mut Vec<almadia::Message>) -> Vec<Message> {
-    let mut messages = Vec::new();
+    if from.is_empty() {
+        return Vec::new();
+    }
+    // With room for further messages, the allocator would need its slow path.
+    let mut messages = Vec::with_capacity(from.len());
     // Messages are large, so they are created where they stay.
     messages.resize_with(from.len(), Message::default);
     for (message, from) in messages.iter_mut().zip(from.drain(..)) {
@@ -326,7 +358,7 @@ fn fill(message: &mut Message, from: almadia::Message) {
             message.index = append.prev_log.index.0;
             message.commit = append.leader_commit.0;
             if !append.entries.is_empty() {
-                message.entries = append.entries.iter().map(entry).collect();
+                message.entries = entries(std::slice::from_ref(&append.entries)).into();
             }
             MessageType::MsgAppend
         }

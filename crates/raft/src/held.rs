@@ -31,6 +31,7 @@ impl Held {
 }
 
 /// Returns the new output of the `almadia` node, if there is any.
+#[inline(always)]
 pub(crate) fn next<S: almadia::Storage>(
     node: &mut almadia::RawNode<S>,
 ) -> Option<Box<almadia::Ready>> {

@@ -146,6 +146,7 @@ impl Output {
     }
 
     /// Removes and returns the output that does not depend on a write.
+    #[inline(always)]
     fn take_light<T: Storage>(
         &mut self,
         from: &mut almadia::Ready,
@@ -180,6 +181,7 @@ impl Output {
     }
 
     /// Removes and returns the committed entries that fit into one `Ready`.
+    #[inline(never)]
     fn take_committed<T: Storage>(&mut self, raft: &mut Raft<T>) -> Vec<Entry> {
         let (mut runs, mut room) = (Vec::new(), raft.max_committed_size);
         while let Some(run) = self.committed.pop_front() {
@@ -208,6 +210,9 @@ impl Output {
     }
 
     fn return_committed<T: Storage>(&mut self, runs: &[Entries], raft: &mut Raft<T>) -> Vec<Entry> {
+        if runs.is_empty() {
+            return Vec::new();
+        }
         for entry in runs.iter().flatten() {
             self.applying = entry.id.index.0;
             if let Payload::Change(_) = &entry.payload {
@@ -245,6 +250,9 @@ impl Output {
             }
             note_applied(node, applied.max(restored));
         });
+        if has_returned_all && !raft.raft_log.node.has_ready() {
+            return LightReady::default();
+        }
         let is_holding = raft.held.ready.is_some();
         let next = raft.peek(|node| {
             let next = next(node)?;
@@ -266,9 +274,8 @@ impl Output {
         if next.must_sync || is_holding {
             return self.hold_writes(next, raft);
         }
+        next.messages.append(&mut next.messages_after_persist);
         let mut light = self.take_light(&mut next, raft);
-        let mut waited = convert::messages(&mut next.messages_after_persist);
-        light.messages.append(&mut waited);
         light.commit_index = next.hard_state.map(|state| state.commit_index.0);
         self.number.native = next.number;
         raft.raft_log.node.recycle(next);

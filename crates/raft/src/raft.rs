@@ -132,6 +132,7 @@ impl<T: Storage> Raft<T> {
     }
 
     /// Calls the `almadia` node, and then updates the public fields.
+    #[inline(always)]
     pub(crate) fn call<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
         let result = self.peek(call);
         let is_special =
@@ -144,18 +145,17 @@ impl<T: Storage> Raft<T> {
     }
 
     /// Like [`call`](Self::call), but does not update the public fields. Use it only for calls that do not change them.
+    #[inline(always)]
     pub(crate) fn peek<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
         let log = &mut self.raft_log;
         if self.tracker.get().is_some() {
-            self.tracker
-                .take()
-                .inspect(|it| it.report_probes(&mut log.node));
+            ProgressTracker::discard(&mut self.tracker, &mut log.node);
         }
         log.node.storage_mut().swap(&mut log.store);
         let result = call(&mut log.node);
         log.node.storage_mut().swap(&mut log.store);
         if let Some(halted) = log.node.halted() {
-            panic!("{halted}");
+            stop(halted);
         }
         result
     }
@@ -189,4 +189,9 @@ impl<T: Storage> Raft<T> {
         self.pending_conf_index = node.pending_change_index().map_or(0, |it| it.0);
         self.election_elapsed = node.timers().election_elapsed_ticks as usize;
     }
+}
+
+#[cold]
+fn stop(halted: &almadia::Halted) -> ! {
+    panic!("{halted}");
 }

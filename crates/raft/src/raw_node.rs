@@ -153,8 +153,7 @@ impl<T: Storage> RawNode<T> {
     ///
     /// Returns [`Error::ProposalDropped`] if no leader is known, or if the leader accepts no proposals now.
     pub fn propose(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<()> {
-        let payload = Payload::Data(data.into());
-        self.raft.propose(context.into(), payload)
+        self.raft.propose_data(context, data)
     }
 
     /// Proposes a membership change. When it is committed, pass it to [`apply_conf_change`](Self::apply_conf_change).

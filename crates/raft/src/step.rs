@@ -58,8 +58,7 @@ impl<T: Storage> Raft<T> {
         if [0, self.id].contains(&message.from) && self.step_own(message)? {
             return Ok(());
         }
-        let me = self.raft_log.node.id();
-        let message = convert::message_to_native(message, me)?;
+        let message = convert::message_to_native(message, self.raft_log.node.id())?;
         self.call(|node| node.step(message))
             .or_else(|error| self.refuse(error))
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::num::NonZeroU64;
+use std::sync::OnceLock;
 
 use almadia::quorum::VoteResult;
 use almadia::{LogIndex, Membership, NoLeader, NodeId, SnapshotStatus, Votes};
@@ -192,11 +193,14 @@ impl ProgressTracker {
         }
     }
 
-    /// Makes the `almadia` node probe the members for which the application has called [`Progress::become_probe`].
+    /// Drops a tracker. Makes the `almadia` node probe the members for which the application has called [`Progress::become_probe`].
     #[cold]
-    pub(crate) fn report_probes<T: Storage>(&self, node: &mut almadia::RawNode<Place<T>>) {
-        let probed = self
-            .progress
+    pub(crate) fn discard<T: Storage>(
+        tracker: &mut OnceLock<Self>,
+        node: &mut almadia::RawNode<Place<T>>,
+    ) {
+        let progress = tracker.take().map(|it| it.progress).unwrap_or_default();
+        let probed = progress
             .iter()
             .filter(|it| it.1.state == ProgressState::Probe);
         for id in probed.filter_map(|it| NodeId::new(*it.0)) {

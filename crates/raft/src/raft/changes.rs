@@ -80,6 +80,7 @@ impl<T: Storage> Raft<T> {
     /// If `is_advance` is true, the report comes from a call of `advance`. Such a call reports all received entries as applied,
     /// but the application may apply a membership change only after the call. So the first such report does not reject the
     /// change. The next report of any kind rejects it, if the application has still not applied it.
+    #[inline]
     pub(crate) fn is_news(&mut self, applied: u64, is_advance: bool) -> bool {
         self.skipped_change.take_if(|index| *index <= applied);
         if !self.changes.is_empty() {

@@ -49,6 +49,20 @@ fn size_bytes(payload: &Payload) -> u64 {
 }
 
 impl<T: Storage> Raft<T> {
+    /// Does the same as [`propose`](Self::propose) for a command, but is faster on a leader without a limit.
+    #[inline]
+    pub(crate) fn propose_data(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<()> {
+        if self.proposals.max_bytes != NO_LIMIT || self.raft_log.node.role() != RoleKind::Leader {
+            return self.propose(context.into(), Payload::Data(data.into()));
+        }
+        let appended = self.peek(|node| node.propose(context, data).is_ok());
+        if appended {
+            Ok(())
+        } else {
+            Err(Error::ProposalDropped)
+        }
+    }
+
     pub(crate) fn propose(&mut self, context: Bytes, payload: Payload) -> Result<()> {
         self.check_room(size_bytes(&payload))?;
         self.accept((context, payload))
