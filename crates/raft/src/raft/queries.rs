@@ -9,7 +9,7 @@ use crate::storage::Storage;
 use crate::tracker::ProgressTracker;
 
 impl<T: Storage> Raft<T> {
-    /// Returns the configured [`election_tick`](Config::election_tick), in ticks.
+    /// Returns the configured [`election_tick`](crate::Config::election_tick), in ticks.
     #[must_use]
     pub const fn election_timeout(&self) -> usize {
         self.election_tick
