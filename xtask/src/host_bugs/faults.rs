@@ -37,7 +37,7 @@ pub(super) const IN_PARTS: &[Fault] = &[
     ("unwanted", "a host is admitted that is not wanted", "parts/members.rs", "is_new && «self.is_wanted(name)» &&", Always),
     ("lost-voter", "a lost replica keeps its vote when it is replaced", "parts/members.rs", "let leaving = «self.voters_named(name).next()»", Use("None")),
     ("lost-members", "a member cannot be removed while another one is lost", "parts/members.rs", "are_there || «keeps_tolerance && keeps_majority»", Never),
-    ("removed-untold", "a removed replica never learns of its removal", "parts/group/membership.rs", "&& «was_member» &&", Never),
+    ("removed-untold", "a removed replica never learns of its removal", "parts/group/membership.rs", "is_gone = «was_member» &&", Never),
     ("slow-replacement", "a lost replica is never replaced", "parts/peers.rs", "«now - heard >= ticks»", Never),
     ("snapshot-log", "the old log stays when a snapshot replaces it", "parts/storage.rs", "«batch.begin_after(group, snapshot.last_included);»", Skip),
     ("vote-unwritten", "the vote is not written if there are entries", "parts/storage.rs", "Some(hard_state) = «hard_state» {", Use("hard_state.filter(|_| entries.is_empty())")),
