@@ -12,7 +12,7 @@ use almadia_harness::service::{
 };
 use almadia_host::{Command, StateMachine};
 
-const SEEDS: u64 = 30;
+const SEEDS: u64 = 50;
 
 #[test]
 fn services_keep_their_promises() {
