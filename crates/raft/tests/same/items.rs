@@ -3,7 +3,9 @@
 use super::raft::prelude::*;
 use super::raft::storage::MemStorage;
 use super::raft::{Error, GetEntriesContext, ProgressState, StorageError};
-use super::rows::{config, follower, message, name, settle, single_voter, start, write};
+use super::rows::{
+    config, count_committed, follower, message, name, settle, single_voter, start, write,
+};
 
 /// Returns the leader of three, whose first entry node 2 has stored.
 fn leader(config: &Config) -> RawNode<MemStorage> {
@@ -223,12 +225,7 @@ pub(crate) fn large_entries_come_though_nothing_is_reported() -> String {
     let mut committed = 0;
     for _ in 0..10 {
         node.propose(vec![], vec![0; 10 << 20]).unwrap();
-        while node.has_ready() {
-            let ready = node.ready();
-            write(&mut node, &ready);
-            committed += ready.committed_entries().len();
-            committed += node.advance_append(ready).committed_entries().len();
-        }
+        committed += count_committed(&mut node);
     }
     format!("{committed}")
 }

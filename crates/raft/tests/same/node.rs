@@ -10,6 +10,23 @@ use super::raft::prelude::*;
 use super::raft::storage::MemStorage;
 use crate::{Change, List, Mail, Member, Start, Style};
 
+/// Applies the membership change in an entry, and returns the new members. A command or an impossible change changes nothing.
+pub(super) fn apply_change<S: Storage>(node: &mut RawNode<S>, entry: &Entry) -> Option<ConfState> {
+    match entry.get_entry_type() {
+        EntryType::EntryNormal => None,
+        EntryType::EntryConfChange => {
+            let mut change = ConfChange::default();
+            change.merge_from_bytes(&entry.data).unwrap();
+            node.apply_conf_change(&change).ok()
+        }
+        EntryType::EntryConfChangeV2 => {
+            let mut change = ConfChangeV2::default();
+            change.merge_from_bytes(&entry.data).unwrap();
+            node.apply_conf_change(&change).ok()
+        }
+    }
+}
+
 /// Where a program keeps its log.
 trait Log: Storage + Clone + 'static {
     fn write(&self, ready: &Ready);
@@ -121,27 +138,11 @@ impl<L: Log> Node<L> {
     fn apply(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             self.list.applied = entry.index;
-            let members = match entry.get_entry_type() {
-                EntryType::EntryNormal => {
-                    if !entry.data.is_empty() {
-                        let text = String::from_utf8(entry.data.to_vec()).unwrap();
-                        self.list.texts.push(text);
-                    }
-                    continue;
-                }
-                EntryType::EntryConfChange => {
-                    let mut change = ConfChange::default();
-                    change.merge_from_bytes(&entry.data).unwrap();
-                    self.node.apply_conf_change(&change)
-                }
-                EntryType::EntryConfChangeV2 => {
-                    let mut change = ConfChangeV2::default();
-                    change.merge_from_bytes(&entry.data).unwrap();
-                    self.node.apply_conf_change(&change)
-                }
-            };
-            // An impossible change changes nothing.
-            if let Ok(members) = members {
+            if entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty() {
+                let text = String::from_utf8(entry.data.to_vec()).unwrap();
+                self.list.texts.push(text);
+            }
+            if let Some(members) = apply_change(&mut self.node, &entry) {
                 self.storage.set_members(members);
             }
         }

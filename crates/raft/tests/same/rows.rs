@@ -39,6 +39,18 @@ pub(super) fn follower(config: &Config) -> RawNode<MemStorage> {
     node
 }
 
+/// Handles all output without reporting anything as applied. Returns the number of committed entries.
+pub(super) fn count_committed(node: &mut RawNode<MemStorage>) -> usize {
+    let mut committed = 0;
+    while node.has_ready() {
+        let ready = node.ready();
+        write(node, &ready);
+        committed += ready.committed_entries().len();
+        committed += node.advance_append(ready).committed_entries().len();
+    }
+    committed
+}
+
 pub(super) fn entry(index: u64, term: u64) -> Entry {
     Entry {
         index,
@@ -277,14 +289,7 @@ pub(crate) fn committed_entries_come_though_nothing_is_reported() -> String {
     for _ in 0..3 {
         node.propose(vec![], b"a".to_vec()).unwrap();
     }
-    let mut committed = 0;
-    while node.has_ready() {
-        let ready = node.ready();
-        write(&mut node, &ready);
-        committed += ready.committed_entries().len();
-        committed += node.advance_append(ready).committed_entries().len();
-    }
-    format!("{committed}")
+    count_committed(&mut node).to_string()
 }
 
 /// The application does not apply the entry that ends a change in two steps.

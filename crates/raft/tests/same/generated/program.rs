@@ -7,6 +7,7 @@ use std::mem::take;
     reason = "prost needs it for nothing that is used here"
 )]
 use super::Codec as _;
+use super::node::apply_change;
 use super::raft::prelude::*;
 use super::raft::{Error, StateRole};
 use super::storage::{Disk, Log, Machine};
@@ -135,20 +136,7 @@ impl Program {
     }
 
     fn apply_change(&mut self, entry: &Entry) {
-        let members = match entry.get_entry_type() {
-            EntryType::EntryNormal => return,
-            EntryType::EntryConfChange => {
-                let mut change = ConfChange::default();
-                change.merge_from_bytes(&entry.data).unwrap();
-                self.node.apply_conf_change(&change)
-            }
-            EntryType::EntryConfChangeV2 => {
-                let mut change = ConfChangeV2::default();
-                change.merge_from_bytes(&entry.data).unwrap();
-                self.node.apply_conf_change(&change)
-            }
-        };
-        if let Ok(members) = members {
+        if let Some(members) = apply_change(&mut self.node, entry) {
             self.node.mut_store().machine.members = members;
         }
     }
