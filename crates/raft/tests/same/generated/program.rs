@@ -23,6 +23,7 @@ struct Program {
     to_apply: Vec<u64>,
     /// The highest index that any run has applied. Until it is reached again, the members can be wrong.
     reached: u64,
+    applied: Vec<(u64, u64)>,
     /// Entries for the thread that applies them.
     unapplied: Vec<Entry>,
     /// The last `Ready` that the thread of the disk has, the messages that wait for it, and the log that a crash would leave.
@@ -84,6 +85,7 @@ pub(crate) fn start(
         first,
         to_apply,
         reached: 0,
+        applied: Vec::new(),
         unapplied: Vec::new(),
         unpersisted: None,
     };
@@ -153,6 +155,7 @@ impl Program {
             if entry.get_entry_type() == EntryType::EntryNormal {
                 machine.commands.extend_from_slice(&entry.data);
             }
+            self.applied.push((entry.index, entry.term));
             self.reached = self.reached.max(entry.index);
             self.apply_change(&entry);
         }
@@ -369,6 +372,10 @@ impl Process for Program {
             bytes: message.write_to_bytes().unwrap(),
         };
         messages.into_iter().map(mail).collect()
+    }
+
+    fn take_applied(&mut self) -> Vec<(u64, u64)> {
+        take(&mut self.applied)
     }
 
     fn view(&self) -> View<'_> {

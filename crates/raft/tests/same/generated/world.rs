@@ -27,6 +27,8 @@ pub(crate) trait Process {
     fn restart(&mut self);
     /// Runs the run loop once, and returns its messages.
     fn work(&mut self) -> Vec<Mail>;
+    /// Returns the index and the term of each entry that was applied since the last call.
+    fn take_applied(&mut self) -> Vec<(u64, u64)>;
     fn view(&self) -> View<'_>;
     fn members(&self) -> Members;
 }
@@ -91,6 +93,8 @@ struct World {
     known: BTreeSet<u64>,
     /// The longest list of commands that any node has applied.
     history: Vec<u8>,
+    /// The term of the entry that was first applied at each index.
+    terms: BTreeMap<u64, u64>,
 }
 
 pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Failure> {
@@ -111,6 +115,7 @@ pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Fa
         pacemaker: 1,
         known: BTreeSet::new(),
         history: Vec::new(),
+        terms: BTreeMap::new(),
     };
     let result = catch_unwind(AssertUnwindSafe(|| {
         world.run(&mut Dice::new(seed ^ 1 << 63))
@@ -369,7 +374,14 @@ impl World {
     }
 
     fn check_history(&mut self) -> Result<(), String> {
-        for (id, node) in &self.nodes {
+        for (id, node) in &mut self.nodes {
+            for (index, term) in node.take_applied() {
+                if *self.terms.entry(index).or_insert(term) != term {
+                    return Err(format!(
+                        "node {id} has applied another entry at index {index}"
+                    ));
+                }
+            }
             let commands = node.view().commands;
             if commands.starts_with(&self.history) {
                 self.history = commands.to_vec();
