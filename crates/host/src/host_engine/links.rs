@@ -247,6 +247,16 @@ impl Links {
         }
     }
 
+    /// Makes sure that the next greeting from an address comes from the host that a new lookup finds there.
+    pub(super) fn distrust(&mut self, address: &str) {
+        self.connections.forget(address);
+        for (&link, role) in &self.roles {
+            if matches!(role, Role::Greeting(at) if at == address) {
+                self.connections.close(link);
+            }
+        }
+    }
+
     /// Asks all known hosts for their greetings: the listed ones, the peers, and those that have connected to this one.
     pub(super) fn greet(&mut self) {
         let mut addresses = self.greeting.listed.clone();
@@ -292,7 +302,7 @@ impl Links {
         if !lane.has(Features::SUPERVISION) {
             if let Frame::Alive(life) = &mut frame {
                 life.is_unfit = false;
-            } else if matches!(frame, Frame::Unfit(_)) {
+            } else if matches!(frame, Frame::Unfit(_) | Frame::Needed(..)) {
                 return;
             }
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use almadia::{Entry, NodeId, Payload};
+use almadia::{Entry, LogIndex, NodeId, Payload};
 
 use super::directory::HostDirectory;
 use super::host::Engine;
@@ -223,8 +223,8 @@ fn join(directory: &mut HostDirectory, plan: Plan, batch: Batch) -> Result<(), O
     Ok(directory.store(batch)?)
 }
 
-/// Makes the directory belong to a new cluster that begins with the state of `replica`. Marks all other groups, so that each of
-/// them is recovered when it is opened.
+/// Makes the directory belong to a new cluster that begins with the state of `replica`. Marks all other groups with data, so that
+/// each of them is recovered when it is opened.
 pub(super) fn begin_cluster<M: Machine>(
     directory: &mut HostDirectory,
     replica: &mut Replica<M>,
@@ -243,6 +243,11 @@ pub(super) fn begin_cluster<M: Machine>(
         .into_iter()
         .filter(|&it| it > FIRST_GROUP)
     {
+        if directory.log.group(group).last_index() == LogIndex::ZERO {
+            // The new cluster does not have this group, so this host must not list it.
+            batch.remove(group);
+            continue;
+        }
         write_to_recover(&mut batch, group, true);
         // The new cluster has other first voters.
         write_first_voters(&mut batch, group, &[]);

@@ -35,6 +35,7 @@ const CANDIDATE: u8 = 4;
 const ALIVE: u8 = 5;
 const PING: u8 = 6;
 const UNFIT: u8 = 7;
+const NEEDED: u8 = 8;
 
 /// The additions to the first release of the protocol that a host knows, as bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,6 +142,8 @@ pub(super) enum Frame {
     Ping,
     /// The replica of the sender must not become the leader of the group.
     Unfit(GroupId),
+    /// The group still needs the vote of the receiver, which the first group has removed. Contains the first voters of the group.
+    Needed(GroupId, Bytes),
 }
 
 /// The information in a keepalive message.
@@ -236,6 +239,11 @@ impl Frame {
                 out.put_u8(UNFIT);
                 out.put_u64_le(group.0);
             }
+            Self::Needed(group, voters) => {
+                out.put_u8(NEEDED);
+                out.put_u64_le(group.0);
+                out.put_slice(voters);
+            }
         });
     }
 
@@ -262,6 +270,7 @@ impl Frame {
             REMOVED if content.is_empty() => Ok(Self::Removed(group)),
             PING if content.is_empty() => Ok(Self::Ping),
             UNFIT if content.is_empty() => Ok(Self::Unfit(group)),
+            NEEDED if !content.is_empty() => Ok(Self::Needed(group, content)),
             CANDIDATE => {
                 let candidate = serde_json::from_slice(&content);
                 let (replica, member) = candidate.map_err(|_| Malformed)?;
@@ -283,7 +292,10 @@ impl Frame {
     pub(super) const fn needs_supervision(&self) -> bool {
         matches!(
             self,
-            Self::Ping | Self::Unfit(_) | Self::Alive(Life { is_unfit: true, .. })
+            Self::Ping
+                | Self::Unfit(_)
+                | Self::Needed(..)
+                | Self::Alive(Life { is_unfit: true, .. })
         )
     }
 
@@ -309,7 +321,7 @@ mod tests {
 
     use super::*;
 
-    fn frames() -> [Frame; 8] {
+    fn frames() -> [Frame; 9] {
         let message = Message {
             from: NodeId::new(7).unwrap(),
             to: NodeId::new(1 << 52).unwrap(),
@@ -334,6 +346,7 @@ mod tests {
             }),
             Frame::Ping,
             Frame::Unfit(GroupId(4)),
+            Frame::Needed(GroupId(5), Bytes::from_static(&[7; 16])),
         ]
     }
 

@@ -245,6 +245,11 @@ impl Formation {
         }
     }
 
+    /// Returns the addresses that have to answer again before this host plans a cluster.
+    pub(crate) const fn doubtful(&self) -> &BTreeSet<String> {
+        &self.doubtful
+    }
+
     /// Returns the next step of this host, based on the latest greetings.
     pub fn decide(&mut self) -> Next {
         if self.greeting.identity.has_started {

@@ -143,6 +143,25 @@ fn groups_survive_a_recovery_and_a_restored_backup() {
     assert!(matches!(restore(), Err(OpenError::GroupInUse(2))));
 }
 
+/// Changes of the members wait for all listed groups.
+#[test]
+fn a_recovery_drops_a_group_without_entries() {
+    let (sockets, addresses) = sockets(3);
+    let directories = [(); 3].map(|()| TempDir::new().unwrap());
+    let hosts = [0, 1, 2].map(|at| open(directories[at].path(), &sockets[at], &addresses));
+    let group = hosts[2].group_blocking(2, Counter::default()).unwrap();
+    hosts[2].write_blocking("x").unwrap();
+    drop((hosts, group));
+
+    let host = || builder(directories[2].path(), &sockets[2], &addresses);
+    let groups = host().recover(&addresses[..2], Counter::default()).unwrap();
+    assert_eq!((groups[1].id, groups[1].last_entry), (2, 0));
+    let survivor = host().open(Counter::default()).unwrap();
+    assert_eq!(survivor.groups(), [0; 0]);
+    let group = survivor.group_blocking(2, Counter::default()).unwrap();
+    assert_eq!(group.write_blocking("x"), Ok(1));
+}
+
 /// Two hosts of five are left. Each of them has a write that the other one lacks.
 #[test]
 fn a_recovery_takes_the_latest_log_of_each_group() {

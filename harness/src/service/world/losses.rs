@@ -39,7 +39,7 @@ impl<const DISK: bool> World<'_, DISK> {
             && self.is_whole();
         let Some(at) = self
             .any_member()
-            .filter(|_| is_whole && self.members.len() > 2)
+            .filter(|_| is_whole && self.members.len() > 2 && self.has_copies())
         else {
             return;
         };

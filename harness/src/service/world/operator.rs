@@ -224,6 +224,18 @@ impl<const DISK: bool> World<'_, DISK> {
                 .is_some_and(|it| self.are_members_complete(&it))
     }
 
+    /// Returns whether a majority has the first state of each derived group. Until then, the group depends on its founders.
+    pub(super) fn has_copies(&self) -> bool {
+        let mut derived = self.groups.iter().filter(|it| it.1.founders.is_some());
+        derived.all(|(&group, _)| {
+            let has_state = |&&at: &&usize| {
+                self.handle(at, group)
+                    .is_some_and(|it| it.status().last_entry > 0)
+            };
+            self.members.iter().filter(has_state).count() > self.members.len() / 2
+        })
+    }
+
     /// Begins a random task.
     pub(super) fn operate(&mut self) {
         let (Some(at), group) = (self.any_member(), self.any_group()) else {
@@ -345,7 +357,7 @@ impl<const DISK: bool> World<'_, DISK> {
         // Often a member is removed because it is lost.
         let is_lost = self.members.len() > 2 && self.dice.chance(300);
         self.begin_change(add, remove);
-        if let Some(at) = remove.filter(|_| is_lost) {
+        if let Some(at) = remove.filter(|_| is_lost && self.has_copies()) {
             self.retire(at);
         }
     }

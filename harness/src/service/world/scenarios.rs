@@ -54,3 +54,61 @@ impl<const DISK: bool> World<'_, DISK> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::operator::Presence;
+    use super::*;
+    use crate::service::CHAIN;
+
+    /// The removed member no longer learns that the creation of the group is committed, but the group needs its vote.
+    #[test]
+    fn a_removed_member_opens_a_group_that_it_has_forgotten() {
+        let has_forgotten = |&seed: &u64| {
+            let mut world = World::<false>::new(seed, 2, CHAIN);
+            let leaving = 1 - world.calm();
+            // The creation and the removal should be on their way at the same time.
+            world.network.latency = SECOND / 5;
+            world.begin_change(None, Some(leaving));
+            world.pass(seed * SECOND / 25);
+            world.create_group();
+            let group = *world.groups.keys().last().unwrap();
+            world.set_presence(leaving, group, Presence::Closed(Time::MAX));
+            world.is_patient = true;
+            world.pass(3 * SECOND);
+            if world.change.is_none() {
+                // The group was created after the removal.
+                return false;
+            }
+            world.crash(leaving);
+            world.network.cut_until = [[world.now + SECOND; MACHINES]; MACHINES];
+            world.start(leaving);
+            world.pass(SECOND / 2);
+            let knows = |at: usize| Some(world.handle(at, FIRST)?.groups().contains(&group));
+            let has_forgotten = knows(leaving) == Some(false);
+            world.heal();
+            has_forgotten
+        };
+        assert!((0..30).filter(has_forgotten).count() > 0);
+    }
+
+    /// The third host still has the old socket address behind the name of the second one, and reaches the first host there.
+    #[test]
+    fn a_cluster_does_not_form_without_a_host_whose_address_another_one_has_taken() {
+        for seed in 0..20 {
+            let mut world = World::<false>::new(seed, 4, CHAIN);
+            world.climate.has_names = true;
+            world.machines[3].starts_at = Some(2 * SECOND);
+            world.pass(SECOND);
+            (0..2).for_each(|at| world.end_process(at, false));
+            world.machines[1].starts_at = Some(6 * SECOND);
+            let [first, second, ..] = &mut world.machines[..] else {
+                unreachable!("there are five machines");
+            };
+            std::mem::swap(&mut first.socket, &mut second.socket);
+            world.start(0);
+            world.pass(5 * SECOND);
+            world.heal();
+        }
+    }
+}

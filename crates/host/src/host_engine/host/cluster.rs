@@ -125,7 +125,11 @@ impl Engine {
 
     pub(super) fn greeted(&mut self, address: String, greeting: Greeting) {
         if let Some(formation) = &mut self.cluster.formation {
+            let earlier = formation.doubtful().clone();
             formation.greeted(&address, greeting);
+            for address in formation.doubtful().difference(&earlier) {
+                self.links.distrust(address);
+            }
             return self.form();
         }
         let plan = greeting
@@ -211,6 +215,8 @@ impl Engine {
     /// Processes the request of a replica to become a member. Passes it to the leader of each group, because only the leader can
     /// decide.
     pub(super) fn asked(&mut self, replica: ReplicaId, member: &Member) {
+        // This comes first, because the news of its removal ends the attempts of the replica to open groups.
+        self.report_needed(replica);
         let leaders: Vec<_> = self
             .groups
             .iter()

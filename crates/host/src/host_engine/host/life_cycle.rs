@@ -13,6 +13,7 @@ mod attempts;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use almadia::NodeId;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
@@ -28,8 +29,10 @@ use crate::host_engine::opening::Beginning;
 use crate::host_engine::settings::FIRST_GROUP;
 use crate::host_engine::shared::{AnyReplica, GroupLists};
 use crate::host_engine::storage::Written;
-use crate::host_engine::wire::Features;
+use crate::host_engine::wire::{Features, Frame};
 use crate::log::GroupId;
+use crate::parts::formation::ReplicaId;
+use crate::parts::storage::read_first_voters;
 use crate::problem::Problem;
 use crate::status::{State, Status};
 
@@ -64,6 +67,8 @@ pub(super) struct LifeCycle {
     closing: BTreeMap<GroupId, (u64, Vec<Caller>)>,
     ended: BTreeMap<GroupId, Ended>,
     lists: GroupLists,
+    /// The first voters of groups that need this host after its removal.
+    needed: BTreeMap<GroupId, Bytes>,
     /// The deleted groups whose data may still be in the directory, and the callers that wait for its removal.
     removing: BTreeMap<GroupId, Vec<Caller>>,
     /// The deleted groups that have left the log, and whose snapshots have to be removed.
@@ -257,6 +262,40 @@ impl Engine {
                 false => self.life_cycle.with_snapshots.push(id),
             }
         }
+    }
+
+    /// Names the groups that have no leader and still contain a removed replica. That replica no longer receives the log of the first
+    /// group, so it may not know that they exist.
+    pub(super) fn report_needed(&mut self, replica: ReplicaId) {
+        let is_removed = |id: &NodeId| {
+            self.cluster.members.known.contains_key(&replica) && !self.member_ids().contains(id)
+        };
+        let Some(to) = NodeId::new(replica.0).filter(is_removed) else {
+            return;
+        };
+        for (&id, hosted) in &self.groups {
+            let node = hosted.group.node();
+            let is_needed = node.leader().is_none() && node.membership().contains(to);
+            if let Some(voters) = is_needed
+                .then(|| read_first_voters(&self.log.other(id)))
+                .flatten()
+            {
+                self.links.send(to, Frame::Needed(id, voters));
+            }
+        }
+    }
+
+    pub(super) fn learn_needed(&mut self, id: GroupId, voters: Bytes) {
+        if id > FIRST_GROUP && !self.life_cycle.is_deleted(id) {
+            self.life_cycle.needed.insert(id, voters);
+            self.published.groups.lock().insert(id.0);
+        }
+    }
+
+    /// Returns the first voters of a group without a request to the first group, if this host knows them.
+    pub(super) fn known_first_voters(&self, id: GroupId) -> Option<Bytes> {
+        let reported = || self.life_cycle.needed.get(&id).cloned();
+        self.first_replica.first_voters(id).or_else(reported)
     }
 
     pub(super) fn answer_when_removed(&mut self, id: GroupId, caller: Caller) {

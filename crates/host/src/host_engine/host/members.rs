@@ -105,7 +105,7 @@ impl Engine {
             {
                 if let OwnRequest::Create(group) = request {
                     // A group may still need a removed host, to remove it too.
-                    self.created(group, self.first_replica.first_voters(group));
+                    self.created(group, self.known_first_voters(group));
                 }
             }
             return;

@@ -51,6 +51,7 @@ impl Engine {
                 // The group has dropped its requests. The next frame can already add this replica again.
                 self.send_own_requests();
             }
+            Frame::Needed(id, voters) => self.learn_needed(id, voters),
             Frame::Unfit(id) => {
                 if let Some(hosted) = self.groups.get_mut(&id) {
                     hosted.group.note_unfit(from);

@@ -149,6 +149,11 @@ impl Connections {
         }
     }
 
+    /// Forgets the socket addresses behind an address.
+    pub(super) fn forget(&mut self, address: &str) {
+        self.names.forget(address);
+    }
+
     /// Connects a link to its current address, if its socket addresses are known.
     fn connect(&mut self, link: Link) {
         let Some(connection) = self.all.get_mut(&link) else {

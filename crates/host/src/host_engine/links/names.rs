@@ -47,6 +47,13 @@ impl Names {
         begins
     }
 
+    /// Forgets the result of the last lookup.
+    pub(super) fn forget(&mut self, address: &str) {
+        if let Some(name) = self.0.get_mut(address) {
+            name.sockets.clear();
+        }
+    }
+
     /// Records the end of a lookup. `sockets` is empty if the lookup has failed.
     pub(super) fn resolved(&mut self, address: &str, sockets: &[SocketAddr], now: Duration) {
         let name = self.0.entry(address.to_owned()).or_default();
