@@ -186,7 +186,9 @@ pub(crate) fn snapshot_to_native(mut snapshot: Snapshot) -> almadia::Snapshot {
 #[inline]
 pub(crate) fn message_to_native(message: &mut Message, to: NodeId) -> Result<almadia::Message> {
     message.to = to.get();
-    let from = NodeId::new(message.from).ok_or(Error::StepPeerNotFound)?;
+    let Some(from) = NodeId::new(message.from) else {
+        return Err(Error::StepPeerNotFound);
+    };
     let commit = LogIndex(message.commit);
     let body = match message.get_msg_type() {
         MessageType::MsgAppend => {

@@ -15,7 +15,7 @@ use crate::eraftpb::Entry;
 use crate::held::{add_writes, next, prepend};
 use crate::raft::{Raft, SoftState};
 use crate::read_only::ReadState;
-use crate::ready::{LightReady, Ready};
+use crate::ready::{LightReady, RareSnapshot, Ready};
 use crate::storage::Storage;
 use crate::util::NO_LIMIT;
 
@@ -119,20 +119,23 @@ impl Output {
         if self.vote.is_some() {
             prepend(&mut persisted_messages, &mut light.messages);
         }
-        let snapshot = next.snapshot.as_deref().cloned();
-        let ready = Ready {
+        let next = self.returned.insert(next);
+        let snapshot = match next.snapshot.as_deref() {
+            Some(it) => RareSnapshot::Received(Box::new(convert::snapshot(it.clone()))),
+            None => RareSnapshot::default(),
+        };
+        let entries = convert::entries(&next.entries);
+        Ready {
             number: self.number,
             ss,
             hs: next.hard_state.map(convert::hard_state),
             read_states: take(&mut raft.read_states),
-            entries: convert::entries(&next.entries),
-            snapshot: snapshot.map(convert::snapshot).unwrap_or_default(),
+            entries,
+            snapshot,
             persisted_messages,
             light,
             must_sync: next.must_sync,
-        };
-        self.returned = Some(next);
-        ready
+        }
     }
 
     /// Returns the held output together with all later output, so that the application is never one `Ready` behind.

@@ -1,5 +1,7 @@
 //! The work that the application has to do for a node.
 
+use std::sync::LazyLock;
+
 use crate::eraftpb::{Entry, HardState, Message, Snapshot};
 use crate::output::Number;
 use crate::raft::SoftState;
@@ -15,10 +17,25 @@ pub struct Ready {
     pub(crate) hs: Option<HardState>,
     pub(crate) read_states: Vec<ReadState>,
     pub(crate) entries: Vec<Entry>,
-    pub(crate) snapshot: Snapshot,
+    pub(crate) snapshot: RareSnapshot,
     pub(crate) persisted_messages: Vec<Message>,
     pub(crate) light: LightReady,
     pub(crate) must_sync: bool,
+}
+
+/// The snapshot of a [`Ready`]. It is nearly always empty, and then costs no time to create, move and drop.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum RareSnapshot {
+    Empty(&'static Snapshot),
+    Received(Box<Snapshot>),
+}
+
+impl Default for RareSnapshot {
+    #[inline]
+    fn default() -> Self {
+        static EMPTY: LazyLock<Snapshot> = LazyLock::new(Snapshot::default);
+        Self::Empty(&EMPTY)
+    }
 }
 
 impl Ready {
@@ -70,7 +87,10 @@ impl Ready {
     /// returns an empty one.
     #[must_use]
     pub const fn snapshot(&self) -> &Snapshot {
-        &self.snapshot
+        match &self.snapshot {
+            RareSnapshot::Empty(empty) => empty,
+            RareSnapshot::Received(snapshot) => snapshot,
+        }
     }
 
     /// Returns the committed entries, which the application has to apply.

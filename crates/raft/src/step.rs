@@ -59,8 +59,9 @@ impl<T: Storage> Raft<T> {
             return Ok(());
         }
         let message = convert::message_to_native(message, self.raft_log.node.id())?;
-        self.call(|node| node.step(message))
-            .or_else(|error| self.refuse(error))
+        // The error is large, so even a success would be slow to move.
+        let error = self.call(|node| node.step(message).err().map(Box::new));
+        error.map_or(Ok(()), |error| self.refuse(*error))
     }
 
     /// Processes a message that the application has created in place of a call. Returns false for other kinds of messages.
@@ -117,6 +118,7 @@ impl<T: Storage> Raft<T> {
         }
     }
 
+    #[cold]
     fn refuse(&mut self, error: StepError) -> Result<()> {
         let is_response = |kind| {
             use MessageKind::{
