@@ -8,7 +8,7 @@
 //! Each run checks that reads and writes are linearizable, that each write is applied once, and that everything heals when the
 //! faults end.
 //!
-//! Use [`simulate`] to test your own state machine:
+//! Use [`simulate_service`] and [`simulate_upgrade`] to test a `Service`, and [`simulate`] to test a `StateMachine`:
 //!
 //! ```
 //! use std::io::{self, Read};
@@ -46,9 +46,11 @@ mod chain;
 mod disk;
 mod formation;
 mod history;
+mod ledger;
 mod network;
 mod observed;
 mod totals;
+mod typed;
 mod world;
 
 use std::ops::Range;
@@ -57,9 +59,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use almadia_host::{DiskStateMachine, OnDisk, StateMachine};
 
 use self::chain::{Chain, Disks};
+use self::ledger::{Declared, First, Ledger, Undeclared};
 use self::observed::Subject;
 pub use self::totals::Totals;
-use self::world::{Service, World};
+use self::typed::{Program, run_programs};
+pub use self::typed::{simulate_service, simulate_upgrade};
+use self::world::{Course, Service, World};
 use crate::Dice;
 
 /// Tests a state machine on simulated hosts, with one random run for each seed.
@@ -119,27 +124,34 @@ fn run_all<const DISK: bool>(seeds: Range<u64>, open: Open<'_>, command: NewComm
         let service = Service {
             new: &|disk| open(seed << 32 | disk),
             command,
+            ..CHAIN
         };
         let repetition = format!("pass the seeds {seed}..{}", seed + 1);
-        totals.add(run::<DISK>(seed, service, &repetition, None));
+        totals.add(run::<DISK>(seed, service, &repetition, Course::Random));
     }
     totals
 }
 
-/// Makes a random run, or the run for the promise with this number. If it fails, adds its events and the way to repeat it to the message.
+/// Makes a run. If it fails, adds its events and the way to repeat it to the message.
 fn run<const DISK: bool>(
     seed: u64,
     service: Service<'_>,
     repetition: &str,
-    promise: Option<usize>,
+    course: Course,
 ) -> Totals {
     // Small clusters change their members in other ways. For example, a single member cannot leave before another member has a
     // vote.
     let members = [3, 3, 1, 3, 5, 3, 2, 3, 4][(seed % 9) as usize];
+    let members = if matches!(course, Course::OfServices(_)) {
+        3
+    } else {
+        members
+    };
     let mut world = World::<DISK>::new(seed, members, service);
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| match promise {
-        Some(number) => world.check_promise(number),
-        None => world.run(),
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| match course {
+        Course::Promise(number) => world.check_promise(number),
+        Course::OfServices(number) => world.check_promise_of_services(number),
+        Course::Random => world.run(),
     })) {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let message = text
@@ -164,29 +176,69 @@ fn run<const DISK: bool>(
 #[must_use]
 pub fn check_engine(seed: u64) -> Totals {
     formation::check(seed);
-    let command = &|dice: &mut Dice| dice.below(u64::MAX).to_le_bytes().to_vec();
     let repetition = &format!("run `almadia-harness host --seeds 1 --from {seed}`");
-    let promise = (seed % 5 == 3).then_some((seed / 5) as usize);
-    if seed % 4 == 1 {
+    let course = if seed % 5 == 3 {
+        Course::Promise((seed / 5) as usize)
+    } else {
+        Course::Random
+    };
+    run_chain(seed, (seed % 4 == 1, false), repetition, course)
+}
+
+fn run_chain(
+    seed: u64,
+    (has_disk, is_compared): (bool, bool),
+    repetition: &str,
+    course: Course,
+) -> Totals {
+    let command = &|dice: &mut Dice| dice.below(u64::MAX).to_le_bytes().to_vec();
+    let service = Service {
+        command,
+        is_compared,
+        ..CHAIN
+    };
+    if has_disk {
         let disks = Disks::default();
         let new = &|disk| -> Box<dyn Subject> { Box::new(OnDisk(disks.open(disk))) };
-        return run::<true>(seed, Service { new, command }, repetition, promise);
+        return run::<true>(seed, Service { new, ..service }, repetition, course);
     }
-    run::<false>(
-        seed,
-        Service {
-            new: CHAIN.new,
-            command,
-        },
-        repetition,
-        promise,
-    )
+    run::<false>(seed, service, repetition, course)
+}
+
+/// Tests the services of `almadia-host` itself: versions, time, timers, keys, and the comparison of replicas.
+///
+/// The seed selects a service, its upgrade with or without a declared version, a state machine whose replicas are compared, or a fixed
+/// course. Only fixed courses make a replica diverge. In all other runs, an alarm is a failure.
+///
+/// # Panics
+///
+/// Panics if a check fails. The message contains the events of the run, and the command that repeats it.
+#[must_use]
+pub fn check_services(seed: u64) -> Totals {
+    let repetition = &format!("run `almadia-harness host --services --seeds 1 --from {seed}`");
+    let first: &dyn Program = &(Ledger::<First>::default, Ledger::<First>::command);
+    let declared: &dyn Program = &(Ledger::<Declared>::default, Ledger::<Declared>::command);
+    let undeclared: &dyn Program = &(Ledger::<Undeclared>::default, Ledger::<Undeclared>::command);
+    let number = (seed / 10) as usize;
+    let (programs, course) = match seed % 10 {
+        0..4 => ((None, declared), Course::Random),
+        4 | 5 => ((Some(first), declared), Course::Random),
+        6 | 7 => ((Some(first), undeclared), Course::Random),
+        8 => return run_chain(seed, (number % 2 == 1, true), repetition, Course::Random),
+        _ => (
+            ((number % 7 == 6).then_some(first), declared),
+            Course::OfServices(number % 7),
+        ),
+    };
+    run_programs(seed, programs, repetition, course)
 }
 
 /// A simple state machine with empty commands.
 const CHAIN: Service<'static> = Service {
     new: &|_| Box::new(Chain::default()),
     command: &|_| Vec::new(),
+    programs: None,
+    is_compared: false,
 };
 
 /// Starts a cluster, and makes the disk of its leader hang. Returns the number of ticks until another host becomes the

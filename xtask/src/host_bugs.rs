@@ -4,6 +4,7 @@
 
 mod faults;
 mod plant;
+mod services;
 
 use std::error::Error;
 use std::fs;
@@ -11,6 +12,7 @@ use std::path::Path;
 use std::process::Command;
 
 use self::faults::{IN_ENGINE, IN_PARTS};
+use self::services::IN_SERVICES;
 use crate::hunt::{RUNS, SWITCH, run_for};
 use crate::tree;
 
@@ -55,14 +57,17 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
         return Err("the workspace with the faults does not build".into());
     }
     let program = folder.join("build/release/almadia-harness");
-    if let Some(failure) = hunt("none", &program, CONTROL_SEEDS)? {
-        return Err(format!("a run fails without any fault: {failure}").into());
+    for id in ["none", "service-none"] {
+        if let Some(failure) = hunt(id, &program, CONTROL_SEEDS)? {
+            return Err(format!("a run fails without any fault: {failure}").into());
+        }
     }
     println!("| fault | what it does | after how many seeds, and what |\n|---|---|---|");
     let (mut found, mut all, mut in_engine) = (0, 0, 0);
     for (id, what, file, ..) in IN_PARTS
         .iter()
         .chain(IN_ENGINE)
+        .chain(IN_SERVICES)
         .filter(|(id, ..)| id.contains(only))
     {
         if only.is_empty() && MISSED.contains(id) {
@@ -88,16 +93,15 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
 
 fn put_all_in(tree: &Path) -> Outcome<()> {
     plant::put_in(
-        IN_PARTS.iter().chain(IN_ENGINE),
+        IN_PARTS.iter().chain(IN_ENGINE).chain(IN_SERVICES),
         &tree.join("crates/host/src"),
     )
 }
 
 fn hunt(id: &str, program: &Path, seeds: &str) -> Outcome<Option<String>> {
-    let (arguments, said) = (
-        ["host", "--quick", "--seeds", seeds],
-        program.with_extension("txt"),
-    );
+    let mut arguments = vec!["host", "--quick", "--seeds", seeds];
+    arguments.extend(id.starts_with("service-").then_some("--services"));
+    let said = program.with_extension("txt");
     let Some((text, seconds)) = run_for(id, program, &arguments, RUNS, &said)? else {
         return Ok(None);
     };

@@ -13,6 +13,9 @@ use crate::parts::replica::ReplicaError;
 /// The maximum size of a command that [`Replicated::write`](crate::Replicated::write) accepts, in bytes.
 pub const MAX_WRITE_BYTES: usize = 16 << 20;
 
+/// The maximum size of the key of a call, in bytes.
+pub(crate) const MAX_KEY_BYTES: usize = 1024;
+
 /// The error message of a host that stops because its directory is an old copy.
 pub(crate) const OUTDATED: &str = "this directory is an old copy, and lacks data that the other hosts rely on. Start the \
     host with an empty directory";
@@ -138,6 +141,11 @@ pub enum OpenError {
     /// The cluster has deleted the group with this id.
     #[error("group {0} was deleted, and its id cannot be used again. Use another id")]
     GroupDeleted(u64),
+    /// A [`Config`](crate::Config) contains only some of the three files for TLS.
+    #[error(
+        "the TLS settings are incomplete. Set `tls_certificate`, `tls_key` and `tls_authority`"
+    )]
+    IncompleteTls,
 }
 
 /// Why a write has no result.
@@ -191,6 +199,24 @@ pub enum WriteError {
         "not applied: not all members run a release that knows this request. Upgrade them, and try again"
     )]
     NeedsUpgrade,
+    /// The replica on this host is [paused](crate::State::Paused).
+    #[error("not applied: this replica is paused, and its status shows why. Use another host")]
+    Paused,
+    /// The replica on this host was [paused](crate::State::Paused) before it had the result.
+    #[error(
+        "the command may have been applied: this replica was paused before it had the result. Use another host"
+    )]
+    HasPaused,
+    /// The [time limit](crate::Replicated::with_timeout) of the call has passed.
+    #[error(
+        "the command may have been applied: the time limit has passed. `status` shows what the call waits for"
+    )]
+    TimedOut,
+    /// [`Replicated::verify`](crate::Replicated::verify) was called for a group whose replicas are not compared.
+    #[error(
+        "not applied: this host does not compare the replicas of this group. Set `on_divergence` on all hosts"
+    )]
+    NotCompared,
 }
 
 impl WriteError {
@@ -205,34 +231,97 @@ impl WriteError {
             | Self::Cancelled
             | Self::NoSuchGroup
             | Self::NeedsUpgrade
+            | Self::Paused
+            | Self::NotCompared
             | Self::DiskFull => false,
-            Self::DiskHasFilled | Self::Stopped | Self::ResultLost => true,
+            Self::DiskHasFilled
+            | Self::Stopped
+            | Self::ResultLost
+            | Self::HasPaused
+            | Self::TimedOut => true,
         }
     }
 }
 
-/// A read has no result, because this host has stopped, was removed from its cluster, or cannot store the latest writes.
+/// Why a call of a [`Service`](crate::Service) has no reply.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum CallError {
+    /// The host could not write the command, or has not received its result.
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    /// The command cannot be encoded, or does not come back completely when it is decoded.
+    #[error("not applied: the command cannot be encoded and decoded again: {0}")]
+    Command(String),
+    /// The key is empty, or has more than 1,024 bytes.
+    #[error("not applied: the key must have 1 to {MAX_KEY_BYTES} bytes")]
+    Key,
+    /// The command [needs](crate::Service::needs_version) this version, but the group has a lower one.
+    #[error("not applied: the command needs version {0}. Upgrade all members, and try again")]
+    NeedsVersion(u32),
+    /// The command was applied, but its reply cannot be encoded or decoded, or was not kept for its key.
+    #[error("the command was applied, but there is no reply: {0}")]
+    Reply(String),
+}
+
+impl CallError {
+    /// Returns whether the command may have been applied, or may still be applied later.
+    #[must_use]
+    pub const fn may_be_applied(&self) -> bool {
+        match self {
+            Self::Write(error) => error.may_be_applied(),
+            Self::Command(_) | Self::Key | Self::NeedsVersion(_) => false,
+            Self::Reply(_) => true,
+        }
+    }
+}
+
+/// A read has no result, because this host has stopped, was removed from its cluster, or lacks the latest writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
-#[error("{}", if *.is_disk_full {
-    "this host lacks the latest writes, because its disk is full. Free some space, or read on another host"
-} else {
-    "this host has stopped, or was removed from its cluster"
-})]
+#[error("{cause}")]
 pub struct ReadError {
-    is_disk_full: bool,
+    cause: Cause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+enum Cause {
+    #[error("this host has stopped, or was removed from its cluster")]
+    Stopped,
+    #[error(
+        "this host lacks the latest writes, because its disk is full. Free some space, or read on another host"
+    )]
+    DiskFull,
+    #[error("this replica is paused, and its status shows why. Read on another host")]
+    Paused,
+    #[error("the time limit has passed")]
+    TimedOut,
 }
 
 impl ReadError {
     pub(crate) const STOPPED: Self = Self {
-        is_disk_full: false,
+        cause: Cause::Stopped,
     };
-    pub(crate) const DISK_FULL: Self = Self { is_disk_full: true };
+    pub(crate) const DISK_FULL: Self = Self {
+        cause: Cause::DiskFull,
+    };
+    pub(crate) const PAUSED: Self = Self {
+        cause: Cause::Paused,
+    };
+    pub(crate) const TIMED_OUT: Self = Self {
+        cause: Cause::TimedOut,
+    };
 
     /// Returns whether the read has failed because the disk of this host is full. Reads work again when it has free space.
     #[must_use]
     pub const fn is_disk_full(&self) -> bool {
-        self.is_disk_full
+        matches!(self.cause, Cause::DiskFull)
+    }
+
+    /// Returns whether the [time limit](crate::Replicated::with_timeout) of the call has passed.
+    #[must_use]
+    pub const fn is_timed_out(&self) -> bool {
+        matches!(self.cause, Cause::TimedOut)
     }
 }
 

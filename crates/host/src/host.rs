@@ -1,15 +1,19 @@
 //! The handles: what users call.
 //!
 //! `builder` collects the settings, and starts the engine and its runtime. `founding` and `recovery` add the other ways to start.
-//! `replicated`, `members` and `groups` pass calls to the engine, and wait for their results. They decide nothing.
+//! `replicated`, `service`, `waiting`, `members` and `groups` pass calls to the engine, and wait for their results.
+//! They decide nothing.
 
 mod backup;
 mod builder;
+mod config;
 mod founding;
 mod groups;
 mod members;
 mod recovery;
 mod replicated;
+mod service;
+mod waiting;
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,8 +23,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
 pub use self::builder::HostBuilder;
+pub use self::config::Config;
 pub use self::founding::FirstMember;
 pub use self::replicated::Replicated;
+pub use self::service::ServiceHandle;
 use crate::host_engine::{Address, Call, Event, Published, Request};
 
 /// A running host. It keeps a replica of each group in its directory, and runs the Raft nodes of these replicas.

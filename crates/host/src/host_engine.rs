@@ -17,6 +17,7 @@
 
 mod apply;
 mod callers;
+mod checks;
 mod clock;
 mod directory;
 mod event;
@@ -48,12 +49,14 @@ pub use self::net::{ConnectionId, NetEffect, NetEvent};
 pub use self::opening::Backup;
 pub(crate) use self::opening::Beginning;
 pub use self::recovery::{RecoveredGroup, recover};
-pub use self::settings::Settings;
+pub use self::settings::{Divergence, Settings, WallClock};
 pub(crate) use self::shared::AnyReplica;
 pub use self::shared::SharedReplica;
 pub(crate) use self::start::find_cluster;
 pub use self::start::{Started, found, open, restore};
 pub use self::wire::Features;
 pub use crate::files::AnyFiles;
+pub use crate::machine::{Agenda, Evidence, IsSame, Rules, Stamp};
 pub use crate::parts::formation;
 pub use crate::parts::replica::Replica;
+pub use crate::service::{Key, decode_reply, encode_call};

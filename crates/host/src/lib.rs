@@ -16,6 +16,7 @@ mod machine;
 mod parts;
 mod problem;
 mod runtime;
+mod service;
 pub mod snapshots;
 mod status;
 
@@ -23,10 +24,11 @@ mod status;
 pub use almadia::LogIndex;
 #[doc(no_inline)]
 pub use bytes::Bytes;
-pub use error::{MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
-pub use host::{FirstMember, Host, HostBuilder, Replicated};
-pub use host_engine::RecoveredGroup;
+pub use error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
+pub use host::{Config, FirstMember, Host, HostBuilder, Replicated, ServiceHandle};
+pub use host_engine::{Divergence, RecoveredGroup};
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
 pub use parts::replica::ReplicaError;
 pub use problem::{Obstacle, Operation, Problem};
-pub use status::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
+pub use service::{Context, Served, Service};
+pub use status::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification};

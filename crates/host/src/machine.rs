@@ -4,14 +4,16 @@
 
 mod disk;
 mod output;
+mod service;
 
 use std::io::{self, Read};
 
 use almadia::LogIndex;
 
-pub(crate) use self::disk::panic_message;
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
+pub(crate) use self::disk::{apply_each, panic_message};
 pub use self::output::Output;
+pub use self::service::{Agenda, Evidence, IsSame, Rules, Stamp};
 
 /// A state machine that keeps its state in memory.
 ///
@@ -19,8 +21,8 @@ pub use self::output::Output;
 /// implement [`DiskStateMachine`] instead.
 ///
 /// The new state and the result of [`apply`](Self::apply) must depend only on the old state and the command. Time, random numbers
-/// and the iteration order of a `HashMap` would lead to different states on the hosts. So put time and random numbers into the
-/// command, and use ordered collections.
+/// and the iteration order of a `HashMap` would lead to different states on the hosts. So use ordered collections, and put random
+/// numbers into the command. A [`Service`](crate::Service) also receives a time, and needs no encoding.
 ///
 /// ```
 /// use std::io::{self, Read};
@@ -63,6 +65,18 @@ pub trait StateMachine: Send + Sync + 'static {
     ///
     /// This method must not wait for a call to any group of this host, because groups share threads.
     fn apply(&mut self, command: &Command<'_>) -> Self::Output;
+
+    /// Returns whether this program knows a command completely. Default: true. The result must not depend on the state.
+    ///
+    /// During an upgrade, a newer program can write commands that this one does not know. To skip them, or to answer them with an
+    /// error, would make the replicas diverge. So return false. The replica then pauses before the command, and reports
+    /// [`Problem::NeedsUpgrade`](crate::Problem::NeedsUpgrade). For an unknown snapshot, let [`restore`](Self::restore) return
+    /// [`Unsupported`](io::ErrorKind::Unsupported) before it changes the state.
+    ///
+    /// Check commands before you write them. A command that no host knows pauses the whole group.
+    fn knows(&self, _command: &[u8]) -> bool {
+        true
+    }
 
     /// Returns a reader for a copy of the whole current state.
     ///

@@ -2,9 +2,12 @@
 
 use std::fmt;
 
+use serde::Serialize;
+
 /// A current problem of a host. The host continues, and the problem leaves the [status](crate::Status::problems) when its cause is
 /// gone. `Display` describes the problem, and [`remedy`](Self::remedy) says what to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Problem {
     /// The disk is full, so the host rejects writes.
@@ -119,10 +122,45 @@ pub enum Problem {
         /// The id of its cluster.
         cluster: u64,
     },
+    /// The program does not know a command or a snapshot of a newer one. The replica is [paused](crate::State::Paused).
+    #[non_exhaustive]
+    NeedsUpgrade {
+        /// The id of the group.
+        group: u64,
+        /// The command or the snapshot, and the part that is unknown.
+        reason: String,
+    },
+    /// The results or the state of this replica differ from those of a majority. With [`Divergence::Stop`](crate::Divergence::Stop), the
+    /// replica is [paused](crate::State::Paused), and does not start again with this directory.
+    #[non_exhaustive]
+    Diverged {
+        /// The id of the group.
+        group: u64,
+        /// The first index after the last comparison without a difference.
+        first: u64,
+        /// The index of the first result or state that differs.
+        last: u64,
+    },
+    /// The results or the state of another member differ from those of this replica. No majority shows that this replica is wrong.
+    #[non_exhaustive]
+    MemberDiffers {
+        /// The id of the group.
+        group: u64,
+        /// The name of the other member.
+        name: String,
+        /// The first index after the last comparison without a difference.
+        first: u64,
+        /// The index of the first result or state that differs.
+        last: u64,
+    },
+    /// The clock of this host differs from those of the other members by more than
+    /// [`max_clock_offset`](crate::HostBuilder::max_clock_offset). Only hosts with a [`Service`](crate::Service) compare their clocks.
+    Clock,
 }
 
 /// An operation of a state machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Operation {
     /// Applying commands.
@@ -136,7 +174,8 @@ pub enum Operation {
 }
 
 /// What a [change of the members](crate::PendingChange) waits for. `Display` also says what to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", content = "details", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Obstacle {
     /// No host with the name of the new member has asked to join.
@@ -185,6 +224,16 @@ impl Problem {
                 "Give each host a certificate of the same authority that is valid for its address"
             }
             Self::Certificates { .. } => "Correct the file. The host reads it again",
+            Self::NeedsUpgrade { .. } => {
+                "Install the program that the other hosts use, and start this host again"
+            }
+            Self::Diverged { .. } => {
+                "Make `apply` depend only on the state and the command. Then start this host with an empty directory"
+            }
+            Self::MemberDiffers { .. } => {
+                "Check the status of that member. Make `apply` depend only on the state and the command"
+            }
+            Self::Clock => "Synchronize the clocks of all hosts",
             Self::Refused { .. } => "Correct the settings of one of the two hosts",
             Self::OtherCluster { .. } => {
                 "Correct the list, or start the hosts of the wrong cluster with empty directories"
@@ -194,6 +243,7 @@ impl Problem {
 }
 
 impl fmt::Display for Problem {
+    #[expect(clippy::too_many_lines, reason = "one text for each problem")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DiskFull => f.write_str("the disk is full, so this host rejects writes"),
@@ -250,6 +300,30 @@ impl fmt::Display for Problem {
             Self::Certificates { error } => write!(f, "the new TLS files cannot be used: {error}"),
             Self::Refused { address, reason } => {
                 write!(f, "{address} refuses connections: {reason}")
+            }
+            Self::NeedsUpgrade { group, reason } => write!(
+                f,
+                "group {group} needs an upgrade: this program cannot use {reason}"
+            ),
+            Self::Diverged { group, first, last } => {
+                write!(
+                    f,
+                    "this replica of group {group} has diverged from a majority between the indexes {first} and {last}"
+                )
+            }
+            Self::MemberDiffers {
+                group,
+                name,
+                first,
+                last,
+            } => {
+                write!(
+                    f,
+                    "in group {group}, {name} has begun to differ from this host between the indexes {first} and {last}"
+                )
+            }
+            Self::Clock => {
+                f.write_str("the clock of this host differs from those of other members")
             }
             Self::OtherCluster { address, cluster } => {
                 write!(

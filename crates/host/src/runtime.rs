@@ -26,7 +26,7 @@ use tokio::time::sleep_until;
 
 use self::network::Network;
 use self::tls::Tls;
-use self::workers::{APPLY_THREAD, Workers};
+use self::workers::{APPLY_THREAD, STACK_BYTES, Workers};
 use crate::directory::Lock;
 use crate::error::OpenError;
 use crate::host_engine::{
@@ -114,6 +114,7 @@ async fn drive(
 fn new_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread()
         .thread_name(JOB_THREAD)
+        .thread_stack_size(STACK_BYTES)
         // If the system refuses a further thread, a job waits for an existing one. Without any, Tokio would panic.
         .thread_keep_alive(Duration::from_secs(u32::MAX.into()))
         .enable_all()
@@ -131,6 +132,7 @@ pub(crate) fn start(
     // Tokio's runtime must be created and dropped on this thread, because the caller can be inside another runtime.
     let thread = thread::Builder::new()
         .name(CORE_THREAD.to_owned())
+        .stack_size(STACK_BYTES)
         .spawn(move || {
             let parts = new_runtime().and_then(|runtime| {
                 let workers = Workers::start(runtime.handle().clone(), mailbox.sender.clone())?;
@@ -195,6 +197,18 @@ impl Environment for Blocking {
             .map_err(|_| OpenError::Stopped)?
             .map_err(OpenError::Threads)
     }
+}
+
+/// Runs work of a state machine on a thread whose stack is as large as those of a host.
+pub(crate) fn with_large_stack(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    thread::scope(|threads| {
+        let thread = thread::Builder::new()
+            .stack_size(STACK_BYTES)
+            .spawn_scoped(threads, work)?;
+        thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Blocks the thread until the future is complete. Inside a Tokio runtime, the future would otherwise stop making progress when

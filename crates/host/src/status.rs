@@ -1,13 +1,19 @@
 //! The status that a host reports.
 
+mod output;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Instant;
+
+use serde::Serialize;
 
 use crate::error::OUTDATED;
 use crate::problem::{Obstacle, Problem};
 
 /// The status of a host, and of one group on it.
+///
+/// `Display` writes a few lines for people, and `Serialize` writes all fields. Both show names in place of the ids of replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
@@ -59,10 +65,34 @@ pub struct Status {
     pub log_bytes: u64,
     /// The size above which the host compacts its log, in bytes.
     pub max_log_bytes: u64,
+    /// The [version](crate::Service::VERSION) of the group. `None` unless its state machine is a [`Service`](crate::Service).
+    pub version: Option<u32>,
+}
+
+/// The result of [`verify`](crate::Replicated::verify). It lists the names of all members except this one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Verification {
+    /// The index at which the states were compared.
+    pub index: u64,
+    /// The members whose state equals that of this host.
+    pub same: Vec<String>,
+    /// The members whose state differs from that of this host.
+    pub different: Vec<String>,
+    /// The members that were not compared, for example because they do not answer or are paused.
+    pub unknown: Vec<String>,
+}
+
+impl Verification {
+    /// Returns whether all members were compared, and have the same state.
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
+        self.different.is_empty() && self.unknown.is_empty()
+    }
 }
 
 /// A requested change of the members that is not complete yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PendingChange {
     /// The name of the member.
@@ -90,7 +120,7 @@ pub struct SnapshotTransfer {
 }
 
 /// The information that this host has about one replica of the group.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ReplicaStatus {
     /// The name of the member to which the replica belongs.
@@ -110,7 +140,8 @@ pub struct ReplicaStatus {
 }
 
 /// Whether a host takes part in its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", content = "reason", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum State {
     /// The host does not take part in a cluster yet, for this reason.
@@ -127,6 +158,9 @@ pub enum State {
     Failed(String),
     /// The group was closed or deleted, or the host was shut down. Writes and reads return an error.
     Closed,
+    /// The replica applies no commands, for this reason: it [needs an upgrade](Problem::NeedsUpgrade), or has
+    /// [diverged](Problem::Diverged). It still stores entries and votes, but passes on its leadership. Writes and reads return an error.
+    Paused(String),
 }
 
 impl fmt::Display for State {
@@ -139,6 +173,7 @@ impl fmt::Display for State {
             ),
             Self::Outdated => write!(f, "stopped: {OUTDATED}"),
             Self::Failed(reason) => write!(f, "stopped: {reason}"),
+            Self::Paused(reason) => write!(f, "paused: {reason}"),
             Self::Closed => f.write_str("closed"),
         }
     }
@@ -169,6 +204,7 @@ impl Status {
             transfers: Vec::new(),
             log_bytes: 0,
             max_log_bytes: 0,
+            version: None,
         }
     }
 

@@ -17,7 +17,7 @@ const OUTSIDE_WORLD: [&str; 13] = [
     "std::fs",
     "rustix",
     "Instant::now",
-    "SystemTime",
+    "SystemTime::now",
     ".elapsed()",
 ];
 const MAX_RUNTIME_LINES: usize = 1800;

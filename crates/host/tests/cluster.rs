@@ -3,12 +3,13 @@
 mod calls;
 mod directory;
 mod disk;
-mod example;
+pub(crate) mod example;
 mod groups;
 mod life_cycle;
 mod limits;
 mod network;
 mod problems;
+mod services;
 mod tls;
 
 use std::io::{self, Read};
@@ -22,7 +23,7 @@ use almadia_host::{
 use tempfile::TempDir;
 
 /// Far more than anything here takes, also on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 const MIB: u64 = 1 << 20;
 
 #[derive(Default)]

@@ -4,5 +4,6 @@ mod architecture;
 mod cluster;
 mod engine;
 mod log;
+mod queue;
 mod simulation;
 mod tutorial;

@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_harness::service::simulate;
 use almadia_harness::service::{
-    Totals, check_engine, reads_with_full_disks, remembers_change_of_members,
-    ticks_until_leadership_moves,
+    Totals, check_engine, check_services, reads_with_full_disks, remembers_change_of_members,
+    simulate_service, ticks_until_leadership_moves,
 };
-use almadia_host::{Command, StateMachine};
+use almadia_host::{Command, Context, Service, StateMachine};
 
 const SEEDS: u64 = 50;
 
@@ -114,4 +114,58 @@ impl StateMachine for Live {
 #[should_panic(expected = "snapshot")]
 fn a_snapshot_that_later_commands_change_is_found() {
     simulate(0..20, Live::default, |_| vec![1]);
+}
+
+#[test]
+fn typed_services_keep_their_promises() {
+    let mut totals = Totals::default();
+    // Every tenth seed has one of seven fixed courses.
+    for seed in (0..20).chain((29..70).step_by(10)) {
+        println!("seed {seed}");
+        totals.add(check_services(seed));
+    }
+    let counts = [
+        totals.retries,
+        totals.timers,
+        totals.wrong_clocks,
+        totals.programs_changed,
+        totals.paused,
+        totals.verified,
+        totals.divergences,
+    ];
+    assert!(counts.iter().all(|&it| it > 0), "{totals:?}");
+    assert_eq!(check_services(4), check_services(4));
+}
+
+/// `hidden` is missing in snapshots, and no reply shows it.
+#[derive(Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Forgetful {
+    #[serde(skip)]
+    hidden: u64,
+}
+
+impl Service for Forgetful {
+    type Command = u64;
+    type Reply = ();
+
+    fn apply(&mut self, amount: u64, _: &Context) {
+        self.hidden += amount;
+    }
+}
+
+#[test]
+fn a_service_with_different_states_fails_with_its_seed_and_its_last_commands() {
+    let run = || simulate_service(0..10, Forgetful::default, |_, _| 4711);
+    let message = *std::panic::catch_unwind(run)
+        .unwrap_err()
+        .downcast::<String>()
+        .unwrap();
+    for part in [
+        "snapshots differ",
+        "The last commands:\n",
+        "  4711",
+        "pass the seeds",
+    ] {
+        assert!(message.contains(part), "{message}");
+    }
 }

@@ -1,17 +1,40 @@
-//! The tutorial shows the code of the example.
+//! The tutorial shows the code of the example, and the examples stay small.
 
 use std::fs;
 use std::path::Path;
 
+fn read(path: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
+}
+
+fn queue() -> String {
+    ["main", "queue", "server"]
+        .map(|it| read(&format!("examples/queue/{it}.rs")))
+        .concat()
+}
+
+fn lines_of_code(text: &str) -> usize {
+    text.lines()
+        .map(str::trim)
+        .filter(|it| !it.is_empty() && !it.starts_with("//"))
+        .count()
+}
+
 #[test]
 fn the_tutorial_shows_the_code_of_the_example() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let example = fs::read_to_string(root.join("examples/counter.rs")).unwrap();
-    let tutorial = fs::read_to_string(root.join("../../docs/tutorial.md")).unwrap();
+    let code = queue() + &read("examples/queue-2/queue.rs") + &read("tests/queue.rs");
+    let tutorial = read("../../docs/tutorial.md");
     let blocks = tutorial.split("```rust\n").skip(1);
     let blocks: Vec<&str> = blocks.map(|it| it.split("```").next().unwrap()).collect();
-    assert_eq!(blocks.len(), 3);
+    assert_eq!(blocks.len(), 6);
     for block in blocks {
-        assert!(example.contains(block), "the example lacks this:\n{block}");
+        assert!(code.contains(block), "the example lacks this:\n{block}");
     }
+}
+
+#[test]
+fn a_service_needs_little_code() {
+    assert!(lines_of_code(&queue()) <= 200);
+    let readme = read("README.md");
+    assert!((10..=35).contains(&lines_of_code(readme.split("```").nth(1).unwrap())));
 }

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use almadia_harness::service::{Totals, check_engine};
+use almadia_harness::service::{Totals, check_engine, check_services};
 
 /// Tests almadia-host with random runs of simulated clusters.
 ///
@@ -29,6 +29,9 @@ pub(crate) struct Arguments {
     /// Stop after the first block of 64 seeds in which a run fails.
     #[arg(long)]
     quick: bool,
+    /// Run typed services, with upgrades, timers, keys and wrong clocks.
+    #[arg(long)]
+    services: bool,
 }
 
 /// The time between two progress reports.
@@ -58,7 +61,14 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
     while next < end && !(arguments.quick && failed > 0) {
         let block = next..end.min(next.saturating_add(BLOCK));
         next = block.end;
-        for (seed, outcome) in run_all(&block) {
+        for (seed, outcome) in run_all(
+            &block,
+            if arguments.services {
+                check_services
+            } else {
+                check_engine
+            },
+        ) {
             match outcome {
                 Ok(run) => {
                     totals.add(run);
@@ -85,12 +95,15 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
 }
 
 /// Makes one run for each seed, and uses all processors. Returns the results in the order of the seeds.
-fn run_all(seeds: &Range<u64>) -> Vec<(u64, Result<Totals, String>)> {
+fn run_all(seeds: &Range<u64>, check: fn(u64) -> Totals) -> Vec<(u64, Result<Totals, String>)> {
     let threads = thread::available_parallelism().map_or(1, NonZero::get);
     let mut outcomes = thread::scope(|scope| {
         let run = |first| {
             let own = seeds.clone().skip(first).step_by(threads);
-            scope.spawn(move || own.map(|seed| (seed, run_one(seed))).collect::<Vec<_>>())
+            scope.spawn(move || {
+                own.map(|seed| (seed, run_one(seed, check)))
+                    .collect::<Vec<_>>()
+            })
         };
         let running: Vec<_> = (0..threads).map(run).collect();
         let outcomes = running.into_iter().flat_map(|thread| thread.join());
@@ -100,7 +113,7 @@ fn run_all(seeds: &Range<u64>) -> Vec<(u64, Result<Totals, String>)> {
     outcomes
 }
 
-fn run_one(seed: u64) -> Result<Totals, String> {
-    let run = panic::catch_unwind(AssertUnwindSafe(|| check_engine(seed)));
+fn run_one(seed: u64, check: fn(u64) -> Totals) -> Result<Totals, String> {
+    let run = panic::catch_unwind(AssertUnwindSafe(|| check(seed)));
     run.map_err(|_| REASON.take())
 }

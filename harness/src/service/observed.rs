@@ -3,15 +3,18 @@
 //! The wrapper counts the applied commands, and stores this count in front of snapshots and positions. It also adds padding to
 //! snapshots, so that even a tiny state needs a transfer in several pieces.
 
+use std::any::Any;
 use std::io::{self, Cursor, Read};
 use std::panic::resume_unwind;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
+use almadia_host::host_engine::{Agenda, Evidence, Rules, Stamp};
 use almadia_host::{Command, Machine, Output};
 use bytes::{Buf, BufMut, Bytes};
 
 use super::history::History;
+use super::ledger::{MACHINE, SKEW, Skew};
 
 /// A state machine of any type.
 pub(super) trait Subject: Send + Sync {
@@ -24,6 +27,10 @@ pub(super) trait Subject: Send + Sync {
     fn flush(&self) -> io::Result<()>;
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>>;
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
+    fn rules(&self) -> Option<Rules>;
+    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String>;
+    fn agenda(&self) -> Agenda;
+    fn as_any(&self) -> &dyn Any;
 }
 
 impl<M: Machine> Subject for M {
@@ -52,6 +59,22 @@ impl<M: Machine> Subject for M {
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
         self.load(from, position)
     }
+
+    fn rules(&self) -> Option<Rules> {
+        Machine::rules(self)
+    }
+
+    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
+        Machine::prepare(self, command, stamp)
+    }
+
+    fn agenda(&self) -> Agenda {
+        Machine::agenda(self)
+    }
+
+    fn as_any(&self) -> &dyn Any {
+        self
+    }
 }
 
 /// The operations that fail in a host and in all its state machines.
@@ -64,6 +87,8 @@ pub(super) struct Breakdown {
     pub(super) snapshot_panic: AtomicBool,
     /// The host cannot read its own files.
     pub(super) reads: AtomicBool,
+    pub(super) skew: Mutex<Skew>,
+    pub(super) machine: usize,
 }
 
 impl Breakdown {
@@ -76,6 +101,13 @@ impl Breakdown {
         ] {
             flag.store(false, Relaxed);
         }
+    }
+
+    /// Lets the service on this thread behave like the program of this host. Returns whether that is correct.
+    fn enter(&self) -> bool {
+        SKEW.set(*self.skew.lock().expect("it never panics"));
+        MACHINE.set(self.machine);
+        SKEW.get() == Skew::None
     }
 
     fn check_disk(&self, has_disk: bool) -> io::Result<()> {
@@ -99,6 +131,12 @@ pub(super) fn encode(number: u64, command: &[u8], padding: usize) -> Vec<u8> {
 fn decode<'a>(command: &Command<'a>) -> (u64, Command<'a>) {
     let mut data = command.data;
     let (number, length) = (data.get_u64_le(), data.get_u32_le() as usize);
+    // The commands that a leader adds by itself have no number.
+    let number = if number == 0 {
+        u64::MAX - command.index.0
+    } else {
+        number
+    };
     (number, Command::new(command.index, &data[..length]))
 }
 
@@ -139,6 +177,10 @@ impl<const DISK: bool> Observed<DISK> {
         }
     }
 
+    pub(super) fn state(&self) -> &dyn Any {
+        self.subject.as_any()
+    }
+
     /// Returns the snapshot of the state machine under test.
     pub(super) fn content(&self) -> io::Result<Vec<u8>> {
         let mut content = Vec::new();
@@ -165,12 +207,51 @@ impl<const DISK: bool> Machine for Observed<DISK> {
 
     const HAS_DISK: bool = DISK;
 
+    fn rules(&self) -> Option<Rules> {
+        let (
+            Rules {
+                version,
+                stamp_command,
+                is_same,
+            },
+            head,
+        ) = (self.subject.rules()?, 8 + self.padding as usize);
+        Some(Rules {
+            version,
+            stamp_command: encode(0, &stamp_command, 0).into(),
+            is_same: Arc::new(move |evidence, own, other, flag| {
+                let head = if evidence == Evidence::States {
+                    head
+                } else {
+                    0
+                };
+                is_same(evidence, &own[head..], &other[head..], flag)
+            }),
+        })
+    }
+
+    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
+        if let Some(Stamp { time, version }) = stamp {
+            let mut facts = self.history.lock();
+            facts.latest_time = facts.latest_time.max(time);
+            facts.lowest_version = Some(facts.lowest_version.map_or(version, |it| it.min(version)));
+        }
+        self.subject.prepare(&decode(command).1, stamp)
+    }
+
+    fn agenda(&self) -> Agenda {
+        let Agenda { stamp, timer } = self.subject.agenda();
+        let timer = timer.map(|(time, command)| (time, command.map(|it| encode(0, &it, 0).into())));
+        Agenda { stamp, timer }
+    }
+
     fn apply_all(
         &mut self,
         commands: &[Command<'_>],
         finish: impl FnOnce(Vec<Bytes>) -> Bytes,
     ) -> io::Result<()> {
         self.breakdown.check_disk(DISK)?;
+        let is_correct = self.breakdown.enter();
         let (numbers, commands): (Vec<_>, Vec<_>) = commands.iter().map(decode).unzip();
         let (mut finish, mut position) = (Some(finish), Bytes::new());
         let after = self.count + commands.len() as u64;
@@ -179,7 +260,11 @@ impl<const DISK: bool> Machine for Observed<DISK> {
             if results.len() != commands.len() {
                 facts.violate("`apply` must return one result for each command".to_owned());
             }
-            for ((before, &number), result) in (self.count..).zip(&numbers).zip(&results) {
+            for ((before, &number), result) in (self.count..)
+                .zip(&numbers)
+                .zip(&results)
+                .filter(|_| is_correct)
+            {
                 facts.applied(self.group, before, number, result);
             }
             position = with_count(
@@ -205,7 +290,13 @@ impl<const DISK: bool> Machine for Observed<DISK> {
     fn save(&self) -> io::Result<Box<dyn Read + Send>> {
         let late = LateReader {
             reader: self.subject.snapshot()?,
-            expected: self.content()?,
+            // A service is cloned, and its bytes may differ each time.
+            expected: self
+                .subject
+                .rules()
+                .is_none()
+                .then(|| self.content())
+                .transpose()?,
             read: Vec::new(),
             history: self.history.clone(),
             breakdown: Arc::clone(&self.breakdown),
@@ -235,7 +326,7 @@ impl<const DISK: bool> Machine for Observed<DISK> {
 /// A snapshot that the host reads after further commands. It must still contain the state at which it was taken.
 struct LateReader {
     reader: Box<dyn Read + Send>,
-    expected: Vec<u8>,
+    expected: Option<Vec<u8>>,
     read: Vec<u8>,
     history: History,
     breakdown: Arc<Breakdown>,
@@ -250,9 +341,13 @@ impl Read for LateReader {
         if self.breakdown.snapshot_error.load(Relaxed) {
             return Err(io::Error::other("the simulated snapshot is out of order"));
         }
+        self.breakdown.enter();
         let length = self.reader.read(buffer)?;
         self.read.extend_from_slice(&buffer[..length]);
-        if length == 0 && !buffer.is_empty() && self.read != self.expected {
+        if length == 0
+            && !buffer.is_empty()
+            && self.expected.as_ref().is_some_and(|it| *it != self.read)
+        {
             self.history.lock().violate(
                 "two snapshots of the same state differ. `snapshot` must return a copy that later commands do not change, and \
                  must not depend on the time or on the order of a new `HashMap`"

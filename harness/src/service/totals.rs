@@ -2,26 +2,33 @@
 
 use std::fmt;
 
-/// Defines [`Totals`]. Each field has its documentation, and the words that follow its number in a report.
+/// Defines [`Totals`]. Each field has its documentation, and the words that follow its number in a report. The fields after
+/// the semicolon concern only services.
 macro_rules! totals {
-    ($($(#[$doc:meta])* $field:ident: $words:literal,)*) => {
+    ($($(#[$doc:meta])* $field:ident: $words:literal,)* ; $($(#[$rare_doc:meta])* $rare:ident: $rare_words:literal,)*) => {
         /// The statistics of one or several runs.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct Totals {
             $($(#[$doc])* pub $field: u64,)*
+            $($(#[$rare_doc])* pub $rare: u64,)*
         }
 
         impl Totals {
             /// Adds the statistics of other runs.
             pub const fn add(&mut self, other: Self) {
                 $(self.$field += other.$field;)*
+                $(self.$rare += other.$rare;)*
             }
 
-            /// Returns each number together with the name of what it counts.
+            /// Returns each number together with the name of what it counts. Leaves out the numbers for services if all are zero.
             #[must_use]
             pub fn counts(&self) -> Vec<(u64, &'static str)> {
-                vec![$((self.$field, $words)),*]
+                let (mut counts, rare) = (vec![$((self.$field, $words)),*], [$((self.$rare, $rare_words)),*]);
+                if rare.iter().any(|it| it.0 > 0) {
+                    counts.extend(rare);
+                }
+                counts
             }
         }
     };
@@ -111,6 +118,21 @@ totals! {
     old_copies: "old copies",
     /// The number of hosts that have moved entries of a stuck group out of their log.
     kept_files: "hosts with kept files",
+    ;
+    /// The number of calls that were repeated with their keys.
+    retries: "calls repeated with a key",
+    /// The number of commands that leaders have added by themselves.
+    timers: "timers and rises of the version",
+    /// The number of times that the clock of one host was set to a wrong time.
+    wrong_clocks: "wrong clocks",
+    /// The number of times that a host has started with another version of its service.
+    programs_changed: "changed programs",
+    /// The number of times that the operator has seen a host that waits for its upgrade.
+    paused: "hosts seen paused",
+    /// The number of calls of `verify` that have found equal states on all members.
+    verified: "verified states",
+    /// The number of replicas that were made to diverge, and have reported it.
+    divergences: "detected divergences",
 }
 
 impl fmt::Display for Totals {

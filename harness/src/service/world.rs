@@ -7,6 +7,7 @@
 //! * `clients` makes calls, and checks their results.
 //! * `faults` breaks things, and `losses` destroys data as far as the cluster can bear it.
 //! * `operator` restarts hosts, opens groups and changes members. `disasters` recovers and restores whole clusters.
+//! * `services` adds typed calls, clocks and upgrades.
 //! * `healing` checks that everything heals, and `scenarios` and `promises` contain runs with a fixed course.
 
 mod clients;
@@ -18,6 +19,7 @@ mod operator;
 mod process;
 mod promises;
 mod scenarios;
+mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -25,16 +27,18 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use almadia_host::Replicated;
 use almadia_host::host_engine::{Features, NetEffect, NetEvent};
+use almadia_host::{Replicated, Verification};
 
 use self::disasters::Backups;
 use self::operator::{Change, Group};
 use self::process::{JobQueue, Running};
+use self::services::Services;
 use super::history::History;
 use super::network::{Direction, MACHINES, MILLISECOND, Network, ProcessId, SECOND, Time};
 use super::observed::{Breakdown, Observed, Subject};
 use super::totals::Totals;
+use super::typed::Program;
 use crate::Dice;
 use crate::storage::SimDisk;
 
@@ -52,6 +56,18 @@ pub(super) struct Service<'a> {
     pub(super) new: &'a dyn Fn(u64) -> Box<dyn Subject>,
     /// Creates a random command.
     pub(super) command: &'a dyn Fn(&mut Dice) -> Vec<u8>,
+    /// For a service: its old program if the run is an upgrade, and its new one.
+    pub(super) programs: Option<(Option<&'a dyn Program>, &'a dyn Program)>,
+    /// Whether the hosts compare their replicas.
+    pub(super) is_compared: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Course {
+    Random,
+    /// The fixed course for the promise with this number.
+    Promise(usize),
+    OfServices(usize),
 }
 
 /// Something that happens at a given time.
@@ -151,6 +167,8 @@ pub(super) struct World<'a, const DISK: bool> {
     /// Whether closed groups stay closed for their whole time.
     is_patient: bool,
     next_look: Time,
+    services: Services,
+    last_verification: Option<Verification>,
     pub(super) events: Vec<String>,
     pub(super) totals: Totals,
 }
@@ -176,9 +194,16 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             lease_runs: climate.has_leases.into(),
             ..Totals::default()
         };
+        let history = History::default();
+        history.lock().comparison = service.programs.and_then(|(old, new)| {
+            Some((
+                new.open().rules()?.is_same,
+                old.is_some_and(|it| it.version() != new.version()),
+            ))
+        });
         Self {
             service,
-            history: History::default(),
+            history,
             dice,
             climate,
             epoch: Instant::now(),
@@ -204,6 +229,8 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             is_stormy: false,
             is_patient: false,
             next_look: 0,
+            services: Services::default(),
+            last_verification: None,
             events: Vec::new(),
             totals,
         }
@@ -211,14 +238,22 @@ impl<'a, const DISK: bool> World<'a, DISK> {
 
     /// Makes a whole run: faults under load, and then a time without either. Sometimes the cluster is then lost and replaced.
     pub(super) fn run(&mut self) {
-        if self.dice.chance(150) {
+        if self.dice.chance(150) && self.service.programs.is_none() {
             self.begin_with_older_release();
         }
-        if self.dice.chance(700) {
-            self.begin_calmly();
+        if self.service.programs.is_some_and(|it| it.0.is_some()) {
+            self.upgrade_programs();
+            self.storm(2 * SECOND);
+        } else {
+            if self.dice.chance(700) {
+                self.begin_calmly();
+            }
+            self.storm(6 * SECOND);
         }
-        self.storm(6 * SECOND);
         self.heal();
+        if self.service.is_compared && self.climate.is_upgraded {
+            self.verify_at_the_end();
+        }
         match self.dice.below(10) {
             0..3 => self.lose_majority(),
             3 => self.restore_backups(),
@@ -249,6 +284,9 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             self.call_something();
             if self.dice.chance(fault_chance) {
                 self.break_something();
+            }
+            if self.service.is_compared {
+                self.disturb_services();
             }
             if self.dice.chance(40) {
                 self.operate();
@@ -423,7 +461,10 @@ impl<const DISK: bool> Machine<DISK> {
             fails_until: 0,
             slow_until: 0,
             broken_until: 0,
-            breakdown: Arc::default(),
+            breakdown: Arc::new(Breakdown {
+                machine: at,
+                ..Breakdown::default()
+            }),
             hanging_jobs: 0..0,
             is_damaged: false,
             is_old_copy: false,

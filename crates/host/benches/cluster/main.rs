@@ -10,6 +10,7 @@ mod etcd;
 mod etcd_servers;
 mod processes;
 mod service;
+mod typed;
 mod writers;
 
 use std::error::Error;
@@ -37,11 +38,17 @@ fn main() -> Result<(), Box<dyn Error>> {
         if first == "host" {
             return service::serve(directory, address, cluster);
         }
+        if first == "typed" {
+            return typed::serve(directory, address, cluster);
+        }
     }
     let is_wanted = |name: &str| arguments.is_empty() || arguments.iter().any(|it| it == name);
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     if is_wanted("writers") {
         compare(directory.path())?;
+    }
+    if is_wanted("services") {
+        typed::compare(directory.path())?;
     }
     if is_wanted("groups") {
         let load = Load {

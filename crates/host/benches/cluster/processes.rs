@@ -132,10 +132,15 @@ struct Running {
 
 impl Hosts {
     pub(crate) fn start(directory: &Path) -> Result<Self, Box<dyn Error>> {
+        Self::start_as("host", directory)
+    }
+
+    /// Starts the processes with `kind` as their first argument.
+    pub(crate) fn start_as(kind: &str, directory: &Path) -> Result<Self, Box<dyn Error>> {
         let addresses = addresses(HOSTS)?;
         let hosts = addresses.iter().map(|address| {
             let path = directory.join(address);
-            Running::start(&path.to_string_lossy(), address, &addresses)
+            Running::start(kind, &path.to_string_lossy(), address, &addresses)
         });
         hosts.collect::<Result<_, _>>().map(Self)
     }
@@ -164,9 +169,14 @@ impl Hosts {
 }
 
 impl Running {
-    fn start(directory: &str, address: &str, cluster: &[String]) -> Result<Self, Box<dyn Error>> {
+    fn start(
+        kind: &str,
+        directory: &str,
+        address: &str,
+        cluster: &[String],
+    ) -> Result<Self, Box<dyn Error>> {
         let mut process = Command::new(std::env::current_exe()?)
-            .args(["host", directory, address])
+            .args([kind, directory, address])
             .args(cluster)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -3,13 +3,14 @@
 use std::io;
 use std::net::{TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
 
 use super::Host;
 use super::replicated::Replicated;
 use crate::directory::{Directory, Lock};
 use crate::error::OpenError;
-use crate::host_engine::{self, AnyFiles, Settings, Started};
+use crate::host_engine::{self, AnyFiles, Divergence, Settings, Started, WallClock};
 use crate::machine::Machine;
 use crate::runtime::tls::{self, Tls};
 use crate::runtime::{self, Blocking};
@@ -26,6 +27,7 @@ pub struct HostBuilder {
     listener: Option<io::Result<TcpListener>>,
     tls: Option<tls::Files>,
     is_insecure: bool,
+    has_incomplete_tls: bool,
 }
 
 impl Host {
@@ -36,6 +38,7 @@ impl Host {
             listener: None,
             tls: None,
             is_insecure: false,
+            has_incomplete_tls: false,
         }
     }
 }
@@ -140,6 +143,41 @@ impl HostBuilder {
         self
     }
 
+    /// Sets what this host does if the results of its replicas differ from those of other hosts. Use the same value on all hosts. Default:
+    /// [`Divergence::Stop`] for a [`Service`](crate::Service), and [`Divergence::Ignore`] for other state machines.
+    ///
+    /// The replies of a service are compared as decoded values. The results of other state machines must have equal bytes. Each group keeps
+    /// up to 32 MiB of results for up to 30 election timeouts, until all members have compared them.
+    pub const fn on_divergence(mut self, divergence: Divergence) -> Self {
+        self.settings.divergence = Some(divergence);
+        self
+    }
+
+    /// Sets how far the [time](crate::Context::time) that a leader stamps may be from the clocks of a majority. So one wrong clock neither
+    /// fires all timers nor stops them. Default: 1 second.
+    ///
+    /// The time never goes backwards. If the clocks of a majority were ahead, it stands still until they have reached it again.
+    pub const fn max_clock_offset(mut self, offset: Duration) -> Self {
+        self.settings.max_clock_offset = offset;
+        self
+    }
+
+    /// Sets how long a group keeps the key of a [`call_once`](Replicated::call_once) of this host. Default: 10 minutes.
+    pub const fn keep_keys(mut self, time: Duration) -> Self {
+        self.settings.key_limits.0 = time;
+        self
+    }
+
+    /// Limits the memory of each group for the keys of [`call_once`](Replicated::call_once), in bytes. Default: 64 MiB. Minimum: 4 KiB.
+    ///
+    /// Half of it is for the keys, each of which counts as its size plus 200 bytes. Beyond that, the oldest keys are dropped early, and
+    /// the metric `almadia_keys_dropped_early` counts them. The other half is for the replies. A key whose reply was dropped still prevents
+    /// a second application.
+    pub fn max_key_bytes(mut self, bytes: u64) -> Self {
+        self.settings.key_limits.1 = bytes.max(4 << 10);
+        self
+    }
+
     /// Encrypts the connections between the hosts with TLS. `certificate` must be valid for the address at which the other hosts
     /// reach this host, and for both server and client use. `key` is the private key of this certificate. The hosts accept only
     /// certificates that `authority` has signed. All files have the PEM format.
@@ -157,7 +195,18 @@ impl HostBuilder {
             authority: authority.into(),
         };
         let tls = Some(files);
-        Self { tls, ..self }
+        Self {
+            tls,
+            has_incomplete_tls: false,
+            ..self
+        }
+    }
+
+    pub(super) fn with_incomplete_tls(self) -> Self {
+        Self {
+            has_incomplete_tls: true,
+            ..self
+        }
     }
 
     /// Allows the host to listen on an address that other machines can reach, even without [`tls`](Self::tls). Then every machine
@@ -189,6 +238,9 @@ impl HostBuilder {
     /// If a setting cannot be used.
     #[doc(hidden)]
     pub fn settings(&self) -> Result<Settings, OpenError> {
+        if self.has_incomplete_tls {
+            return Err(OpenError::IncompleteTls);
+        }
         let listening = match &self.listener {
             Some(Ok(listener)) => Some(listener.local_addr().map_err(OpenError::Listen)?),
             Some(Err(error)) => {
@@ -216,6 +268,11 @@ impl HostBuilder {
         Ok(Settings {
             listening,
             has_tls: self.tls.is_some(),
+            clock: WallClock(Arc::new(|_| {
+                SystemTime::UNIX_EPOCH
+                    .elapsed()
+                    .map_or(0, |it| it.as_millis() as u64)
+            })),
             seed: rand::random(),
             ..self.settings.clone()
         })

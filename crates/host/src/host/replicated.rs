@@ -7,7 +7,7 @@ use std::fmt;
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use metrics::{counter, histogram};
@@ -21,8 +21,8 @@ use crate::host_engine::{
 };
 use crate::machine::{Machine, Output};
 use crate::parts::requests::MAX_UNFINISHED;
-use crate::runtime::block_on;
-use crate::status::Status;
+use crate::runtime::{block_on, with_large_stack};
+use crate::status::{State, Status, Verification};
 
 /// The memory that the host counts for an unfinished write in addition to its command, in bytes. So the number of unfinished
 /// writes is limited, even if the commands are empty.
@@ -38,7 +38,8 @@ pub struct Replicated<M> {
     /// The memory that is left for unfinished writes of this group, in bytes.
     room: Arc<Semaphore>,
     status: Arc<Mutex<Status>>,
-    replica: Arc<SharedReplica<M>>,
+    pub(super) replica: Arc<SharedReplica<M>>,
+    pub(super) timeout: Option<Duration>,
 }
 
 impl<M> Clone for Replicated<M> {
@@ -49,6 +50,7 @@ impl<M> Clone for Replicated<M> {
             room: Arc::clone(&self.room),
             status: Arc::clone(&self.status),
             replica: Arc::clone(&self.replica),
+            timeout: self.timeout,
         }
     }
 }
@@ -74,6 +76,7 @@ impl<M: Machine> Replicated<M> {
             room: Arc::new(Semaphore::new(QUEUE_BYTES)),
             status,
             replica,
+            timeout: None,
         }
     }
 
@@ -108,13 +111,17 @@ impl<M: Machine> Replicated<M> {
     /// If the command is too large, the disk of this host is full, the result is lost, or this host stops.
     /// [`WriteError::may_be_applied`] returns whether the command may have had an effect.
     pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
-        let command = command.into();
-        measure_write(async {
+        const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
+        self.write_bytes(command.into()).await
+    }
+
+    pub(super) async fn write_bytes(&self, command: Bytes) -> Result<M::Output, WriteError> {
+        let write = async {
             let permit = Arc::clone(&self.room).acquire_many_owned(room(&command)?);
             self.send(command, permit.await.map_err(|_| WriteError::Busy)?)
                 .await
-        })
-        .await
+        };
+        measure_write(self.in_time(write, WriteError::TimedOut)).await
     }
 
     /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if too many other writes are unfinished. Otherwise, the call
@@ -124,13 +131,14 @@ impl<M: Machine> Replicated<M> {
     ///
     /// The same errors as [`write`](Self::write), and [`WriteError::Busy`].
     pub async fn try_write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
+        const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
         let command = command.into();
-        measure_write(async {
+        let write = async {
             let permit = Arc::clone(&self.room).try_acquire_many_owned(room(&command)?);
             self.send(command, permit.map_err(|_| WriteError::Busy)?)
                 .await
-        })
-        .await
+        };
+        measure_write(self.in_time(write, WriteError::TimedOut)).await
     }
 
     /// Like [`write`](Self::write), but blocks the thread until the result is there. So the thread stays blocked while the
@@ -194,23 +202,40 @@ impl<M: Machine> Replicated<M> {
         self.read_when_ready(true, read).await
     }
 
+    /// Waits until the state contains all writes that have returned.
+    pub(super) async fn confirm(&self, needs_majority: bool) -> Result<(), ReadError> {
+        let ready = self
+            .host
+            .ask(|reader| Request::Read(self.target, needs_majority, reader));
+        ready.await.unwrap_or(Err(ReadError::STOPPED))
+    }
+
+    /// Returns the error for a state that cannot be read.
+    pub(super) fn unreadable(&self) -> ReadError {
+        match self.status_is(|it| matches!(it.state, State::Paused(_))) {
+            true => ReadError::PAUSED,
+            false => ReadError::STOPPED,
+        }
+    }
+
+    pub(super) fn status_is(&self, condition: impl FnOnce(&Status) -> bool) -> bool {
+        condition(&self.status.lock())
+    }
+
     async fn read_when_ready<R>(
         &self,
         needs_majority: bool,
         read: impl FnOnce(&M) -> R,
     ) -> Result<R, ReadError> {
         let start = Instant::now();
-        let ready = self
-            .host
-            .ask(|reader| Request::Read(self.target, needs_majority, reader));
-        let result = match ready.await.unwrap_or(Err(ReadError::STOPPED)) {
-            Ok(()) => self
-                .replica
+        let read = async {
+            self.confirm(needs_majority).await?;
+            self.replica
                 .read_async(read)
                 .await
-                .ok_or(ReadError::STOPPED),
-            Err(error) => Err(error),
+                .ok_or_else(|| self.unreadable())
         };
+        let result = self.in_time(read, ReadError::TIMED_OUT).await;
         let reads = match result {
             Ok(_) => counter!("almadia_reads", "outcome" => "ok"),
             Err(_) => counter!("almadia_reads", "outcome" => "failed"),
@@ -235,9 +260,9 @@ impl<M: Machine> Replicated<M> {
     ///
     /// # Errors
     ///
-    /// If the state machine has panicked or could not be restored, or if the group was closed.
+    /// If the state machine has panicked, has diverged or could not be restored, or if the group was closed.
     pub fn read_stale<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
-        self.replica.read(read).ok_or(ReadError::STOPPED)
+        self.replica.read(read).ok_or_else(|| self.unreadable())
     }
 
     /// Writes the whole state of the group into a file, while the cluster continues to work. The file contains all commands whose
@@ -248,7 +273,8 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If this host stops, or the file cannot be written. In both cases, an existing file with this name stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        backup::write(&mut block_on(self.backup_content())?, path.as_ref())
+        let path = path.as_ref();
+        with_large_stack(|| backup::write(&mut block_on(self.backup_content())?, path))
     }
 
     /// Returns the content of a backup, without its checksum. This is not part of the API.
@@ -260,6 +286,29 @@ impl<M: Machine> Replicated<M> {
     pub async fn backup_content(&self) -> io::Result<Box<dyn Read + Send>> {
         self.read(|_| ()).await.map_err(io::Error::other)?;
         Ok(self.replica.copy()?.1)
+    }
+
+    /// Compares the whole states of all replicas at one index, while the group continues to work.
+    ///
+    /// The hosts compare the results of commands all the time. This call also finds differences that no result has shown yet. A replica
+    /// that differs from a majority then acts as [`on_divergence`](crate::HostBuilder::on_divergence) says.
+    ///
+    /// Each host takes a snapshot. A [`Service`](crate::Service) keeps it in memory, and fetches those with other bytes to compare the
+    /// decoded states. For other state machines, the bytes of the snapshots must be equal.
+    ///
+    /// # Errors
+    ///
+    /// If this host does not compare replicas, is paused or stops, or if a member runs a release without this call.
+    pub async fn verify(&self) -> Result<Verification, WriteError> {
+        let verified = self.host.ask(|caller| Request::Verify(self.target, caller));
+        let verified = async { verified.await.unwrap_or(Err(WriteError::Stopped)) };
+        self.in_time(verified, WriteError::TimedOut).await
+    }
+
+    /// Returns whether this host currently leads the group. This can change at any moment.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.status_is(|it| it.is_leader)
     }
 
     /// Returns whether this host currently knows the leader of the group. While it knows none, reads and writes wait. This call

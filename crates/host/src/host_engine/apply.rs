@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use almadia::{Entries, Snapshot};
+use almadia::{Entries, Payload, Snapshot};
 use parking_lot::Mutex;
 
 use super::callers::{Callers, answer};
 use super::key::ReplicaKey;
 use super::shared::{AnyReplica, StateCopy, Summary, guarded};
 use crate::files::AnyFiles;
+use crate::parts::command::is_verify;
 use crate::parts::pipeline::Task;
 use crate::parts::replica::{Applied, ReplicaError};
 use crate::problem::Operation;
@@ -66,6 +67,8 @@ pub(super) struct Applier {
     tasks: Mutex<VecDeque<Task>>,
     progress: Mutex<Progress>,
     is_stopped: AtomicBool,
+    /// Whether the replica applies nothing any more. It can still save its state.
+    is_paused: AtomicBool,
     /// The number of pieces that were read from copies of the state.
     pieces: AtomicU64,
 }
@@ -99,6 +102,7 @@ impl Applier {
                 slice,
             }),
             is_stopped: AtomicBool::new(false),
+            is_paused: AtomicBool::new(false),
             pieces: AtomicU64::new(0),
         }
     }
@@ -110,6 +114,11 @@ impl Applier {
     /// Makes all jobs end soon, without their remaining work.
     pub(super) fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
+    }
+
+    /// Makes all jobs drop their tasks.
+    pub(super) fn pause(&self) {
+        self.is_paused.store(true, Ordering::Relaxed);
     }
 
     /// Carries out the tasks that are waiting now. While the state machine is stuck, only a job with `is_retry` does anything.
@@ -125,10 +134,11 @@ impl Applier {
         }
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         while !self.is_stopped.load(Ordering::Relaxed)
+            && !self.is_paused.load(Ordering::Relaxed)
             && (progress.is_incomplete || !tasks.is_empty())
         {
             let task = (!progress.is_incomplete)
-                .then(|| next_task(&mut tasks, progress.slice))
+                .then(|| self.next_task(&mut tasks, progress.slice))
                 .flatten();
             let start = clock();
             match self.perform(task.as_ref(), report) {
@@ -162,6 +172,18 @@ impl Applier {
         }
     }
 
+    /// Like [`next_task`], but ends the task at an entry at which the replicas compare their states.
+    fn next_task(&self, tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
+        let verify = match tasks.front()? {
+            Task::Apply(runs) if self.replica.is_compared() => {
+                let mut entries = runs.iter().flatten().take(slice);
+                entries.position(|it| matches!(&it.payload, Payload::Data(data) if is_verify(data)))
+            }
+            Task::Apply(_) | Task::Restore(_) => None,
+        };
+        next_task(tasks, verify.map_or(slice, |at| at + 1))
+    }
+
     fn perform(
         &self,
         task: Option<&Task>,
@@ -171,6 +193,14 @@ impl Applier {
         let summary = self
             .replica
             .perform(task, (group, &self.snapshots), &mut writes)?;
+        let is_unknown = summary
+            .findings
+            .as_ref()
+            .is_some_and(|it| it.unknown.is_some());
+        if is_unknown {
+            self.pause();
+        }
+        let task = task.filter(|_| !is_unknown);
         if let Some(Task::Restore(snapshot)) = task {
             // The snapshot may contain writes of this host. Repeating them would make the log grow, and so need the next snapshot.
             writes.extend(self.replica.results_of(self.callers.origin));

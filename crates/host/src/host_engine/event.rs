@@ -9,6 +9,7 @@ use tokio::sync::oneshot::Sender;
 
 use super::apply::MachineReport;
 use super::callers::Caller;
+use super::checks::{Hashed, Judgement};
 use super::key::ReplicaKey;
 use super::links::LinkResult;
 use super::net::{NetEffect, NetEvent};
@@ -20,7 +21,7 @@ use crate::files::AnyFiles;
 use crate::log::GroupId;
 use crate::parts::group::Group;
 use crate::parts::members::NamesChange;
-use crate::status::Status;
+use crate::status::{Status, Verification};
 
 /// A state machine that the runtime or the simulator drives: the engine of a host, or a step before its start.
 ///
@@ -100,6 +101,9 @@ pub(super) enum Outcome {
     ),
     /// The snapshots of these deleted groups were removed (true), or could not be removed.
     Removed(Vec<GroupId>, bool),
+    Judged(ReplicaKey, Judgement),
+    /// The state at this index was read for a comparison, or could not be read.
+    State(ReplicaKey, u64, Option<Hashed>),
     /// These snapshots have no files.
     Missing(Vec<(GroupId, almadia::LogId)>),
 }
@@ -125,6 +129,7 @@ pub(crate) enum Request {
     Read(Target, bool, Sender<Result<(), ReadError>>),
     /// Transfer leadership to the member with this name.
     Transfer(Target, String, Sender<Result<(), WriteError>>),
+    Verify(Target, Sender<Result<Verification, WriteError>>),
     ChangeMembers(NamesChange, Sender<Result<(), WriteError>>),
     /// Ask the host at this address for its greeting. A new host learns an address of the cluster from this.
     CallHost(String),

@@ -9,6 +9,7 @@
 //! * `life_cycle` opens, closes and deletes groups.
 //! * `routing` passes messages, tasks and results between a group and the other parts.
 //! * `compaction` decides which groups save their state, and which writes wait.
+//! * `services` stamps the time, fires timers, and compares the replicas.
 //! * `reporting` publishes the status and the metrics.
 
 mod cluster;
@@ -17,12 +18,14 @@ mod life_cycle;
 mod members;
 mod reporting;
 mod routing;
+mod services;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use self::cluster::Cluster;
 use self::compaction::Compaction;
@@ -42,6 +45,7 @@ use super::storage::{Consequence, Storage, Written};
 use super::writer::LogJob;
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
+use crate::machine::Evidence;
 use crate::snapshots::Snapshots;
 use crate::status::{HostStatus, State, Status};
 
@@ -52,6 +56,9 @@ pub(crate) struct Published {
     pub(crate) host: Mutex<HostStatus>,
     /// The groups in the directory or in the list of the cluster, without the first one.
     pub(crate) groups: Mutex<BTreeSet<u64>>,
+    /// Wakes the callers that wait for a status, at each tick and at the end.
+    pub(crate) ticked: Notify,
+    pub(crate) key_limits: (Duration, u64),
 }
 
 /// The state of one host. It makes all decisions of the host, and does no I/O except for reading the log.
@@ -107,6 +114,8 @@ impl Engine {
             first: Arc::new(Mutex::new(Status::new(about.identity.replica.0, now))),
             host: Mutex::default(),
             groups: Mutex::new(stored.map(|it| it.0).collect()),
+            ticked: Notify::new(),
+            key_limits: settings.key_limits,
         };
         let tick = settings.tick();
         Self {
@@ -201,6 +210,7 @@ impl Engine {
                     hosted.transfer(to, caller);
                 }
             }
+            Request::Verify(target, caller) => self.verify(target, caller),
             Request::ChangeMembers(change, caller) => self.change_members(change, caller),
             Request::CallHost(address) => self.links.call(address),
             Request::Open(request) => self.open(*request),
@@ -233,6 +243,10 @@ impl Engine {
             Outcome::Machine(key, report) => self.machine_reported(key, report),
             Outcome::Link(result) => self.links.finished(*result),
             Outcome::Opened(key, opened) => self.opened(key, *opened),
+            Outcome::Judged(key, judgement) => self.judged(key, judgement),
+            Outcome::State(key, index, state) => {
+                self.add_evidence(key, Evidence::States, state.map(|it| vec![it]), index)
+            }
             Outcome::Missing(snapshots) => self.snapshots_missing(snapshots),
             Outcome::Removed(groups, are_removed) => self.snapshots_removed(groups, are_removed),
         }
@@ -312,11 +326,13 @@ impl Engine {
                 .any(|it| it.group.node().membership().is_voter(it.group.node().id()));
             self.storage.tick(is_voter);
             self.tick_groups(ticks);
+            self.tick_services();
             self.tick_life_cycle();
             self.tick_changes();
             self.tick_compaction();
             self.tick_cluster();
             self.tick_status();
+            self.published.ticked.notify_waiters();
         }
     }
 
@@ -412,10 +428,11 @@ impl Process for Engine {
 impl Drop for Engine {
     fn drop(&mut self) {
         if !self.is_stopped {
-            self.end_all_groups(&State::Failed(
-                "the engine of the host has ended unexpectedly".to_owned(),
-            ));
+            let state = State::Failed("the engine of the host has ended unexpectedly".to_owned());
+            self.end_all_groups(&state);
+            self.published.first.lock().end(state);
         }
+        self.published.ticked.notify_waiters();
         self.first_replica.release();
         self.life_cycle.release_all();
         self.cluster

@@ -10,13 +10,14 @@ use tokio::sync::oneshot::Sender;
 
 use super::apply::{Applier, Purpose};
 use super::callers::{Caller, reply};
+use super::checks::Checks;
 use super::key::ReplicaKey;
 use super::settings::ELECTION_TICKS;
 use crate::error::{ReadError, WriteError};
 use crate::files::AnyFiles;
 use crate::parts::group::Group;
 use crate::problem::{Operation, Problem};
-use crate::status::{State, Status};
+use crate::status::{State, Status, Verification};
 
 type Reply<E> = Sender<Result<(), E>>;
 
@@ -49,6 +50,28 @@ struct Hold {
     progressed: u64,
 }
 
+/// The reason why a replica applies nothing any more. It still stores entries, and votes.
+pub(super) enum Pause {
+    NeedsUpgrade(String),
+    Diverged,
+}
+
+/// The last command that the leader of a service has added by itself.
+pub(super) struct Duty {
+    command: Bytes,
+    tick: u64,
+    /// The number of the write, until it has a result.
+    pub(super) number: Option<u64>,
+}
+
+/// A call of `verify`.
+pub(super) struct Verifying {
+    pub(super) number: u64,
+    /// The index of the comparison, as soon as this replica has reached it.
+    pub(super) index: Option<u64>,
+    pub(super) caller: Sender<Result<Verification, WriteError>>,
+}
+
 pub(super) struct Hosted {
     pub(super) group: Group<AnyFiles>,
     pub(super) applier: Arc<Applier>,
@@ -77,6 +100,12 @@ pub(super) struct Hosted {
     holds: BTreeMap<NodeId, Hold>,
     /// Whether the group is in the queue of those that wait for room in the log.
     pub(super) is_queued: bool,
+    pub(super) checks: Option<Box<Checks>>,
+    pause: Option<Pause>,
+    /// The indexes between which this replica has begun to differ from a majority.
+    pub(super) diverged: Option<(u64, u64)>,
+    pub(super) duty: Option<Duty>,
+    pub(super) verifying: Vec<Verifying>,
 }
 
 impl Hosted {
@@ -104,6 +133,11 @@ impl Hosted {
             has_bad_snapshot: false,
             holds: BTreeMap::new(),
             is_queued: false,
+            checks: None,
+            pause: None,
+            diverged: None,
+            duty: None,
+            verifying: Vec::new(),
         }
     }
 
@@ -151,6 +185,9 @@ impl Hosted {
         if self.group.is_removed() {
             return;
         }
+        if self.is_paused() {
+            return reply(caller.result, Err(WriteError::Paused));
+        }
         if self.group.is_disk_full() {
             return reply(caller.result, Err(WriteError::DiskFull));
         }
@@ -164,6 +201,9 @@ impl Hosted {
     pub(super) fn read(&mut self, needs_majority: bool, reader: Sender<Result<(), ReadError>>) {
         if self.group.is_removed() {
             return;
+        }
+        if self.is_paused() {
+            return reply(reader, Err(ReadError::PAUSED));
         }
         let number = match needs_majority {
             true => self.group.read_confirmed(),
@@ -225,6 +265,54 @@ impl Hosted {
         self.waiting.clear();
         self.readers.clear();
         self.transfers.clear();
+        (self.duty, self.verifying) = (None, Vec::new());
+    }
+
+    /// Stops applying entries until the host is started again, and ends all writes and reads.
+    pub(super) fn pause(&mut self, pause: Pause) {
+        if matches!(pause, Pause::Diverged) {
+            self.applier.replica.seal();
+        }
+        (self.pause, self.duty) = (Some(pause), None);
+        self.applier.pause();
+        self.group.give_up();
+        self.applier.callers.fail(WriteError::HasPaused);
+        self.retry_waiting();
+        let readers = std::mem::take(&mut self.readers).into_values();
+        readers.for_each(|(reader, _)| reply(reader, Err(ReadError::PAUSED)));
+        // A call with an index can still end: it reports the replicas that differ.
+        let (waiting, compared) = std::mem::take(&mut self.verifying)
+            .into_iter()
+            .partition(|it| it.index.is_none());
+        self.verifying = compared;
+        Vec::into_iter(waiting).for_each(|it| reply(it.caller, Err(WriteError::Paused)));
+    }
+
+    pub(super) const fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    /// Returns whether the state of this replica must not reach a file or another host.
+    pub(super) const fn is_sealed(&self) -> bool {
+        matches!(self.pause, Some(Pause::Diverged))
+    }
+
+    /// Adds a command of the leader itself, unless an earlier one is unfinished. A command that changes nothing is repeated at most once
+    /// in a tick.
+    pub(super) fn do_duty(&mut self, command: Bytes) {
+        let tick = self.group.now();
+        let is_early = |it: &Duty| it.number.is_some() || it.tick == tick && it.command == command;
+        if !self.duty.as_ref().is_some_and(is_early)
+            && !self.is_paused()
+            && !self.group.is_disk_full()
+        {
+            let number = self.group.write(&command);
+            self.duty = Some(Duty {
+                command,
+                tick,
+                number,
+            });
+        }
     }
 
     /// Stops the group on this host, and ends all calls. Returns the applier, which still has the state machine.
@@ -286,9 +374,8 @@ impl Hosted {
 
     /// Returns whether the state may be saved now. After a failure, there is a pause.
     pub(super) fn may_save(&self) -> bool {
-        self.save_failure
-            .as_ref()
-            .is_none_or(|(it, _)| self.group.now() >= it.retry_at)
+        let failure = self.save_failure.as_ref();
+        !self.is_sealed() && failure.is_none_or(|(it, _)| self.group.now() >= it.retry_at)
     }
 
     /// Returns the purpose for which an earlier attempt has left the state unsaved.
@@ -395,11 +482,11 @@ impl Hosted {
     }
 
     pub(super) const fn is_machine_stuck(&self) -> bool {
-        self.apply_failure.is_some() || self.is_machine_hanging()
+        self.apply_failure.is_some() || self.is_paused() || self.is_machine_hanging()
     }
 
     const fn is_machine_hanging(&self) -> bool {
-        self.group.now() - self.progressed > HANGING_TICKS
+        !self.is_paused() && self.group.now() - self.progressed > HANGING_TICKS
     }
 
     /// Returns the names of the other voters for which the callers of this host wait.
@@ -417,6 +504,50 @@ impl Hosted {
             .filter(is_awaited)
             .filter_map(|id| self.group.name(id))
             .collect()
+    }
+
+    /// Returns the problem that has paused this replica, or the divergence that it only reports.
+    pub(super) fn worst_problem(&self) -> Option<Problem> {
+        let group = self.key().group.0;
+        match (&self.pause, self.diverged) {
+            (Some(Pause::NeedsUpgrade(reason)), _) => Some(Problem::NeedsUpgrade {
+                group,
+                reason: reason.clone(),
+            }),
+            (Some(Pause::Diverged) | None, span) => {
+                span.map(|(first, last)| Problem::Diverged { group, first, last })
+            }
+        }
+    }
+
+    fn problems_of_checks(&self) -> Vec<Problem> {
+        let (group, mut problems) = (self.key().group.0, Vec::from_iter(self.worst_problem()));
+        let Some(checks) = &self.checks else {
+            return problems;
+        };
+        let differences = checks.differences().filter(|_| self.diverged.is_none());
+        problems.extend(
+            differences.map(|(id, (after, last))| Problem::MemberDiffers {
+                group,
+                name: self.group.name(id).unwrap_or_default(),
+                first: after + 1,
+                last,
+            }),
+        );
+        problems.extend(
+            checks
+                .has_wrong_clock(self.group.now())
+                .then_some(Problem::Clock),
+        );
+        if let Some((_, Err(error))) = &checks.agenda.timer {
+            let error = format!("the command of its timer is {error}");
+            problems.push(Problem::Machine {
+                group,
+                operation: Operation::Apply,
+                error,
+            });
+        }
+        problems
     }
 
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
@@ -449,7 +580,9 @@ impl Hosted {
         let waits = members
             .filter(|it| !it.is_empty())
             .map(|members| Problem::CallsWait { group, members });
-        failures
+        self.problems_of_checks()
+            .into_iter()
+            .chain(failures)
             .chain(unreadable)
             .chain(slow)
             .chain(hanging)

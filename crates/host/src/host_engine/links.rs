@@ -297,6 +297,9 @@ impl Links {
 
     /// Queues a frame for a replica. Leaves out what the replica does not know.
     pub(super) fn send(&mut self, to: NodeId, mut frame: Frame) {
+        if matches!(frame, Frame::Note(..)) && !self.all_have(&[to], Features::NOTES) {
+            return;
+        }
         let kind = Kind::of(&frame);
         let lane = &mut self.peers.entry(to).or_default().lanes[kind as usize];
         if !lane.has(Features::SUPERVISION) {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use almadia::{ConfState, Config, LogId, LogIndex, NodeId};
 
-use super::settings::{ELECTION_TICKS, FIRST_GROUP};
+use super::settings::{Divergence, ELECTION_TICKS, FIRST_GROUP};
 use super::writer::Writer;
 use crate::error::OpenError;
 use crate::files::AnyFiles;
@@ -18,9 +18,11 @@ use crate::parts::Owner;
 use crate::parts::group::Group;
 use crate::parts::members::Members;
 use crate::parts::recovery::{begin_with_state, replace_log, replay};
-use crate::parts::replica::Replica;
+use crate::parts::replica::{Replica, ReplicaError};
 use crate::parts::requests::Origin;
-use crate::parts::storage::{GroupStorage, is_to_recover, write_to_recover};
+use crate::parts::storage::{
+    GroupStorage, is_to_recover, read_diverged, read_version, write_to_recover,
+};
 use crate::snapshots::Snapshots;
 
 /// Opens a backup. The reader returns an error at its end if the backup is damaged.
@@ -52,6 +54,7 @@ pub(crate) struct Opening {
     /// The number of ticks after which a silent member can be replaced.
     pub(super) replace_after: u64,
     pub(super) max_message_bytes: u64,
+    pub(super) divergence: Option<Divergence>,
     pub(super) seed: u64,
 }
 
@@ -63,6 +66,7 @@ impl Opening {
     ) -> Result<(Replica<M>, Group<AnyFiles>), OpenError> {
         let beginning = std::mem::replace(&mut self.beginning, Beginning::Empty);
         let is_derived = matches!(beginning, Beginning::Derived(_));
+        self.check(&machine).map_err(OpenError::State)?;
         if is_to_recover(&self.log) {
             machine = self.recover(machine)?;
         }
@@ -79,6 +83,8 @@ impl Opening {
         let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
         let opened = replica.open(&mut storage, &self.snapshots, self.members.clone());
         opened.map_err(OpenError::State)?;
+        let divergence = Divergence::chosen(self.divergence, replica.machine().rules().is_some());
+        replica.results = (divergence != Divergence::Ignore).then(Vec::new);
         let members = Arc::clone(replica.members());
         let config = self.config(replica.last_applied())?;
         let mut group = Group::open(config, storage, self.origin, members, self.replace_after)?;
@@ -94,6 +100,20 @@ impl Opening {
             group.campaign();
         }
         Ok((replica, group))
+    }
+
+    /// Refuses a replica that has diverged, and a program that is older than its group.
+    fn check(&self, machine: &impl Machine) -> Result<(), ReplicaError> {
+        if let Some((first, last)) = read_diverged(&self.log) {
+            return Err(ReplicaError::Diverged(first, last));
+        }
+        let own = machine.rules().map_or(0, |it| it.version);
+        match read_version(&self.log).filter(|&it| it > own) {
+            Some(version) => Err(ReplicaError::NeedsUpgrade(format!(
+                "version {version} of the group, because it has version {own}"
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn replica<M: Machine>(&self, machine: M) -> Replica<M> {

@@ -1,8 +1,10 @@
 //! The settings of a host, as the engine needs them.
 
 use core::net::SocketAddr;
+use std::fmt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::wire::Features;
 use crate::log::{GroupId, Options};
@@ -12,6 +14,38 @@ pub(crate) const FIRST_GROUP: GroupId = GroupId(1);
 
 /// The number of ticks in one election timeout.
 pub(super) const ELECTION_TICKS: u64 = 20;
+
+/// What a host does about replicas whose results differ. See [`HostBuilder::on_divergence`](crate::HostBuilder::on_divergence).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Divergence {
+    /// The host compares nothing.
+    #[serde(alias = "Ignore", alias = "IGNORE")]
+    Ignore,
+    /// The host reports differences in its [status](crate::Status::problems), and continues.
+    #[serde(alias = "Report", alias = "REPORT")]
+    Report,
+    /// The host also pauses its replica if that differs from a majority.
+    #[serde(alias = "Stop", alias = "STOP")]
+    Stop,
+}
+
+impl Divergence {
+    pub(super) fn chosen(setting: Option<Self>, is_service: bool) -> Self {
+        setting.unwrap_or(if is_service { Self::Stop } else { Self::Ignore })
+    }
+}
+
+/// Returns the milliseconds since 1970 that the clock of the machine shows. The argument is the current time of the engine.
+#[derive(Clone)]
+pub struct WallClock(pub Arc<dyn Fn(Instant) -> u64 + Send + Sync>);
+
+impl fmt::Debug for WallClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WallClock")
+    }
+}
 
 /// The settings that [`HostBuilder`](crate::HostBuilder) collects.
 #[derive(Clone, Debug)]
@@ -31,6 +65,12 @@ pub struct Settings {
     pub(crate) snapshot_bytes_per_second: u64,
     pub(crate) has_leases: bool,
     pub(crate) has_tls: bool,
+    pub(crate) divergence: Option<Divergence>,
+    pub(crate) max_clock_offset: Duration,
+    /// The time for which the keys of calls are kept, and their memory in bytes.
+    pub(crate) key_limits: (Duration, u64),
+    /// The clock for the stamps of services.
+    pub clock: WallClock,
     /// The features that the host announces and uses.
     pub features: Features,
     /// The seed of all random numbers of the engine.
@@ -52,6 +92,10 @@ impl Settings {
             snapshot_bytes_per_second: 128 << 20,
             has_leases: false,
             has_tls: false,
+            divergence: None,
+            max_clock_offset: Duration::from_secs(1),
+            key_limits: (Duration::from_secs(600), 64 << 20),
+            clock: WallClock(Arc::new(|_| 0)),
             features: Features::ALL,
             seed: 0,
         }

@@ -6,16 +6,19 @@ use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use almadia::{LogIndex, Snapshot};
 use bytes::Bytes;
+use tokio::sync::Notify;
 
+use super::checks::Hashed;
 use super::opening::Opening;
 use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::lock::StateLock;
 use crate::log::GroupId;
-use crate::machine::{Machine, panic_message};
+use crate::machine::{Agenda, Machine, Rules, panic_message};
 use crate::parts::group::Group;
 use crate::parts::members::Members;
 use crate::parts::pipeline::Task;
@@ -32,6 +35,21 @@ pub(crate) struct Summary {
     pub(super) members: Arc<Members>,
     /// The lists of groups, if they have changed since the last summary. Only the first group has such lists.
     pub(super) groups: Option<GroupLists>,
+    /// The rules of a service that was just opened.
+    pub(super) rules: Option<Rules>,
+    /// `None` if the state machine is no service, its results are not compared, and it knows all commands.
+    pub(super) findings: Option<Box<Findings>>,
+}
+
+#[derive(Default)]
+pub(super) struct Findings {
+    /// The results of the task. `None` if they are not compared, or if the task has restored a snapshot.
+    pub(super) results: Option<Vec<Hashed>>,
+    /// A copy of the state, if the last entry has requested a comparison.
+    pub(super) copy: Option<io::Result<Box<dyn Read + Send>>>,
+    pub(super) agenda: Agenda,
+    /// The command or the snapshot that the program does not know.
+    pub(super) unknown: Option<String>,
 }
 
 #[derive(Default)]
@@ -63,12 +81,22 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn copy(&self) -> io::Result<StateCopy>;
     /// Returns the first voters of another group, if this state lists it and is not being changed.
     fn first_voters(&self, group: GroupId) -> Option<Bytes>;
+    /// Returns whether the results are compared with those of other replicas.
+    fn is_compared(&self) -> bool;
+    /// Makes all further reads and copies fail, because the state has diverged.
+    fn seal(&self);
     /// Drops the state machine, so that the user can open its data again.
     fn release(&self);
 }
 
 /// The replica of a group on this host.
-pub struct SharedReplica<M>(StateLock<Slot<M>>);
+pub struct SharedReplica<M> {
+    slot: StateLock<Slot<M>>,
+    is_compared: AtomicBool,
+    is_sealed: AtomicBool,
+    /// Wakes the callers that wait for a change of the state.
+    pub(crate) changed: Notify,
+}
 
 struct Slot<M> {
     /// `None` after the state machine was dropped.
@@ -79,6 +107,7 @@ struct Slot<M> {
     summarized: u64,
     /// The id of this replica, as soon as it is opened.
     id: u64,
+    is_service: bool,
 }
 
 impl<M: Machine> Slot<M> {
@@ -86,13 +115,53 @@ impl<M: Machine> Slot<M> {
         self.replica.as_ref().filter(|_| self.is_intact)
     }
 
-    fn summary(&mut self) -> Result<Summary, ReplicaError> {
+    /// Returns the findings after a task. `has_results` is false if the task has replaced the state.
+    fn findings(
+        &mut self,
+        has_results: bool,
+        unknown: Option<String>,
+    ) -> Result<Option<Box<Findings>>, ReplicaError> {
+        let is_compared = self.replica.as_ref().is_some_and(|it| it.results.is_some());
+        if unknown.is_some() || !self.is_service && !is_compared {
+            return Ok(unknown.is_some().then(|| {
+                Box::new(Findings {
+                    unknown,
+                    ..Findings::default()
+                })
+            }));
+        }
+        let mut findings = Box::<Findings>::default();
+        self.change(|replica| {
+            let results = replica.results.as_mut().filter(|_| has_results);
+            findings.results = results.map(|it| {
+                it.drain(..)
+                    .map(|(index, result)| Hashed::new(index, result))
+                    .collect()
+            });
+            if replica.verified.take() == Some(replica.last_applied().index) && is_compared {
+                let copy = guarded(|| replica.machine().save());
+                findings.copy = Some(copy.map(|it| Box::new(Guarded(it)) as _));
+            }
+            findings.agenda = replica.machine().agenda();
+            Ok(())
+        })?;
+        Ok(Some(findings))
+    }
+
+    fn summary(
+        &mut self,
+        has_results: bool,
+        unknown: Option<String>,
+    ) -> Result<Summary, ReplicaError> {
+        let findings = self.findings(has_results, unknown)?;
         let replica = self.replica.as_ref().ok_or_else(stopped)?;
         let has_changed = std::mem::replace(&mut self.summarized, replica.group_changes())
             != replica.group_changes();
         Ok(Summary {
             last_applied: replica.last_applied().index,
             members: Arc::clone(replica.members()),
+            rules: None,
+            findings,
             groups: has_changed.then(|| GroupLists {
                 existing: replica.groups().collect(),
                 earlier: replica.groups_without(self.id).collect(),
@@ -116,6 +185,7 @@ impl<M: Machine> Slot<M> {
                     format!("at the commands with the indexes {} to {}", first.0, last.0)
                 }
                 Some(_) => "in `apply`".to_owned(),
+                None if M::IS_TYPED => "while it decoded its data, or in `next_timer`".to_owned(),
                 None => "while it stored a snapshot or a position".to_owned(),
             };
             Err(ReplicaError::Panicked {
@@ -123,8 +193,11 @@ impl<M: Machine> Slot<M> {
                 message: panic_message(&*panic).to_owned(),
             })
         });
-        // If only the disk has failed, the state has not changed.
-        self.is_intact = matches!(changed, Ok(()) | Err(ReplicaError::Disk(_)));
+        // With these errors, the state has not changed.
+        self.is_intact = matches!(
+            changed,
+            Ok(()) | Err(ReplicaError::Disk(_) | ReplicaError::NeedsUpgrade(_))
+        );
         changed
     }
 }
@@ -143,8 +216,8 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> 
     })
 }
 
-fn copy_of<M: Machine>(slot: &Slot<M>) -> io::Result<StateCopy> {
-    let (snapshot, content) = slot.get().ok_or_else(stopped)?.snapshot()?;
+fn copy_of<M: Machine>(replica: Option<&Replica<M>>) -> io::Result<StateCopy> {
+    let (snapshot, content) = replica.ok_or_else(stopped)?.snapshot()?;
     Ok((snapshot, Box::new(Guarded(content))))
 }
 
@@ -159,28 +232,41 @@ impl<R: Read> Read for Guarded<R> {
 
 impl<M: Machine> SharedReplica<M> {
     pub(crate) fn new(machine: M) -> Self {
-        Self(StateLock::new(Slot {
-            replica: Some(Replica::new(machine)),
-            is_intact: true,
-            summarized: 0,
-            id: 0,
-        }))
+        Self {
+            slot: StateLock::new(Slot {
+                replica: Some(Replica::new(machine)),
+                is_intact: true,
+                summarized: 0,
+                id: 0,
+                is_service: false,
+            }),
+            is_compared: AtomicBool::new(false),
+            is_sealed: AtomicBool::new(false),
+            changed: Notify::new(),
+        }
+    }
+
+    /// Returns the replica, unless it must not be read.
+    fn readable<'a>(&self, slot: &'a Slot<M>) -> Option<&'a Replica<M>> {
+        slot.get()
+            .filter(|_| !self.is_sealed.load(Ordering::Relaxed))
     }
 
     /// Calls `read` with the state machine, after waiting for a change in progress. Returns `None` if the group has stopped.
     pub(crate) fn read<R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
-        self.0.read().get().map(|replica| read(replica.machine()))
+        self.readable(&self.slot.read())
+            .map(|replica| read(replica.machine()))
     }
 
     /// Returns the number of entries that were not applied, because they repeat an earlier request.
     pub fn repeated_writes(&self) -> u64 {
-        self.0.read().get().map_or(0, Replica::repeated)
+        self.slot.read().get().map_or(0, Replica::repeated)
     }
 
     /// Like [`read`](Self::read), but does not block the thread.
     pub(crate) async fn read_async<R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
-        self.0
-            .read_async(|slot| slot.get().map(|replica| read(replica.machine())))
+        self.slot
+            .read_async(|slot| self.readable(slot).map(|replica| read(replica.machine())))
             .await
     }
 }
@@ -191,7 +277,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     }
 
     fn open(&self, opening: Opening) -> Result<(Group<AnyFiles>, Summary), OpenError> {
-        self.0.change(|slot| {
+        self.slot.change(|slot| {
             let machine = slot
                 .replica
                 .take()
@@ -206,8 +292,12 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
                 );
                 OpenError::State(ReplicaError::Panicked { place, message })
             })??;
-            slot.replica = Some(replica);
-            Ok((group, slot.summary().map_err(OpenError::State)?))
+            let rules = replica.machine().rules();
+            self.is_compared
+                .store(replica.results.is_some(), Ordering::Relaxed);
+            (slot.replica, slot.is_service) = (Some(replica), rules.is_some());
+            let summary = slot.summary(false, None).map_err(OpenError::State)?;
+            Ok((group, Summary { rules, ..summary }))
         })
     }
 
@@ -218,7 +308,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         writes: &mut Vec<Applied>,
     ) -> Result<Summary, ReplicaError> {
         let report = |write| writes.push(write);
-        self.0.change(|slot| {
+        let summary = self.slot.change(|slot| {
             // A snapshot replaces the whole state, even an incomplete one.
             let is_restore = matches!(task, Some(Task::Restore(_)));
             let was_intact = slot.is_intact;
@@ -229,43 +319,57 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
             });
             slot.is_intact &= was_intact || changed.is_ok();
             match changed {
+                Ok(()) => slot.summary(!is_restore, None),
+                Err(ReplicaError::NeedsUpgrade(unknown)) => slot.summary(false, Some(unknown)),
                 Err(ReplicaError::Io(error)) if is_restore && !is_permanent(&error) => {
                     Err(ReplicaError::Disk(error))
                 }
-                changed => changed,
-            }?;
-            slot.summary()
-        })
+                Err(error) => Err(error),
+            }
+        });
+        self.changed.notify_waiters();
+        summary
+    }
+
+    fn is_compared(&self) -> bool {
+        self.is_compared.load(Ordering::Relaxed)
+    }
+
+    fn seal(&self) {
+        self.is_sealed.store(true, Ordering::Relaxed);
     }
 
     fn results_of(&self, origin: Origin) -> Vec<Applied> {
-        let slot = self.0.read();
+        let slot = self.slot.read();
         slot.get().map_or_else(Vec::new, |it| it.results_of(origin))
     }
 
     fn flush(&self) -> io::Result<Option<Snapshot>> {
         let is_old = |slot: &Slot<M>| slot.get().is_some_and(Replica::is_position_old);
-        if is_old(&self.0.read()) {
+        if is_old(&self.slot.read()) {
             let store =
                 |slot: &mut Slot<M>| is_old(slot).then(|| slot.change(Replica::store_position));
-            self.0.change(store).transpose().map_err(io::Error::other)?;
+            self.slot
+                .change(store)
+                .transpose()
+                .map_err(io::Error::other)?;
         }
         guarded(|| {
-            self.0
+            self.slot
                 .read_long(|slot| slot.get().ok_or_else(stopped)?.flush())
         })
     }
 
     fn copy(&self) -> io::Result<StateCopy> {
-        guarded(|| copy_of(&self.0.read()))
+        guarded(|| copy_of(self.readable(&self.slot.read())))
     }
 
     fn first_voters(&self, group: GroupId) -> Option<Bytes> {
-        self.0.try_read()?.get()?.first_voters_of(group)
+        self.slot.try_read()?.get()?.first_voters_of(group)
     }
 
     fn release(&self) {
-        let replica = self.0.change(|slot| slot.replica.take());
+        let replica = self.slot.change(|slot| slot.replica.take());
         drop(catch_unwind(AssertUnwindSafe(|| drop(replica))));
     }
 }

@@ -22,7 +22,7 @@ use crate::parts::Owner;
 use crate::parts::formation::{ClusterId, Identity, Member, Plan, ReplicaId};
 use crate::parts::recovery::{begin_with_state, entries_from, replace_log};
 use crate::parts::replica::Replica;
-use crate::parts::storage::{write_first_voters, write_to_recover};
+use crate::parts::storage::{read_diverged, write_diverged, write_first_voters, write_to_recover};
 
 /// An engine that has not run yet, and the replica of its first group.
 pub type Started<M> = (Engine, Arc<SharedReplica<M>>);
@@ -237,6 +237,12 @@ pub(super) fn begin_cluster<M: Machine>(
         &directory.snapshots,
     );
     let mut batch = batch.map_err(OpenError::State)?;
+    for group in directory.log.groups() {
+        // No majority is left from which this replica could differ.
+        if read_diverged(&directory.log.group(group)).is_some() {
+            write_diverged(&mut batch, group, None);
+        }
+    }
     for group in directory
         .log
         .groups()

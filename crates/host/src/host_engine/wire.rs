@@ -36,6 +36,7 @@ const ALIVE: u8 = 5;
 const PING: u8 = 6;
 const UNFIT: u8 = 7;
 const NEEDED: u8 = 8;
+const NOTE: u8 = 9;
 
 /// The additions to the first release of the protocol that a host knows, as bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,8 +52,10 @@ impl Features {
     pub(super) const DELETION: Self = Self(4);
     /// Version 2 of the log files.
     pub(super) const KEPT_FILES: Self = Self(8);
+    /// [`Frame::Note`], and the command that compares states.
+    pub(super) const NOTES: Self = Self(16);
     /// All features of this release.
-    pub const ALL: Self = Self(15);
+    pub const ALL: Self = Self(31);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
 
@@ -144,6 +147,8 @@ pub(super) enum Frame {
     Unfit(GroupId),
     /// The group still needs the vote of the receiver, which the first group has removed. Contains the first voters of the group.
     Needed(GroupId, Bytes),
+    /// A message of `checks`.
+    Note(GroupId, Bytes),
 }
 
 /// The information in a keepalive message.
@@ -239,10 +244,14 @@ impl Frame {
                 out.put_u8(UNFIT);
                 out.put_u64_le(group.0);
             }
-            Self::Needed(group, voters) => {
-                out.put_u8(NEEDED);
+            Self::Needed(group, content) | Self::Note(group, content) => {
+                out.put_u8(if matches!(self, Self::Note(..)) {
+                    NOTE
+                } else {
+                    NEEDED
+                });
                 out.put_u64_le(group.0);
-                out.put_slice(voters);
+                out.put_slice(content);
             }
         });
     }
@@ -271,6 +280,7 @@ impl Frame {
             PING if content.is_empty() => Ok(Self::Ping),
             UNFIT if content.is_empty() => Ok(Self::Unfit(group)),
             NEEDED if !content.is_empty() => Ok(Self::Needed(group, content)),
+            NOTE => Ok(Self::Note(group, content)),
             CANDIDATE => {
                 let candidate = serde_json::from_slice(&content);
                 let (replica, member) = candidate.map_err(|_| Malformed)?;
@@ -321,7 +331,7 @@ mod tests {
 
     use super::*;
 
-    fn frames() -> [Frame; 9] {
+    fn frames() -> [Frame; 10] {
         let message = Message {
             from: NodeId::new(7).unwrap(),
             to: NodeId::new(1 << 52).unwrap(),
@@ -346,6 +356,7 @@ mod tests {
             }),
             Frame::Ping,
             Frame::Unfit(GroupId(4)),
+            Frame::Note(GroupId(6), Bytes::from_static(b"note")),
             Frame::Needed(GroupId(5), Bytes::from_static(&[7; 16])),
         ]
     }

@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use bytes::Bytes;
 
-use super::{Command, Output, StateMachine};
+use super::{Agenda, Command, Output, Rules, Stamp, StateMachine};
 
 /// A state machine that stores its state on a disk itself, for example in a database. Pass it to the host as [`OnDisk`].
 ///
@@ -40,6 +40,11 @@ pub trait DiskStateMachine: Send + Sync + 'static {
         commands: &[Command<'_>],
         finish: impl FnOnce(Vec<Self::Output>) -> Bytes,
     ) -> io::Result<()>;
+
+    /// Returns whether this program knows a command completely. See [`StateMachine::knows`].
+    fn knows(&self, _command: &[u8]) -> bool {
+        true
+    }
 
     /// Returns the position that the last transaction has stored, or `None` if there was no transaction yet.
     ///
@@ -92,11 +97,11 @@ impl<M> Deref for OnDisk<M> {
 
 /// A state machine in memory or on a disk.
 ///
-/// Do not implement this trait yourself. It is implemented for every [`StateMachine`], and for [`OnDisk`] with a
-/// [`DiskStateMachine`].
+/// Do not implement this trait yourself. It is implemented for every [`StateMachine`], for [`OnDisk`] with a
+/// [`DiskStateMachine`], and for [`Served`](crate::Served) with a [`Service`](crate::Service).
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a state machine",
-    note = "implement `StateMachine`, or implement `DiskStateMachine` and pass `OnDisk(..)`"
+    note = "implement `StateMachine`, or implement `DiskStateMachine` and pass `OnDisk(..)`. For a `Service`, call `serve`, or pass `Served::new(..)`"
 )]
 pub trait Machine: Send + Sync + 'static {
     /// The type of the result of a command.
@@ -105,6 +110,27 @@ pub trait Machine: Send + Sync + 'static {
     /// Whether the state machine stores its state on a disk itself, so that the state still exists after a restart.
     #[doc(hidden)]
     const HAS_DISK: bool;
+
+    /// Whether only the host may encode commands.
+    #[doc(hidden)]
+    const IS_TYPED: bool = false;
+
+    /// Returns `None` unless this is a service.
+    #[doc(hidden)]
+    fn rules(&self) -> Option<Rules> {
+        None
+    }
+
+    /// Receives each write before it is applied, also if it repeats an earlier one. Returns the reason if it is unknown.
+    #[doc(hidden)]
+    fn prepare(&mut self, _command: &Command<'_>, _stamp: Option<Stamp>) -> Result<(), String> {
+        Ok(())
+    }
+
+    #[doc(hidden)]
+    fn agenda(&self) -> Agenda {
+        Agenda::default()
+    }
 
     #[doc(hidden)]
     fn apply_all(
@@ -131,20 +157,16 @@ impl<M: StateMachine> Machine for M {
 
     const HAS_DISK: bool = false;
 
+    fn prepare(&mut self, command: &Command<'_>, _: Option<Stamp>) -> Result<(), String> {
+        known(self.knows(command.data))
+    }
+
     fn apply_all(
         &mut self,
         commands: &[Command<'_>],
         finish: impl FnOnce(Vec<Self::Output>) -> Bytes,
     ) -> io::Result<()> {
-        let mut results = Vec::with_capacity(commands.len());
-        let apply = || commands.iter().for_each(|it| results.push(self.apply(it)));
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(apply)) {
-            let (message, index) = (panic_message(&*panic), commands[results.len()].index.0);
-            resume_unwind(Box::new(format!(
-                "{message} (at the command with index {index})"
-            )));
-        }
-        finish(results);
+        finish(apply_each(commands, |it| self.apply(it)));
         Ok(())
     }
 
@@ -170,6 +192,10 @@ impl<M: DiskStateMachine> Machine for OnDisk<M> {
 
     const HAS_DISK: bool = true;
 
+    fn prepare(&mut self, command: &Command<'_>, _: Option<Stamp>) -> Result<(), String> {
+        known(self.0.knows(command.data))
+    }
+
     fn apply_all(
         &mut self,
         commands: &[Command<'_>],
@@ -193,6 +219,28 @@ impl<M: DiskStateMachine> Machine for OnDisk<M> {
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
         self.0.restore(from, position)
     }
+}
+
+fn known(is_known: bool) -> Result<(), String> {
+    is_known
+        .then_some(())
+        .ok_or_else(|| "the state machine does not know it".to_owned())
+}
+
+/// Applies commands one by one. Adds the index of the command to a panic.
+pub(crate) fn apply_each<T>(
+    commands: &[Command<'_>],
+    mut apply: impl FnMut(&Command<'_>) -> T,
+) -> Vec<T> {
+    let mut results = Vec::with_capacity(commands.len());
+    let apply = || commands.iter().for_each(|it| results.push(apply(it)));
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(apply)) {
+        let (message, index) = (panic_message(&*panic), commands[results.len()].index.0);
+        resume_unwind(Box::new(format!(
+            "{message} (at the command with index {index})"
+        )));
+    }
+    results
 }
 
 /// Returns the message of a panic.

@@ -1,6 +1,6 @@
 //! The conversion of command results to bytes and back.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 /// A type that a command can have as its result.
 ///
@@ -13,6 +13,21 @@ pub trait Output: Sized + Send + 'static {
 
     /// Converts bytes from [`into_bytes`](Self::into_bytes) back to the result. Returns `None` if the bytes are invalid.
     fn from_bytes(bytes: &Bytes) -> Option<Self>;
+
+    /// Converts a list of results to bytes. This exists so that a `Vec<u8>` stays as it is.
+    #[doc(hidden)]
+    fn list_into_bytes(list: Vec<Self>) -> Bytes {
+        joined(list.into_iter().map(Self::into_bytes))
+    }
+
+    #[doc(hidden)]
+    fn list_from_bytes(bytes: &Bytes) -> Option<Vec<Self>> {
+        let (mut rest, mut list) = (bytes.clone(), Vec::new());
+        while !rest.is_empty() {
+            list.push(next(&mut rest)?);
+        }
+        Some(list)
+    }
 }
 
 impl Output for () {
@@ -35,12 +50,74 @@ impl Output for Bytes {
     }
 }
 
-impl Output for Vec<u8> {
+/// Encodes each element with its size (8 bytes) in front of it. A `Vec<u8>` stays as it is.
+impl<T: Output> Output for Vec<T> {
     fn into_bytes(self) -> Bytes {
-        self.into()
+        T::list_into_bytes(self)
     }
 
     fn from_bytes(bytes: &Bytes) -> Option<Self> {
+        T::list_from_bytes(bytes)
+    }
+}
+
+macro_rules! tuples {
+    ($(($($part:ident $at:tt),*))*) => {$(
+        /// Encodes each part with its size (8 bytes) in front of it.
+        impl<$($part: Output),*> Output for ($($part,)*) {
+            fn into_bytes(self) -> Bytes {
+                joined([$(self.$at.into_bytes()),*])
+            }
+
+            fn from_bytes(bytes: &Bytes) -> Option<Self> {
+                let mut rest = bytes.clone();
+                Some(($(next::<$part>(&mut rest)?,)*)).filter(|_| rest.is_empty())
+            }
+        }
+    )*};
+}
+
+tuples!((A 0) (A 0, B 1) (A 0, B 1, C 2) (A 0, B 1, C 2, D 3) (A 0, B 1, C 2, D 3, E 4) (A 0, B 1, C 2, D 3, E 4, F 5));
+
+fn joined(parts: impl IntoIterator<Item = Bytes>) -> Bytes {
+    let mut bytes = Vec::new();
+    for part in parts {
+        bytes.extend_from_slice(&(part.len() as u64).to_le_bytes());
+        bytes.extend_from_slice(&part);
+    }
+    bytes.into()
+}
+
+fn next<T: Output>(rest: &mut Bytes) -> Option<T> {
+    let length = usize::try_from(rest.try_get_u64_le().ok()?).ok()?;
+    T::from_bytes(&(length <= rest.len()).then(|| rest.split_to(length))?)
+}
+
+/// Has 8 bytes on all machines.
+impl Output for usize {
+    fn into_bytes(self) -> Bytes {
+        (self as u64).into_bytes()
+    }
+
+    fn from_bytes(bytes: &Bytes) -> Option<Self> {
+        u64::from_bytes(bytes)?.try_into().ok()
+    }
+}
+
+impl Output for u8 {
+    fn into_bytes(self) -> Bytes {
+        Bytes::copy_from_slice(&[self])
+    }
+
+    fn from_bytes(bytes: &Bytes) -> Option<Self> {
+        bytes.first().copied().filter(|_| bytes.len() == 1)
+    }
+
+    fn list_into_bytes(list: Vec<Self>) -> Bytes {
+        list.into()
+    }
+
+    fn list_from_bytes(bytes: &Bytes) -> Option<Vec<Self>> {
         Some(bytes.to_vec())
     }
 }
@@ -83,7 +160,7 @@ macro_rules! integers {
     )*};
 }
 
-integers!(u8, u16, u32, u64, u128, i8, i16, i32, i64, i128);
+integers!(u16, u32, u64, u128, i8, i16, i32, i64, i128);
 
 /// Encodes `None` as an empty byte string. Encodes `Some` as the byte 1, followed by the value.
 impl<T: Output> Output for Option<T> {
@@ -149,12 +226,22 @@ mod tests {
         check(&["", "text"].map(String::from));
         check(&[None, Some(Bytes::new()), Some(Bytes::from_static(b"x"))]);
         check(&[Ok(None), Ok(Some(3_u8)), Err("no".to_owned())]);
+        check(&[
+            vec![],
+            vec![
+                (7_usize, String::new(), vec![1_u8, 2]),
+                (0, "x".to_owned(), vec![]),
+            ],
+        ]);
+        check(&[vec![(), ()]]);
+        assert_eq!(vec![1_u8, 2].into_bytes(), [1, 2][..]);
     }
 
     #[test]
     fn other_bytes_are_no_result() {
         let bytes = Bytes::from_static(&[2, 0xff]);
         assert_eq!(<()>::from_bytes(&bytes), None);
+        assert_eq!(Vec::<u16>::from_bytes(&vec![9; 10].into()), None);
         assert_eq!(bool::from_bytes(&bytes), None);
         assert_eq!(u64::from_bytes(&bytes), None);
         assert_eq!(String::from_bytes(&bytes), None);

@@ -17,6 +17,9 @@ const CREATE_GROUP: u8 = 3;
 /// The kind of a command that deletes a group. Its content is the id of the group, in 8 bytes. A host sends it only if all members
 /// know this kind.
 const DELETE_GROUP: u8 = 4;
+/// The kind of a command at which all replicas compare their states. It has no content. A host sends it only if all members know this
+/// kind.
+const VERIFY: u8 = 5;
 /// The size of the fields before the content of a command, in bytes.
 const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
 
@@ -57,11 +60,16 @@ pub(super) struct Decoded {
 pub(super) enum Content {
     Request(Request),
     DeleteGroup(GroupId),
+    Verify,
 }
 
 /// Returns whether these bytes are the command of a user's write. Only such commands wait when the log or the disk is full.
 pub(crate) fn is_write(command: &[u8]) -> bool {
     command.first() == Some(&WRITE)
+}
+
+pub(crate) fn is_verify(command: &[u8]) -> bool {
+    command.first() == Some(&VERIFY)
 }
 
 impl LogCommand {
@@ -94,19 +102,21 @@ impl LogCommand {
     /// at most `id.number`.
     #[must_use]
     pub fn create_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
-        Self::encode(
-            &mut BytesMut::new(),
-            CREATE_GROUP,
-            id,
-            oldest,
-            &group.0.to_le_bytes(),
-        )
+        Self::about_group(CREATE_GROUP, id, oldest, group)
     }
 
     pub(super) fn delete_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
+        Self::about_group(DELETE_GROUP, id, oldest, group)
+    }
+
+    pub(super) fn verify(id: RequestId, oldest: u64) -> Bytes {
+        Self::encode(&mut BytesMut::new(), VERIFY, id, oldest, &[])
+    }
+
+    fn about_group(kind: u8, id: RequestId, oldest: u64, group: GroupId) -> Bytes {
         Self::encode(
             &mut BytesMut::new(),
-            DELETE_GROUP,
+            kind,
             id,
             oldest,
             &group.0.to_le_bytes(),
@@ -143,7 +153,7 @@ impl LogCommand {
                 oldest,
                 request,
             }),
-            Content::DeleteGroup(_) => None,
+            Content::DeleteGroup(_) | Content::Verify => None,
         }
     }
 }
@@ -160,6 +170,7 @@ impl Decoded {
         let content = match kind {
             CREATE_GROUP => Content::Request(Request::CreateGroup(group()?)),
             DELETE_GROUP => Content::DeleteGroup(group()?),
+            VERIFY => Content::Verify,
             WRITE => Content::Request(Request::Write(bytes)),
             CHANGE_NAMES => {
                 Content::Request(Request::ChangeNames(serde_json::from_slice(&bytes).ok()?))

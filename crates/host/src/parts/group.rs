@@ -18,7 +18,7 @@ use almadia::{
 };
 use bytes::{Bytes, BytesMut};
 
-use self::requests::Forwarded;
+use self::requests::{Forwarded, Stamping};
 use super::command::is_write;
 use super::formation::Member;
 use super::members::Members;
@@ -88,6 +88,7 @@ pub struct Group<F: Files = Directory> {
     /// Whether the group began with data that no log entry contains, for example a part of the state of another group.
     has_first_state: bool,
     forwarded: Forwarded,
+    stamping: Stamping,
     /// Whether this replica cannot work, for example because its state machine fails.
     is_unfit: bool,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
@@ -144,6 +145,7 @@ impl<F: Files> Group<F> {
             is_leaving: false,
             has_first_state: false,
             forwarded: Forwarded::default(),
+            stamping: Stamping::default(),
             is_unfit: false,
             unfit_until: BTreeMap::new(),
             held_after: None,

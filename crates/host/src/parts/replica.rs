@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 pub use self::error::ReplicaError;
 pub(crate) use self::error::is_permanent;
+use self::error::is_unknown;
 use super::command::{Content, Decoded, Request};
 use super::formation::Plan;
 use super::members::Members;
@@ -23,7 +24,7 @@ use super::requests::{Admission, Origin, RequestId};
 use super::state::{Owner, State};
 use super::storage::GroupStorage;
 use crate::log::{Files, GroupId};
-use crate::machine::{Command, Machine, Output};
+use crate::machine::{Command, Machine, Output, Stamp};
 use crate::snapshots::Snapshots;
 
 /// The outcome of a write in a committed log entry.
@@ -54,6 +55,10 @@ pub struct Replica<M> {
     stored: LogId,
     /// The number of entries whose request an earlier entry had already contained.
     repeated: u64,
+    /// The indexes and the results of the applied commands, if they are compared with those of other replicas.
+    pub(crate) results: Option<Vec<(u64, Bytes)>>,
+    /// The last entry that has requested a comparison of the states.
+    pub(crate) verified: Option<LogIndex>,
 }
 
 /// A request from a committed log entry. Its outcome was not reported to the caller yet.
@@ -84,6 +89,8 @@ impl<M: Machine> Replica<M> {
             former_clusters: Vec::new(),
             stored: LogId::ZERO,
             repeated: 0,
+            results: None,
+            verified: None,
         }
     }
 
@@ -284,6 +291,16 @@ impl<M: Machine> Replica<M> {
             Payload::Data(data) => {
                 let command = Decoded::of(data.clone());
                 let command = command.ok_or(ReplicaError::UnknownCommand(entry.id))?;
+                if let Content::Request(Request::Write(data)) = &command.content {
+                    let (index, stamp) = (entry.id.index, Stamp::decode(&entry.context));
+                    let prepared = self.machine.prepare(&Command::new(index, data), stamp);
+                    prepared.map_err(|reason| {
+                        ReplicaError::NeedsUpgrade(format!(
+                            "the command with index {}: {reason}",
+                            index.0
+                        ))
+                    })?;
+                }
                 let id = command.id;
                 let admission = self.state.requests.admit(id, command.oldest);
                 self.repeated += u64::from(admission != Admission::New);
@@ -312,6 +329,10 @@ impl<M: Machine> Replica<M> {
             }
             Content::Request(Request::CreateGroup(group)) => self.state.create_group(group),
             Content::DeleteGroup(group) => self.state.delete_group(group).into_bytes(),
+            Content::Verify => {
+                self.verified = Some(index);
+                index.0.into_bytes()
+            }
         };
         self.state.requests.applied(id, result.clone());
         Outcome::Known(Some(result))
@@ -329,6 +350,7 @@ impl<M: Machine> Replica<M> {
             state,
             pending,
             stored,
+            results: recorded,
             ..
         } = self;
         let (mut commands, mut ids) = (Vec::new(), Vec::new());
@@ -356,6 +378,14 @@ impl<M: Machine> Replica<M> {
                 return Err(ReplicaError::Results(ids.len(), results.len()));
             }
             *stored = state.last_applied;
+            if let Some(recorded) = recorded {
+                recorded.extend(
+                    commands
+                        .iter()
+                        .map(|it| it.index.0)
+                        .zip(results.iter().cloned()),
+                );
+            }
         }
         let mut results = results.into_iter();
         for Pending { id, outcome } in pending.drain(..) {
@@ -456,6 +486,7 @@ impl<M: Machine> Replica<M> {
         let loaded = self.machine.load(&mut from, &state.position());
         // A disk can be full for a while. In that case, the old state is still there.
         loaded.map_err(|error| match M::HAS_DISK {
+            _ if is_unknown(&error) => ReplicaError::NeedsUpgrade(format!("the snapshot: {error}")),
             true => ReplicaError::Disk(error),
             false => ReplicaError::Io(error),
         })?;

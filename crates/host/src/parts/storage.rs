@@ -11,7 +11,7 @@ use almadia::{
     Storage, StorageError, Term,
 };
 use almadia_proto::{Decode, Encode};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 
 use crate::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
@@ -24,6 +24,10 @@ const FIRST: u8 = 2;
 /// The key of a mark that a group has while it still has to be recovered. When a cluster is recovered, its first group is
 /// recovered at once, and all other groups receive this mark. Each of them is recovered when it is next opened.
 const RECOVER: u8 = 3;
+/// The key of the version of a service (4 bytes), as soon as it is above 1.
+const VERSION: u8 = 4;
+/// The key of the two indexes between which this replica has diverged (8 bytes each).
+const DIVERGED: u8 = 5;
 
 /// The storage from which the Raft node of a group reads its log.
 #[derive(Clone, Debug)]
@@ -203,4 +207,26 @@ pub fn write_to_recover(batch: &mut Batch, group: GroupId, is_to_recover: bool) 
 /// Returns whether a group still has to be recovered, because it was not opened since the recovery of the cluster.
 pub fn is_to_recover<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(RECOVER).is_some_and(|mark| !mark.is_empty())
+}
+
+pub(crate) fn write_version(batch: &mut Batch, group: GroupId, version: u32) {
+    batch.put(group, VERSION, &version.to_le_bytes());
+}
+
+pub(crate) fn read_version<F: Files>(log: &GroupLog<F>) -> Option<u32> {
+    log.value(VERSION)?.try_get_u32_le().ok()
+}
+
+pub(crate) fn write_diverged(batch: &mut Batch, group: GroupId, span: Option<(u64, u64)>) {
+    let indexes = span.into_iter().flat_map(<[u64; 2]>::from);
+    batch.put(
+        group,
+        DIVERGED,
+        &indexes.flat_map(u64::to_le_bytes).collect::<Vec<_>>(),
+    );
+}
+
+pub(crate) fn read_diverged<F: Files>(log: &GroupLog<F>) -> Option<(u64, u64)> {
+    let mut value = log.value(DIVERGED)?;
+    Some((value.try_get_u64_le().ok()?, value.try_get_u64_le().ok()?))
 }

@@ -14,6 +14,8 @@ use crate::host_engine::{Event, Job, JobContext, Queue};
 /// The maximum number of threads that apply entries. On a machine with fewer processors, there is one for each processor.
 const MAX_APPLIERS: usize = 4;
 pub(super) const APPLY_THREAD: &str = "almadia-apply";
+/// Cloning or dropping a deeply nested state needs a large stack. Only the used part takes memory.
+pub(super) const STACK_BYTES: usize = (if usize::BITS < 64 { 8 } else { 64 }) << 20;
 
 #[derive(Clone)]
 struct Context(UnboundedSender<Event>);
@@ -56,13 +58,16 @@ impl Workers {
         {
             let ((sender, receiver), context) = (queue::channel::<Job>(), workers.context.clone());
             workers.queues.push(sender);
-            workers
-                .threads
-                .push(Builder::new().name(name.to_owned()).spawn(move || {
-                    while let Some(jobs) = receiver.receive() {
-                        jobs.into_iter().for_each(|job| (job.run)(&context));
-                    }
-                })?);
+            workers.threads.push(
+                Builder::new()
+                    .name(name.to_owned())
+                    .stack_size(STACK_BYTES)
+                    .spawn(move || {
+                        while let Some(jobs) = receiver.receive() {
+                            jobs.into_iter().for_each(|job| (job.run)(&context));
+                        }
+                    })?,
+            );
         }
         // This starts the first thread of the pool, which then stays.
         workers.runtime.spawn_blocking(|| ());

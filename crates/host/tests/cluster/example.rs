@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
@@ -22,10 +23,10 @@ struct Example {
     first_port: u16,
 }
 
-fn program() -> PathBuf {
+pub(crate) fn program(name: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let target = test.parent().and_then(Path::parent).unwrap();
-    let program = target.join("examples/counter");
+    let program = target.join("examples").join(name);
     assert!(
         program.exists(),
         "run `cargo test`, which builds the examples"
@@ -34,11 +35,12 @@ fn program() -> PathBuf {
 }
 
 /// Returns free ports outside the range that the system uses for outgoing connections.
-fn free_ports() -> u16 {
+pub(crate) fn free_ports() -> u16 {
+    static CALLS: AtomicU16 = AtomicU16::new(0);
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let are_free =
         |first: &u16| (1..=HOSTS).all(|it| is_free(first + it) && is_free(first + 1000 + it));
-    let start = std::process::id() as u16 % 1000 * 10;
+    let start = std::process::id() as u16 % 1000 * 10 + CALLS.fetch_add(1, Relaxed) * 3330;
     let mut ports = (0..1000).map(|step| 12_000 + (start + step * 10) % 10_000);
     ports.find(are_free).expect("some ports are free")
 }
@@ -46,7 +48,7 @@ fn free_ports() -> u16 {
 impl Example {
     fn start(directory: &Path) -> Self {
         let first_port = free_ports();
-        let mut parent = Command::new(program())
+        let mut parent = Command::new(program("counter"))
             .args(["--local", &HOSTS.to_string()])
             .env("PORT", first_port.to_string())
             .current_dir(directory)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 
-use almadia_host::{OpenError, ReadError, State, WriteError};
+use almadia_host::{OpenError, ReadError, State, Verification, WriteError};
 use bytes::Bytes;
 
 use super::operator::Presence;
@@ -34,6 +34,7 @@ pub(super) enum Outcome<const DISK: bool> {
     },
     Opened(u64, Result<Handle<DISK>, OpenError>),
     Closed(u64),
+    Verified(u64, Result<Verification, WriteError>),
     Deleted(u64, Result<(), WriteError>),
     Changed(Result<(), WriteError>),
     /// The addition of a member that never runs has ended.
@@ -111,8 +112,7 @@ impl<const DISK: bool> World<'_, DISK> {
             } => {
                 self.history
                     .lock()
-                    .group(group)
-                    .check_write(number, &result, seen);
+                    .check_write(group, number, &result, seen);
                 self.totals.writes += 1;
             }
             Outcome::Write {
@@ -125,7 +125,11 @@ impl<const DISK: bool> World<'_, DISK> {
                 let is_possible =
                     match matches!(error, WriteError::DiskFull | WriteError::DiskHasFilled) {
                         true => was_full || self.machines[at].fails_until > 0,
-                        false => error == WriteError::Stopped,
+                        false => {
+                            error == WriteError::Stopped
+                                || matches!(error, WriteError::Paused | WriteError::HasPaused)
+                                    && self.service.programs.is_some()
+                        }
                     };
                 assert!(
                     is_possible,
@@ -153,6 +157,7 @@ impl<const DISK: bool> World<'_, DISK> {
                 let until = self.now + self.dice.below(6 * SECOND);
                 self.set_presence(at, group, Presence::Closed(until));
             }
+            Outcome::Verified(group, result) => self.verified(group, result),
             Outcome::Deleted(group, result) => self.deletion_returned(group, result),
             Outcome::Changed(result) => self.change_returned(at, result),
             Outcome::AddedGhost(result) => {
@@ -224,11 +229,13 @@ impl<const DISK: bool> World<'_, DISK> {
             return;
         };
         let (number, seen) = (self.next_number(), self.history.lock().group(group).seen);
-        let command = encode(
-            number,
-            &(self.service.command)(&mut self.dice),
-            padding as usize,
-        );
+        let command = match self.service.programs {
+            Some(_) => self.typed_command(at, group, number),
+            None => Some((self.service.command)(&mut self.dice).into()),
+        };
+        let Some(command) = command.map(|it| encode(number, &it, padding as usize)) else {
+            return;
+        };
         self.largest_command = self.largest_command.max(command.len() as u64);
         self.call(at, ("write", group), async move {
             Outcome::Write {

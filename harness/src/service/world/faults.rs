@@ -283,6 +283,7 @@ impl<const DISK: bool> World<'_, DISK> {
         self.network.cut_until = Default::default();
         self.network.end_slowness(now);
         self.dns_fault.0 = 0;
+        self.reset_clocks_and_keys();
         self.repair();
     }
 }

@@ -1,11 +1,15 @@
 //! The checks that limits hold, and that everything heals when the faults end.
 
+use std::collections::BTreeMap;
+
+use almadia_host::host_engine::Evidence;
 use almadia_host::log::Files;
 use almadia_host::{Problem, Status};
 
 use super::{FIRST, Handle, World, name};
 use crate::service::history::ADVICE;
 use crate::service::network::{MACHINES, SECOND, Time};
+use crate::service::observed::Observed;
 
 /// The time within which everything has to heal.
 const HEALING_TIME: Time = 120 * SECOND;
@@ -39,25 +43,46 @@ impl<const DISK: bool> World<'_, DISK> {
         }
         self.check_history();
         for group in self.group_ids() {
-            let content = |&at: &usize| {
-                self.handle(at, group)?
-                    .read_stale(|it| it.content().ok())
-                    .ok()?
-            };
-            let contents: Vec<_> = self.members.iter().map(content).collect();
-            assert!(
-                contents[0].is_some(),
-                "the state machine must be able to create a snapshot"
-            );
-            assert!(
-                contents.iter().all(|it| *it == contents[0]),
-                "two hosts have applied the same commands, but their snapshots differ. {ADVICE}"
-            );
+            self.check_states(group);
         }
         for (group, number) in std::mem::take(&mut self.refused) {
             assert!(
                 !self.history.lock().group(group).contains(number),
                 "a write that was refused was applied"
+            );
+        }
+    }
+
+    /// Checks that all members of a healed cluster have equal states.
+    fn check_states(&mut self, group: u64) {
+        let handles: BTreeMap<_, _> = self
+            .members
+            .iter()
+            .filter_map(|&at| Some((at, self.handle(at, group)?.clone())))
+            .collect();
+        let Some((&first, own)) = handles.first_key_value() else {
+            return;
+        };
+        let can_save = own.read_stale(|it| it.content().map(drop).map_err(|it| it.to_string()));
+        assert_eq!(
+            can_save,
+            Ok(Ok(())),
+            "the state machine must be able to create a snapshot"
+        );
+        for other in handles.values().skip(1) {
+            let compare = |own: &Observed<DISK>, other: &Observed<DISK>| {
+                let typed = self
+                    .program(first)
+                    .and_then(|it| it.are_equal(own.state(), other.state()));
+                typed.unwrap_or_else(|| {
+                    let [own, other] = [own, other].map(|it| it.content().unwrap_or_default());
+                    self.history.lock().is_same(Evidence::States, &own, &other)
+                })
+            };
+            assert!(
+                own.read_stale(|own| other.read_stale(|other| compare(own, other))) == Ok(Ok(true)),
+                "two hosts have applied the same commands, but their snapshots differ. {ADVICE}{}",
+                self.history.lock().last_commands(group, u64::MAX)
             );
         }
     }
@@ -77,6 +102,7 @@ impl<const DISK: bool> World<'_, DISK> {
         };
         statuses.iter().find_map(|(at, group, status)| {
             let illness = self.illness_of_group(*at, *group, status);
+            let illness = illness.or_else(|| self.illness_of_service(*at, *group, status));
             let illness =
                 illness.or_else(|| (*group == FIRST).then(|| self.illness_of_host(*at, status))?);
             illness.map(|it| format!("{it}: group {group} on {}", name(*at)))

@@ -53,6 +53,7 @@ impl<const DISK: bool> World<'_, DISK> {
                     machine.features = Features::ALL;
                     self.totals.upgrades += 1;
                 }
+                self.choose_program(at);
                 self.start(at);
             }
         }
@@ -71,6 +72,9 @@ impl<const DISK: bool> World<'_, DISK> {
             };
             if matches!(status.state, State::Failed(_) | State::Outdated) {
                 return self.has_failed(at, &status.state.to_string());
+            }
+            if self.service.is_compared {
+                self.check_service(at, group, &status);
             }
             if group == FIRST && status.leader.is_some() {
                 let cluster = status.cluster.expect("a host with a leader has a cluster");
@@ -100,7 +104,8 @@ impl<const DISK: bool> World<'_, DISK> {
         // The error may have waited behind slow jobs. An error that stays is found at a later attempt.
         let works_from = self.machines[at].works_from();
         let is_temporary = works_from > 0 && self.now.saturating_sub(works_from) < 4 * SECOND
-            || matches!(error, OpenError::State(ReplicaError::Disk(_)));
+            || matches!(error, OpenError::State(ReplicaError::Disk(_)))
+            || self.may_refuse(at, error);
         match is_temporary && !self.machines[at].is_damaged {
             true => self.note(format_args!("{} cannot open: {error}", name(at))),
             false => self.has_failed(at, &error.to_string()),
@@ -351,7 +356,11 @@ impl<const DISK: bool> World<'_, DISK> {
         let remove = self.any_member().filter(|_| {
             self.members.len() + usize::from(add.is_some()) > 1 && self.dice.chance(600)
         });
-        if self.whole_since.is_none() || !self.is_whole() || add.is_none() && remove.is_none() {
+        if self.whole_since.is_none()
+            || !self.is_whole()
+            || self.is_pinned()
+            || add.is_none() && remove.is_none()
+        {
             return;
         }
         // Often a member is removed because it is lost.
@@ -369,6 +378,7 @@ impl<const DISK: bool> World<'_, DISK> {
             remove.map(name)
         ));
         self.totals.changed += 1;
+        self.reset_clocks_and_keys();
         (self.change, self.whole_since, self.old_copy) = (Some(Change { add, remove }), None, None);
         if let Some(at) = add {
             (self.machines[at].starts_at, self.machines[at].may_form) = (Some(self.now), false);

@@ -9,7 +9,7 @@ use almadia_host::host_engine::{
     self, AnyFiles, Effect, Engine, Environment, Event, Job, JobContext, Mailbox, NetEvent,
     Process, Queue, Settings, SharedReplica, Started,
 };
-use almadia_host::{Host, OpenError, Replicated};
+use almadia_host::{Divergence, Host, OpenError, Replicated};
 
 use super::clients::Pending;
 use super::operator::Presence;
@@ -17,6 +17,7 @@ use super::{FIRST, Handle, Happening, World, name};
 use crate::service::disk::Unreliable;
 use crate::service::network::{MACHINES, MILLISECOND, ProcessId, SECOND, Time};
 use crate::service::observed::Observed;
+use crate::service::typed::Program;
 use crate::storage::{Place, SimDisk};
 
 /// Jobs that run in their order. Each background job has a queue of its own, with a number.
@@ -120,7 +121,11 @@ impl<const DISK: bool> World<'_, DISK> {
         if self.climate.has_leases {
             builder = builder.lease_reads();
         }
+        if self.service.is_compared && self.service.programs.is_none() {
+            builder = builder.on_divergence(Divergence::Stop);
+        }
         let mut settings = builder.settings().expect("the settings are valid");
+        settings.clock = self.wall_clock(at);
         settings.max_log_bytes = self.climate.max_log_bytes.unwrap_or(settings.max_log_bytes);
         settings.features = machine.features;
         settings.seed = self.dice.below(u64::MAX);
@@ -139,7 +144,8 @@ impl<const DISK: bool> World<'_, DISK> {
             Arc::clone(&machine.breakdown),
         );
         Observed::new(
-            (self.service.new)(disk),
+            self.program(at)
+                .map_or_else(|| (self.service.new)(disk), Program::open),
             group,
             padding,
             self.history.clone(),
@@ -400,5 +406,6 @@ impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn finish(&mut self) {
         (0..MACHINES).for_each(|at| self.end_process(at, false));
         self.totals.bytes = self.network.delivered_bytes;
+        self.totals.timers = self.history.lock().duties;
     }
 }

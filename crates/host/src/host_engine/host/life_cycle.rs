@@ -103,7 +103,11 @@ impl LifeCycle {
             let error = match state {
                 State::Failed(error) => error,
                 State::Outdated => crate::error::OUTDATED.to_owned(),
-                State::Waiting(_) | State::Running | State::Removed | State::Closed => return None,
+                State::Waiting(_)
+                | State::Paused(_)
+                | State::Running
+                | State::Removed
+                | State::Closed => return None,
             };
             Some(Problem::GroupFailed { group: id.0, error })
         })

@@ -96,7 +96,7 @@ impl Engine {
         let Some(first) = self
             .groups
             .get_mut(&FIRST_GROUP)
-            .filter(|it| !it.group.is_removed())
+            .filter(|it| !it.group.is_removed() && !it.is_paused())
         else {
             let sent = std::mem::take(&mut self.changes.sent).into_values();
             for request in std::mem::take(&mut self.changes.unsent)
@@ -197,7 +197,9 @@ impl Engine {
     fn result_of(&mut self, waiter: &mut Waiter) -> Option<Result<(), WriteError>> {
         let (NamesChange { add, remove }, members) = (&waiter.change, &self.cluster.members);
         let first = self.groups.get(&FIRST_GROUP);
-        if first.is_none_or(|it| it.group.is_removed() && !is_complete(it, &waiter.change)) {
+        if first.is_none_or(|it| {
+            it.is_paused() || it.group.is_removed() && !is_complete(it, &waiter.change)
+        }) {
             return Some(Err(WriteError::Stopped));
         }
         if add.iter().any(|it| !members.wanted.contains(it))

@@ -25,6 +25,12 @@ fn state_of(hosted: &Hosted) -> State {
     let (members, me) = (hosted.group.node().membership(), hosted.group.node().id());
     match (hosted.group.is_removed(), members.contains(me)) {
         (true, _) => State::Removed,
+        (false, _) if hosted.is_paused() => State::Paused(
+            hosted
+                .worst_problem()
+                .map(|it| format!("{it}. {}", it.remedy()))
+                .unwrap_or_default(),
+        ),
         (false, false) => State::Waiting("the host has asked its cluster to add it".to_owned()),
         (false, true) if members.is_voter(me) => State::Running,
         (false, true) => State::Waiting("the host is receiving the data of its cluster".to_owned()),
@@ -92,6 +98,11 @@ impl Engine {
             || status.members != voters
             || status.replicas.len() != node.membership().members().len();
         (status.state, status.leader, status.members) = (state, leader, voters);
+        status.version = hosted
+            .checks
+            .as_ref()
+            .filter(|it| it.is_service())
+            .map(|it| it.agenda.stamp.version);
         status.no_leader = node.why_no_leader().map(|reason| reason.to_string());
         status.is_leader = hosted.is_leader();
         status.term = node.current_term().0;
@@ -140,6 +151,9 @@ impl Engine {
             .life_cycle
             .problems()
             .chain(self.groups.values().flat_map(Hosted::problems));
+        let mut has_clock = false;
+        let of_groups = of_groups
+            .filter(|it| *it != Problem::Clock || !std::mem::replace(&mut has_clock, true));
         problems.extend(of_groups.take(MAX_GROUP_PROBLEMS));
         problems.extend(self.links.problems().chain(self.cluster.strangers()));
         let first = self
@@ -178,7 +192,10 @@ impl Engine {
             .iter()
             .filter(|it| !logged.iter().any(|old| is_same(it, old)))
         {
-            match *problem == Problem::DiskFull {
+            match matches!(
+                problem,
+                Problem::DiskFull | Problem::NeedsUpgrade { .. } | Problem::Diverged { .. }
+            ) {
                 true => tracing::error!("{problem}. {}", problem.remedy()),
                 false => tracing::warn!("{problem}. {}", problem.remedy()),
             }

@@ -51,6 +51,7 @@ impl Engine {
                 // The group has dropped its requests. The next frame can already add this replica again.
                 self.send_own_requests();
             }
+            Frame::Note(id, note) => self.receive_note(id, from, &note),
             Frame::Needed(id, voters) => self.learn_needed(id, voters),
             Frame::Unfit(id) => {
                 if let Some(hosted) = self.groups.get_mut(&id) {
@@ -133,9 +134,11 @@ impl Engine {
 
     pub(super) fn work_of_groups(&mut self) {
         while let Some(id) = self.next_with_room() {
+            self.stamp(id);
             self.work_of(id);
         }
         while let Some(id) = self.touched.pop_first() {
+            self.stamp(id);
             self.work_of(id);
         }
     }
@@ -215,7 +218,7 @@ impl Engine {
         else {
             return;
         };
-        if hosted.has_bad_snapshot {
+        if hosted.has_bad_snapshot || hosted.is_sealed() {
             // The Raft node asks again, until the file is replaced.
             return hosted
                 .group
@@ -263,7 +266,7 @@ impl Engine {
         &mut self,
         key: ReplicaKey,
         writes: Vec<Applied>,
-        summary: Summary,
+        mut summary: Summary,
         is_restored: bool,
     ) {
         let Some(hosted) = self.touch_run(key) else {
@@ -281,9 +284,14 @@ impl Engine {
             counter!("almadia_snapshots_restored").increment(1);
             hosted.has_bad_snapshot = false;
         }
+        hosted.services_finished(&results);
+        let (findings, last) = (summary.findings.take(), summary.last_applied.0);
         if key.group == FIRST_GROUP {
             self.learn(summary);
             self.own_requests_finished(results);
+        }
+        if let Some(findings) = findings {
+            self.take_findings(key, *findings, last);
         }
     }
 }

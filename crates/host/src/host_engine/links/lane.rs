@@ -33,6 +33,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest and the longest time between a failure and the next attempt to connect.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// A larger note contains results or a piece of a state, and must not delay heartbeats.
+const MAX_CONTROL_BYTES: usize = 2048;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -45,7 +47,9 @@ pub(super) enum Kind {
 impl Kind {
     pub(super) const fn of(frame: &Frame) -> Self {
         let Frame::Message(_, message) = frame else {
-            return if matches!(frame, Frame::Commands(..)) {
+            return if matches!(frame, Frame::Commands(..))
+                || matches!(frame, Frame::Note(_, note) if note.len() > MAX_CONTROL_BYTES)
+            {
                 Self::Data
             } else {
                 Self::Control

@@ -59,8 +59,7 @@ impl<F: Files> Group<F> {
     /// receives their results.
     pub fn removed(&mut self) {
         self.is_removed = true;
-        self.writes.give_up();
-        self.reads.retain(|_| false);
+        self.give_up();
     }
 
     /// Returns whether the leader has reported that this replica was removed.

@@ -4,14 +4,16 @@
 
 use std::collections::VecDeque;
 
-use almadia::RoleKind;
+use almadia::{RawNode, RoleKind};
 use bytes::Bytes;
 
 use super::Group;
 use crate::log::{Files, GroupId};
+use crate::machine::Stamp;
 use crate::parts::command::{Decoded, LogCommand, is_write};
 use crate::parts::members::NamesChange;
 use crate::parts::pipeline::Work;
+use crate::parts::storage::GroupStorage;
 
 /// The maximum size of the commands of other hosts that wait for room in the log of the leader, in bytes.
 const MAX_FORWARDED_BYTES: usize = 64 << 20;
@@ -25,7 +27,46 @@ pub(super) struct Forwarded {
     goes_first: bool,
 }
 
+/// The stamp that the leader of a service puts on its next write.
+#[derive(Debug, Default)]
+pub(super) struct Stamping {
+    /// Whether writes wait, because the stamp is not known.
+    waits: bool,
+    next: Option<Stamp>,
+}
+
+impl Stamping {
+    /// Appends a command. Returns false if the node refuses it.
+    fn append<F: Files>(&mut self, node: &mut RawNode<GroupStorage<F>>, command: &Bytes) -> bool {
+        let stamp = self.next.filter(|_| is_write(command));
+        let context = stamp.map(Stamp::encode).unwrap_or_default();
+        let is_appended = node.propose(context, command.clone()).is_ok();
+        self.next.take_if(|_| is_appended && stamp.is_some());
+        is_appended
+    }
+}
+
 impl<F: Files> Group<F> {
+    /// Sets the stamp for the writes that the next call of [`work_within`](Self::work_within) appends. With `None`, they wait.
+    pub(crate) const fn set_stamp(&mut self, stamp: Option<Stamp>) {
+        self.stamping = Stamping {
+            waits: stamp.is_none(),
+            next: stamp,
+        };
+    }
+
+    /// Adds a request to compare the states, and returns its number. The result is the index of its entry.
+    pub(crate) fn verify(&mut self) -> Option<u64> {
+        self.wake();
+        self.writes.add(LogCommand::verify, self.now)
+    }
+
+    /// Drops all unfinished writes and reads of this host.
+    pub(crate) fn give_up(&mut self) {
+        self.writes.give_up();
+        self.reads.retain(|_| false);
+    }
+
     /// Adds a write of a caller, and returns its number. Returns `None` if too many writes are unfinished.
     ///
     /// The group sends the write to the leader, and sends it again to each new leader until there is a result.
@@ -115,7 +156,7 @@ impl<F: Files> Group<F> {
     fn append_forwarded(&mut self, room: &mut u64) {
         while let Some(command) = self.forwarded.commands.front().filter(|_| *room > 0) {
             let bytes = command.len();
-            if self.node.propose("", command.clone()).is_err() {
+            if !self.stamping.append(&mut self.node, command) {
                 return;
             }
             *room = room.saturating_sub(bytes as u64);
@@ -128,7 +169,7 @@ impl<F: Files> Group<F> {
     fn append_own(&mut self, room: &mut u64) {
         let node = &mut self.node;
         self.writes.send(|command| {
-            let is_appended = *room > 0 && node.propose("", command.clone()).is_ok();
+            let is_appended = *room > 0 && self.stamping.append(node, command);
             if is_appended {
                 *room = room.saturating_sub(command.len() as u64);
             }
@@ -156,7 +197,11 @@ impl<F: Files> Group<F> {
             self.writes.begin_again(self.now);
         }
         if leader == self.node.id() {
-            let room = if self.is_disk_full { &mut 0 } else { room };
+            let room = if self.is_disk_full || self.stamping.waits {
+                &mut 0
+            } else {
+                room
+            };
             let had_room = *room > 0;
             if self.forwarded.goes_first {
                 self.append_forwarded(room);

@@ -64,6 +64,15 @@ pub enum ReplicaError {
         /// The message of the panic.
         message: String,
     },
+    /// The program does not know a command, a snapshot, or the version of the group.
+    #[error("this program cannot use {0}. Install the program that the other hosts use")]
+    NeedsUpgrade(String),
+    /// The replica has [diverged](crate::Problem::Diverged) between these two indexes.
+    #[error(
+        "this replica has diverged from the others between the indexes {0} and {1}. Correct the program, and start the host with an \
+         empty directory"
+    )]
+    Diverged(u64, u64),
 }
 
 impl From<StateError> for ReplicaError {
@@ -81,4 +90,9 @@ pub(crate) fn is_permanent(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::NotFound | io::ErrorKind::InvalidData
     )
+}
+
+/// Returns whether a state machine reports that it does not know the format of a snapshot.
+pub(super) fn is_unknown(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none()
 }

@@ -14,6 +14,7 @@ use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::host_engine::apply::Applier;
 use crate::host_engine::callers::{Callers, reply};
+use crate::host_engine::checks::Checks;
 use crate::host_engine::event::{OpenRequest, Opened, Outcome, Queue};
 use crate::host_engine::host::Engine;
 use crate::host_engine::host::members::OwnRequest;
@@ -62,6 +63,7 @@ impl Engine {
                 .replace_after
                 .div_duration_f64(self.settings.tick()) as u64,
             max_message_bytes: self.settings.max_message_bytes(),
+            divergence: self.settings.divergence,
             seed: self.random.id(),
         }
     }
@@ -298,12 +300,13 @@ impl Engine {
         let id = key.group;
         if id == FIRST_GROUP {
             match opened {
-                Ok((group, summary)) => {
+                Ok((group, mut summary)) => {
+                    let status = Arc::clone(&self.published.first);
                     self.start(
                         key,
-                        group,
+                        (group, &mut summary),
                         Arc::clone(&self.first_replica),
-                        Arc::clone(&self.published.first),
+                        status,
                     );
                     self.learn(summary);
                 }
@@ -313,14 +316,14 @@ impl Engine {
         }
         self.life_cycle.jobs -= 1;
         self.start_openings();
-        let group = match opened {
+        let (group, mut summary) = match opened {
             _ if self.life_cycle.lists.deleted.contains(&id.0) => {
                 return self.end_attempt(id, OpenError::GroupDeleted(id.0));
             }
             _ if self.life_cycle.failure.is_some() => {
                 return self.end_attempt(id, OpenError::Stopped);
             }
-            Ok((group, _)) => group,
+            Ok(opened) => opened,
             Err(error) => return self.end_attempt(id, error),
         };
         let Some(Attempt {
@@ -340,7 +343,7 @@ impl Engine {
         let status = Arc::new(Mutex::new(
             self.published.first.lock().of_new_group(self.now),
         ));
-        self.start(key, group, replica, Arc::clone(&status));
+        self.start(key, (group, &mut summary), replica, Arc::clone(&status));
         if caller.send(Ok((key, status))).is_err() {
             // No handle exists, and the next call must be able to open the group.
             self.life_cycle
@@ -355,7 +358,7 @@ impl Engine {
     fn start(
         &mut self,
         key: ReplicaKey,
-        mut group: Group<AnyFiles>,
+        (mut group, summary): (Group<AnyFiles>, &mut Summary),
         replica: Arc<dyn AnyReplica>,
         status: Arc<Mutex<Status>>,
     ) {
@@ -370,9 +373,20 @@ impl Engine {
             self.snapshots.clone(),
         );
         let mut hosted = Hosted::new(group, applier, status);
+        let (node, last) = (hosted.group.node().id(), summary.last_applied.0);
+        hosted.checks = Checks::new(
+            (node, key.start),
+            summary.rules.take(),
+            &self.settings,
+            last,
+        )
+        .map(Box::new);
         hosted.set_disk_full(self.storage.state.is_disk_full);
         self.groups.insert(key.group, hosted);
         self.touched.insert(key.group);
         self.life_cycle.used.insert(key.group);
+        if let Some(findings) = summary.findings.take() {
+            self.take_findings(key, *findings, last);
+        }
     }
 }

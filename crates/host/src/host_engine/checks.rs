@@ -1,0 +1,416 @@
+//! What the replicas of one group tell each other outside of the log, and what follows from it.
+//!
+//! Each replica regularly sends its [`Standing`] to all others: its clock, the version of its program, and how far it has compared.
+//!
+//! * The leader takes the time of its stamps from the clocks, and the version of the group from the versions.
+//! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees.
+
+mod stream;
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Instant;
+
+use almadia::{Membership, NodeId};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::stream::Hashed;
+use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
+use super::settings::{Divergence, ELECTION_TICKS, Settings};
+use crate::machine::{Agenda, Evidence, IsSame, Rules, Stamp};
+
+/// The numbers of ticks between two standings of a busy and of an idle group.
+const BUSY_TICKS: u64 = 2;
+const IDLE_TICKS: u64 = ELECTION_TICKS;
+/// A standing is valid for this number of ticks.
+const FRESH_TICKS: u64 = 3 * IDLE_TICKS;
+/// The limits of the items that wait for their comparison: bytes and ticks.
+const RESULT_LIMITS: (usize, u64) = (32 << 20, 30 * ELECTION_TICKS);
+const STATE_LIMITS: (usize, u64) = (0, 600 * ELECTION_TICKS);
+
+const KINDS: [Evidence; 2] = [Evidence::Results, Evidence::States];
+
+/// The content of a [`Frame::Note`](super::wire::Frame::Note), as MessagePack. A host ignores a note that it does not know.
+#[derive(Debug, Serialize, Deserialize)]
+enum Note {
+    Standing(Box<Standing>),
+    Question(Evidence, Question),
+    Answer(Evidence, Answer),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Standing {
+    /// The number of the start of the replica.
+    start: u32,
+    /// The milliseconds since 1970.
+    clock: u64,
+    version: u32,
+    is_paused: bool,
+    offers: [Offer; 2],
+    /// The comparisons of the sender with each other replica.
+    verdicts: BTreeMap<u64, [Verdict; 2]>,
+}
+
+struct Peer {
+    standing: Box<Standing>,
+    received: Instant,
+    tick: u64,
+}
+
+/// Items whose bytes differ. A job decodes them, because this runs code of the user.
+pub(super) struct Trial {
+    case: Case,
+    doubts: Doubts,
+    is_same: Option<IsSame>,
+    is_other_version: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Case {
+    peer: NodeId,
+    start: u32,
+    kind: Evidence,
+}
+
+/// The result of a [`Trial`].
+pub(crate) struct Judgement {
+    case: Case,
+    last: u64,
+    difference: Option<u64>,
+}
+
+impl Trial {
+    pub(super) fn judge(self) -> Judgement {
+        let differs = |(_, own, other): &&(u64, Bytes, Bytes)| {
+            self.is_same.as_ref().is_none_or(|is_same| {
+                let compare = || is_same(self.case.kind, own, other, self.is_other_version);
+                // A comparison that panics proves nothing.
+                !catch_unwind(AssertUnwindSafe(compare)).unwrap_or(true)
+            })
+        };
+        let difference = self.doubts.pairs.iter().find(differs).map(|it| it.0);
+        Judgement {
+            case: self.case,
+            last: self.doubts.last,
+            difference,
+        }
+    }
+}
+
+/// The clocks of this host at one moment.
+#[derive(Clone, Copy)]
+pub(super) struct Moment {
+    pub(super) instant: Instant,
+    /// The milliseconds since 1970.
+    pub(super) clock: u64,
+    /// The number of ticks since the group was opened.
+    pub(super) tick: u64,
+}
+
+/// The result of the comparison of the states with one replica.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Likeness {
+    Same,
+    Different,
+    Unknown,
+}
+
+pub(super) struct Checks {
+    me: NodeId,
+    start: u32,
+    /// `None` for a state machine that is not a service.
+    rules: Option<Rules>,
+    pub(super) agenda: Agenda,
+    pub(super) divergence: Divergence,
+    max_offset: u64,
+    max_note_bytes: usize,
+    peers: BTreeMap<NodeId, Peer>,
+    streams: [Stream; 2],
+    /// The tick at which the clock of this host last agreed with those of a majority, or could not be compared.
+    clock_agreed: u64,
+    /// The notes that have to be sent.
+    pub(super) outbox: Vec<(NodeId, Bytes)>,
+}
+
+impl Checks {
+    /// Returns `None` if the replicas of this group have nothing to tell each other.
+    pub(super) fn new(
+        (me, start): (NodeId, u32),
+        rules: Option<Rules>,
+        settings: &Settings,
+        applied: u64,
+    ) -> Option<Self> {
+        let divergence = Divergence::chosen(settings.divergence, rules.is_some());
+        (rules.is_some() || divergence != Divergence::Ignore).then(|| Self {
+            me,
+            start,
+            rules,
+            agenda: Agenda::default(),
+            divergence,
+            max_offset: settings
+                .max_clock_offset
+                .as_millis()
+                .try_into()
+                .unwrap_or(u64::MAX),
+            max_note_bytes: settings.max_message_bytes() as usize,
+            peers: BTreeMap::new(),
+            streams: [RESULT_LIMITS, STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
+            clock_agreed: 0,
+            outbox: Vec::new(),
+        })
+    }
+
+    pub(super) const fn is_service(&self) -> bool {
+        self.rules.is_some()
+    }
+
+    fn version(&self) -> u32 {
+        self.rules.as_ref().map_or(0, |it| it.version)
+    }
+
+    fn fresh(&self, id: NodeId, tick: u64) -> Option<&Peer> {
+        self.peers
+            .get(&id)
+            .filter(|it| tick - it.tick <= FRESH_TICKS)
+    }
+
+    fn send(&mut self, to: NodeId, note: &Note) {
+        let bytes = rmp_serde::to_vec(note).expect("it contains only numbers and bytes");
+        self.outbox.push((to, bytes.into()));
+    }
+
+    /// Adds the evidence up to the index `last`. `None` if this replica lacks it.
+    pub(super) fn add(&mut self, kind: Evidence, items: Option<Vec<Hashed>>, last: u64, tick: u64) {
+        let stream = &mut self.streams[kind as usize];
+        match items {
+            Some(items) => stream.extend(items, last, tick),
+            None => stream.skip(last),
+        }
+    }
+
+    pub(super) fn tick(
+        &mut self,
+        members: &Membership,
+        now: Moment,
+        (is_idle, is_paused): (bool, bool),
+    ) {
+        let period = if is_idle { IDLE_TICKS } else { BUSY_TICKS };
+        if now.tick % period != 1 {
+            return;
+        }
+        let mut others = members.members();
+        others.retain(|&id| id != self.me);
+        self.peers
+            .retain(|id, it| others.contains(id) || now.tick - it.tick <= FRESH_TICKS);
+        others.iter().for_each(|&id| self.advance(id, now.tick));
+        self.streams
+            .iter_mut()
+            .for_each(|it| it.trim(&others, now.tick));
+        let verdicts = |&id: &NodeId| (id.get(), self.streams.each_ref().map(|it| it.verdict(id)));
+        let verdicts: BTreeMap<_, _> = others.iter().map(verdicts).collect();
+        for to in others {
+            let standing = Standing {
+                start: self.start,
+                clock: now.clock,
+                version: self.version(),
+                is_paused,
+                offers: self.streams.each_ref().map(|it| it.offer(to)),
+                verdicts: verdicts.clone(),
+            };
+            self.send(to, &Note::Standing(Box::new(standing)));
+        }
+        if self
+            .agreed_time(members, now)
+            .is_none_or(|it| it.abs_diff(now.clock) <= self.max_offset)
+        {
+            self.clock_agreed = now.tick;
+        }
+    }
+
+    fn advance(&mut self, with: NodeId, tick: u64) {
+        for kind in KINDS {
+            if let Some(question) = self.streams[kind as usize].advance(with, tick) {
+                self.send(with, &Note::Question(kind, question));
+            }
+        }
+    }
+
+    pub(super) fn receive(
+        &mut self,
+        from: NodeId,
+        note: &[u8],
+        received: Instant,
+        tick: u64,
+    ) -> Option<Trial> {
+        let mut trial = None;
+        match rmp_serde::from_slice(note).ok()? {
+            Note::Standing(standing) => {
+                let is_new = self
+                    .peers
+                    .get(&from)
+                    .is_none_or(|it| it.standing.start != standing.start);
+                let own = standing
+                    .verdicts
+                    .get(&self.me.get())
+                    .copied()
+                    .unwrap_or_default();
+                for (at, stream) in self.streams.iter_mut().enumerate() {
+                    if is_new {
+                        stream.forget(from);
+                    }
+                    stream.offered(from, standing.offers[at], own[at].done);
+                }
+                self.peers.insert(
+                    from,
+                    Peer {
+                        standing,
+                        received,
+                        tick,
+                    },
+                );
+            }
+            Note::Question(kind, question) => {
+                let answer = self.streams[kind as usize].answer(question, self.max_note_bytes);
+                self.send(from, &Note::Answer(kind, answer));
+            }
+            Note::Answer(kind, answer) => {
+                let Standing { start, version, .. } = *self.peers.get(&from)?.standing;
+                let doubts = self.streams[kind as usize].answered(from, answer, tick);
+                trial = doubts.map(|doubts| Trial {
+                    case: Case {
+                        peer: from,
+                        start,
+                        kind,
+                    },
+                    doubts,
+                    is_same: self.rules.as_ref().map(|it| it.is_same.clone()),
+                    is_other_version: version != self.version(),
+                });
+            }
+        }
+        self.advance(from, tick);
+        trial
+    }
+
+    pub(super) fn judged(
+        &mut self,
+        Judgement {
+            case,
+            last,
+            difference,
+        }: Judgement,
+        tick: u64,
+    ) {
+        if self
+            .peers
+            .get(&case.peer)
+            .is_some_and(|it| it.standing.start == case.start)
+        {
+            self.streams[case.kind as usize].judged(case.peer, last, difference, tick);
+            self.advance(case.peer, tick);
+        }
+    }
+
+    /// Returns the replicas that differ from this one, and where.
+    pub(super) fn differences(&self) -> impl Iterator<Item = (NodeId, Span)> {
+        let differs = |id| self.streams.iter().find_map(|it| it.verdict(id).differs);
+        self.peers
+            .keys()
+            .filter_map(move |&id| Some((id, differs(id)?)))
+    }
+
+    /// Returns where this replica differs from a majority of the voters, if these agree with each other.
+    pub(super) fn diverged(&self, members: &Membership) -> Option<Span> {
+        let mut cases = self
+            .peers
+            .iter()
+            .flat_map(|peer| (0..KINDS.len()).map(move |at| (peer, at)));
+        cases.find_map(|((&witness, peer), at)| {
+            let differs = |id| self.streams[at].verdict(id).differs;
+            let span = differs(witness)?;
+            let agrees = |id: NodeId| {
+                let verdict = peer.standing.verdicts.get(&id.get()).map(|it| it[at]);
+                verdict.is_some_and(|it| it.differs.is_none() && it.compared >= span.1)
+            };
+            members
+                .has_quorum(|id| id == witness || differs(id).is_some() && agrees(id))
+                .then_some(span)
+        })
+    }
+
+    /// Returns how the state of a replica compares at an index. `None` while the comparison continues.
+    pub(super) fn likeness(&self, id: NodeId, index: u64, tick: u64) -> Option<Likeness> {
+        let verdict = self.streams[Evidence::States as usize].verdict(id);
+        let is_away = match self.fresh(id, tick) {
+            Some(peer) => peer.standing.is_paused,
+            None => tick > FRESH_TICKS,
+        };
+        match verdict {
+            Verdict {
+                differs: Some(_), ..
+            } => Some(Likeness::Different),
+            Verdict { compared, .. } if compared >= index => Some(Likeness::Same),
+            Verdict { done, .. } => (done >= index || is_away).then_some(Likeness::Unknown),
+        }
+    }
+
+    /// Returns the latest time that the clocks of a majority have reached.
+    fn agreed_time(&self, members: &Membership, now: Moment) -> Option<u64> {
+        let clock = |id: NodeId| match id == self.me {
+            true => Some(now.clock),
+            false => self.fresh(id, now.tick).map(|it| {
+                let passed = now.instant.saturating_duration_since(it.received);
+                it.standing.clock.saturating_add(passed.as_millis() as u64)
+            }),
+        };
+        let clocks = self
+            .peers
+            .keys()
+            .chain([&self.me])
+            .filter_map(|&id| clock(id));
+        clocks
+            .filter(|&time| members.has_quorum(|id| clock(id) >= Some(time)))
+            .max()
+    }
+
+    pub(super) const fn has_wrong_clock(&self, tick: u64) -> bool {
+        self.is_service() && tick - self.clock_agreed > FRESH_TICKS
+    }
+
+    /// Returns the stamp for the next entries of this leader. `None` if they have to wait for the standings of other replicas.
+    pub(super) fn stamp(&self, members: &Membership, now: Moment) -> Option<Stamp> {
+        let agreed = self.agreed_time(members, now)?;
+        let time = now.clock.clamp(
+            agreed.saturating_sub(self.max_offset),
+            agreed.saturating_add(self.max_offset),
+        );
+        let mut version = self.agenda.stamp.version;
+        if version < self.version() {
+            let of = |id: NodeId| match id == self.me {
+                true => Some(self.version()),
+                false => self.fresh(id, now.tick).map(|it| it.standing.version),
+            };
+            match members.members().into_iter().map(of).min().flatten() {
+                Some(lowest) => version = lowest.min(self.version()).max(version),
+                // The first commands of a new group should have the version of its programs.
+                None if now.tick < ELECTION_TICKS / 2 => return None,
+                None => {}
+            }
+        }
+        Some(Stamp { time, version })
+    }
+
+    /// Returns the command that a leader with this stamp has to append: a timer that is due, or the rise of the version.
+    pub(super) fn duty(&self, stamp: Stamp) -> Option<&Bytes> {
+        let now = stamp.time.max(self.agenda.stamp.time);
+        match &self.agenda.timer {
+            Some((time, Ok(command))) if *time <= now => Some(command),
+            Some(_) | None => self
+                .rules
+                .as_ref()
+                .filter(|_| stamp.version > self.agenda.stamp.version)
+                .map(|it| &it.stamp_command),
+        }
+    }
+}

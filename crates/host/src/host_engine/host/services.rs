@@ -1,0 +1,286 @@
+//! The work for groups whose replicas exchange notes: stamps, timers, comparisons, and the pause of a replica.
+//!
+//! `checks` keeps the knowledge of each group. This module passes notes and results to it, and acts on its conclusions.
+
+use bytes::{Buf, Bytes};
+use tokio::sync::oneshot::Sender;
+
+use super::Engine;
+use crate::error::WriteError;
+use crate::host_engine::callers::reply;
+use crate::host_engine::checks::{Hashed, Judgement, Likeness, Moment};
+use crate::host_engine::event::{Outcome, Queue, Target};
+use crate::host_engine::hosted::{Hosted, Pause, Verifying};
+use crate::host_engine::key::ReplicaKey;
+use crate::host_engine::settings::{Divergence, Settings};
+use crate::host_engine::shared::Findings;
+use crate::host_engine::storage::Written;
+use crate::host_engine::wire::{Features, Frame};
+use crate::log::GroupId;
+use crate::machine::Evidence;
+use crate::parts::storage::{write_diverged, write_version};
+use crate::status::Verification;
+
+fn moment(settings: &Settings, instant: std::time::Instant, hosted: &Hosted) -> Moment {
+    Moment {
+        instant,
+        clock: (settings.clock.0)(instant),
+        tick: hosted.group.now(),
+    }
+}
+
+/// Returns the bytes that stand for a state. Without a way to compare decoded states, a checksum is enough.
+fn evidence(mut copy: Box<dyn std::io::Read + Send>, is_decoded: bool) -> std::io::Result<Bytes> {
+    let (mut bytes, mut checksum) = (Vec::new(), crc32fast::Hasher::new());
+    if is_decoded {
+        copy.read_to_end(&mut bytes)?;
+        return Ok(bytes.into());
+    }
+    bytes.resize(64 << 10, 0);
+    loop {
+        match copy.read(&mut bytes)? {
+            0 => return Ok(checksum.finalize().to_le_bytes().to_vec().into()),
+            length => checksum.update(&bytes[..length]),
+        }
+    }
+}
+
+impl Engine {
+    /// Gives a leader the stamp for its next writes, and the commands that are its own duty.
+    pub(super) fn stamp(&mut self, id: GroupId) {
+        let Some(hosted) = self.groups.get_mut(&id).filter(|it| it.checks.is_some()) else {
+            return;
+        };
+        let now = moment(&self.settings, self.now, hosted);
+        let Some(checks) = hosted.checks.as_ref().filter(|it| it.is_service()) else {
+            return;
+        };
+        let stamp = hosted
+            .is_leader()
+            .then(|| checks.stamp(hosted.group.node().membership(), now))
+            .flatten();
+        if let Some(command) = stamp.and_then(|it| checks.duty(it)).cloned() {
+            hosted.do_duty(command);
+        }
+        hosted.group.set_stamp(stamp);
+    }
+
+    pub(super) fn tick_services(&mut self) {
+        let checked = self.groups.iter().filter(|it| it.1.checks.is_some());
+        for id in checked.map(|it| *it.0).collect::<Vec<_>>() {
+            if let Some(hosted) = self.groups.get_mut(&id) {
+                let (now, condition) = (
+                    moment(&self.settings, self.now, hosted),
+                    (hosted.group.is_idle(), hosted.is_paused()),
+                );
+                if let Some(checks) = hosted
+                    .checks
+                    .as_mut()
+                    .filter(|_| !hosted.group.is_removed())
+                {
+                    checks.tick(hosted.group.node().membership(), now, condition);
+                }
+            }
+            self.conclude(id);
+            self.touch_leader(id);
+        }
+    }
+
+    /// Makes the next round look at a leader, because a timer may be due, or writes may have waited for a stamp.
+    fn touch_leader(&mut self, id: GroupId) {
+        if self.groups.get(&id).is_some_and(Hosted::is_leader) {
+            self.touched.insert(id);
+        }
+    }
+
+    pub(super) fn receive_note(&mut self, id: GroupId, from: almadia::NodeId, note: &[u8]) {
+        let Some(hosted) = self.groups.get_mut(&id) else {
+            return;
+        };
+        let (key, tick) = (hosted.key(), hosted.group.now());
+        let trial = hosted
+            .checks
+            .as_mut()
+            .and_then(|it| it.receive(from, note, self.now, tick));
+        if let Some(trial) = trial {
+            self.run(Queue::Background, move || {
+                Some(Outcome::Judged(key, trial.judge()))
+            });
+        }
+        self.conclude(id);
+        self.touch_leader(id);
+    }
+
+    pub(super) fn judged(&mut self, key: ReplicaKey, judgement: Judgement) {
+        if let Some(Hosted {
+            checks: Some(checks),
+            group,
+            ..
+        }) = self.touch_run(key)
+        {
+            checks.judged(judgement, group.now());
+            self.conclude(key.group);
+        }
+    }
+
+    pub(super) fn add_evidence(
+        &mut self,
+        key: ReplicaKey,
+        kind: Evidence,
+        items: Option<Vec<Hashed>>,
+        last: u64,
+    ) {
+        if let Some(Hosted {
+            checks: Some(checks),
+            group,
+            ..
+        }) = self.touch_run(key)
+        {
+            checks.add(kind, items, last, group.now());
+        }
+    }
+
+    /// Processes what a state machine reports after a task, up to the index `last`.
+    pub(super) fn take_findings(&mut self, key: ReplicaKey, findings: Findings, last: u64) {
+        let Findings {
+            results,
+            copy,
+            agenda,
+            unknown,
+        } = findings;
+        if results.is_none() {
+            self.add_evidence(key, Evidence::States, None, last);
+        }
+        self.add_evidence(key, Evidence::Results, results, last);
+        let Some(hosted) = self.groups.get_mut(&key.group) else {
+            return;
+        };
+        if let Some(reason) = unknown {
+            hosted.pause(Pause::NeedsUpgrade(reason));
+            self.publish(key.group);
+            return self.publish_host();
+        }
+        let Some(checks) = &mut hosted.checks else {
+            return;
+        };
+        if agenda.stamp.version > checks.agenda.stamp.version.max(1) {
+            tracing::info!(group = %key.group, version = agenda.stamp.version, "the group has a new version");
+            write_version(&mut self.storage.batch, key.group, agenda.stamp.version);
+            self.storage.report(Written::Nothing);
+        }
+        checks.agenda = agenda;
+        if let Some(copy) = copy {
+            let is_decoded = checks.is_service();
+            self.run(Queue::Background, move || {
+                let bytes = copy.and_then(|it| evidence(it, is_decoded));
+                let bytes = bytes.inspect_err(|error| tracing::warn!(group = %key.group, %error, "the state cannot be verified"));
+                Some(Outcome::State(key, last, bytes.ok().map(|it| Hashed::new(last, it))))
+            });
+        }
+    }
+
+    /// Sends the notes of a group, stops it if it has diverged, and answers the calls of `verify` that are complete.
+    fn conclude(&mut self, id: GroupId) {
+        let Some(hosted) = self.groups.get_mut(&id) else {
+            return;
+        };
+        let at_once = hosted.is_paused().then_some(Likeness::Unknown);
+        let Some(checks) = &mut hosted.checks else {
+            return;
+        };
+        for (to, note) in checks.outbox.drain(..) {
+            self.links.send(to, Frame::Note(id, note));
+        }
+        let (group, me) = (&hosted.group, hosted.group.node().id());
+        for call in std::mem::take(&mut hosted.verifying) {
+            let others = group
+                .node()
+                .membership()
+                .members()
+                .into_iter()
+                .filter(|&it| it != me);
+            let compare = |index| {
+                others
+                    .map(|id| Some((id, checks.likeness(id, index, group.now()).or(at_once)?)))
+                    .collect::<Option<Vec<_>>>()
+            };
+            match call.index.zip(call.index.and_then(compare)) {
+                Some((index, all)) => {
+                    let names = |wanted| {
+                        all.iter()
+                            .filter(|it| it.1 == wanted)
+                            .map(|it| group.name(it.0).unwrap_or_default())
+                            .collect()
+                    };
+                    let verification = Verification {
+                        index,
+                        same: names(Likeness::Same),
+                        different: names(Likeness::Different),
+                        unknown: names(Likeness::Unknown),
+                    };
+                    reply(call.caller, Ok(verification));
+                }
+                None if call.caller.is_closed() => {}
+                None => hosted.verifying.push(call),
+            }
+        }
+        let diverged = checks.diverged(group.node().membership());
+        if let Some((after, last)) = diverged.filter(|_| hosted.diverged.is_none()) {
+            hosted.diverged = Some((after + 1, last));
+            if checks.divergence == Divergence::Stop {
+                write_diverged(&mut self.storage.batch, id, Some((after + 1, last)));
+                self.storage.report(Written::Nothing);
+                hosted.pause(Pause::Diverged);
+                self.publish(id);
+            }
+            self.publish_host();
+        }
+    }
+
+    pub(super) fn verify(
+        &mut self,
+        target: Target,
+        caller: Sender<Result<Verification, WriteError>>,
+    ) {
+        let is_known = self.all_members_have(Features::NOTES);
+        let Some(hosted) = self
+            .touch_target(target)
+            .filter(|it| !it.group.is_removed())
+        else {
+            return;
+        };
+        let error = match hosted.checks.as_ref().map(|it| it.divergence) {
+            None | Some(Divergence::Ignore) => WriteError::NotCompared,
+            Some(_) if hosted.is_paused() => WriteError::Paused,
+            Some(_) if !is_known => WriteError::NeedsUpgrade,
+            Some(Divergence::Report | Divergence::Stop) => match hosted.group.verify() {
+                Some(number) => {
+                    return hosted.verifying.push(Verifying {
+                        number,
+                        index: None,
+                        caller,
+                    });
+                }
+                None => WriteError::Busy,
+            },
+        };
+        reply(caller, Err(error));
+    }
+}
+
+impl Hosted {
+    /// Takes the results of the requests that this module has added.
+    pub(super) fn services_finished(&mut self, results: &[(u64, Option<Bytes>)]) {
+        let result = |number| results.iter().find(|it| it.0 == number);
+        if let Some(duty) = &mut self.duty {
+            duty.number.take_if(|it| result(*it).is_some());
+        }
+        self.verifying.retain_mut(|call| {
+            let Some((_, index)) = result(call.number) else {
+                return true;
+            };
+            call.index = index.as_deref().and_then(|mut it| it.try_get_u64_le().ok());
+            call.index.is_some()
+        });
+    }
+}

@@ -1,0 +1,145 @@
+//! Typed services: the trait that a user implements, and its translation into a state machine.
+//!
+//! The way of a call:
+//!
+//! 1. The handle encodes the command with `format`, after `depth` has checked its shape. `envelope` adds the versions and the key.
+//! 2. The leader appends it with a stamp, which contains the time and the version of the group.
+//! 3. On each host, `served` decodes the command. If anything would be lost, the replica pauses before this entry.
+//! 4. `served` looks for the key in `keys`, calls [`Service::apply`], and encodes the reply.
+
+mod depth;
+mod envelope;
+mod format;
+mod keys;
+mod served;
+
+use std::time::{Duration, SystemTime};
+
+use almadia::LogIndex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub use self::envelope::{Key, decode_reply, encode_call};
+pub use self::served::Served;
+
+/// A replicated service with typed commands. The host encodes commands, replies and snapshots with serde.
+///
+/// Every host applies the same commands in the same order. So [`apply`](Self::apply) must depend only on the state, the command and
+/// the [`Context`]. The hosts compare their replies, and a host that differs from the majority stops.
+///
+/// ```
+/// use almadia_host::{Context, Host, Service};
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+/// struct Counter(u64);
+///
+/// impl Service for Counter {
+///     type Command = u64;
+///     type Reply = u64;
+///
+///     fn apply(&mut self, amount: u64, _: &Context) -> u64 {
+///         self.0 = self.0.wrapping_add(amount);
+///         self.0
+///     }
+/// }
+///
+/// # let directory = tempfile::tempdir()?;
+/// let counter = Host::builder(directory.path()).serve(Counter::default())?;
+/// assert_eq!(counter.call_blocking(5)?, 5);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// # Types
+///
+/// The format is MessagePack with the names of fields and variants. So their order can change, and a new field can have a
+/// `#[serde(default)]`. These limits apply:
+///
+/// * A value has at most 128 levels, and a command or a reply has at most [16 MiB](crate::MAX_WRITE_BYTES).
+/// * `Some(None)` and `Some(())` are refused, because the format cannot distinguish them from `None`.
+/// * A `Vec<u8>` is encoded byte by byte. [`Bytes`](crate::Bytes) and `String` are much faster.
+///
+/// A snapshot clones the state, and another thread encodes the clone.
+///
+/// # Upgrades
+///
+/// A host that does not know a variant or a field pauses before this command, and reports
+/// [`Problem::NeedsUpgrade`](crate::Problem::NeedsUpgrade). It continues after its upgrade. To upgrade without any pause:
+///
+/// 1. Increase [`VERSION`](Self::VERSION).
+/// 2. Return the new version from [`needs_version`](Self::needs_version) for each new command.
+/// 3. In `apply`, use new fields and new behaviour only if [`Context::version`] is high enough.
+pub trait Service:
+    Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
+{
+    /// A request to change the state. Usually, this is an enum.
+    type Command: Serialize + DeserializeOwned + Send + 'static;
+    /// The result of a command.
+    type Reply: Serialize + DeserializeOwned + PartialEq + Send + 'static;
+
+    /// The version of this program, from 1 on.
+    ///
+    /// A group begins with version 1. Its version rises as soon as all its members run a later one. Until then, a host can go back to
+    /// the older program. Afterwards, the older program refuses to start.
+    const VERSION: u32 = 1;
+
+    /// Applies a committed command, and returns its reply.
+    ///
+    /// This method must not panic, and must not wait for any group of this host: see
+    /// [`StateMachine::apply`](crate::StateMachine::apply).
+    fn apply(&mut self, command: Self::Command, context: &Context) -> Self::Reply;
+
+    /// Returns the first version that can apply this command. Default: 1.
+    ///
+    /// While the group has a lower version, the command is refused with [`CallError::NeedsVersion`](crate::CallError::NeedsVersion).
+    /// Otherwise, older programs apply the command, and ignore the fields that they do not know.
+    fn needs_version(_command: &Self::Command) -> u32 {
+        1
+    }
+
+    /// Returns the time of the next timer, and its command. The host calls this after each batch of commands, so it should be fast.
+    ///
+    /// The group applies the command when its [time](Context::time) has reached this one, unless this method no longer returns a timer
+    /// that is due. The command must remove or postpone the timer. Each timer takes one round of replication, so let one command
+    /// handle everything that is due.
+    fn next_timer(&self) -> Option<(SystemTime, Self::Command)> {
+        None
+    }
+}
+
+/// The circumstances of a command. They are the same on all hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Context {
+    /// The index of the command in the log. It is higher than that of the previous command.
+    pub index: LogIndex,
+    /// The time at which the leader has appended the command, in whole milliseconds. It never goes backwards. See
+    /// [`max_clock_offset`](crate::HostBuilder::max_clock_offset).
+    pub time: SystemTime,
+    /// The version of the group. It is at most the [`VERSION`](Service::VERSION) of each program that applies the command.
+    pub version: u32,
+}
+
+impl Context {
+    /// Creates a context, for tests of a service.
+    #[must_use]
+    pub const fn new(index: LogIndex, time: SystemTime, version: u32) -> Self {
+        Self {
+            index,
+            time,
+            version,
+        }
+    }
+}
+
+fn time_of(milliseconds: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(milliseconds)
+}
+
+/// Returns the first whole millisecond since 1970 that is not before `time`.
+fn milliseconds_of(time: SystemTime) -> u64 {
+    let since = time
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
+    u64::try_from(since.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}

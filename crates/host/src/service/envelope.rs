@@ -1,0 +1,163 @@
+//! The bytes around an encoded command and around an encoded reply. All integers are little-endian.
+//!
+//! A command begins with its kind (1 byte), the version of the program that has written it, and the version that it needs (4 bytes
+//! each). A call with a key continues with the two limits of the keys (8 bytes each), the size of the key (4 bytes), and the key.
+//! A result begins with its kind (1 byte).
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::{Service, format};
+use crate::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
+
+const CALL: u8 = 1;
+const KEYED_CALL: u8 = 2;
+const TIMER: u8 = 3;
+/// The command that only carries a stamp. It has no further bytes.
+pub(super) const STAMP: &[u8] = &[4];
+
+pub(super) const REPLY: u8 = 1;
+/// The command needs the version that follows, in 4 bytes.
+const REFUSED: u8 = 2;
+/// The reply cannot be encoded, for the reason that follows.
+const BAD_REPLY: u8 = 3;
+/// An earlier call had the same key. Its result follows, if that was kept. Replicas do not compare it again, because another version of
+/// the program may have encoded it.
+pub(super) const REPEATED: u8 = 4;
+/// The result of a stamp, and of a timer that is no longer due.
+pub(super) const NOTHING: &[u8] = &[5];
+
+/// The key of a call, and the limits of its host. All replicas use these limits, so they keep the same keys.
+#[derive(Clone, Debug)]
+pub struct Key {
+    /// The key itself.
+    pub name: Bytes,
+    /// The time for which the key is kept.
+    pub keep_milliseconds: u64,
+    /// The memory for all keys and their replies.
+    pub max_bytes: u64,
+}
+
+pub(super) enum Kind {
+    Call(Option<Key>),
+    Timer,
+}
+
+pub(super) struct Envelope<'a> {
+    pub(super) kind: Kind,
+    pub(super) writer: u32,
+    pub(super) needs: u32,
+    pub(super) command: &'a [u8],
+}
+
+impl<'a> Envelope<'a> {
+    pub(super) fn open(mut bytes: &'a [u8]) -> Option<Self> {
+        let kind = bytes.try_get_u8().ok()?;
+        let (writer, needs) = (bytes.try_get_u32_le().ok()?, bytes.try_get_u32_le().ok()?);
+        let kind = match kind {
+            CALL => Kind::Call(None),
+            TIMER => Kind::Timer,
+            KEYED_CALL => {
+                let (keep_milliseconds, max_bytes) =
+                    (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+                let length = bytes.try_get_u32_le().ok()? as usize;
+                let name;
+                (name, bytes) = bytes.split_at_checked(length)?;
+                let name = Bytes::copy_from_slice(name);
+                Kind::Call(Some(Key {
+                    name,
+                    keep_milliseconds,
+                    max_bytes,
+                }))
+            }
+            _ => return None,
+        };
+        Some(Self {
+            kind,
+            writer,
+            needs,
+            command: bytes,
+        })
+    }
+}
+
+/// Encodes a call.
+///
+/// # Errors
+///
+/// If the command or the key is too large, or if the hosts could not decode the command.
+pub fn encode_call<S: Service>(
+    command: &S::Command,
+    key: Option<&Key>,
+) -> Result<Bytes, CallError> {
+    let Some(key) = key else {
+        return seal::<S>(CALL, command, |_| ());
+    };
+    if !(1..=MAX_KEY_BYTES).contains(&key.name.len()) {
+        return Err(CallError::Key);
+    }
+    seal::<S>(KEYED_CALL, command, |out| {
+        out.put_u64_le(key.keep_milliseconds);
+        out.put_u64_le(key.max_bytes);
+        out.put_u32_le(key.name.len() as u32);
+        out.put_slice(&key.name);
+    })
+}
+
+pub(super) fn encode_timer<S: Service>(command: &S::Command) -> Result<Bytes, CallError> {
+    seal::<S>(TIMER, command, |_| ())
+}
+
+fn seal<S: Service>(
+    kind: u8,
+    command: &S::Command,
+    more: impl FnOnce(&mut Vec<u8>),
+) -> Result<Bytes, CallError> {
+    let mut out = Vec::with_capacity(256);
+    out.put_u8(kind);
+    out.put_u32_le(S::VERSION);
+    out.put_u32_le(S::needs_version(command));
+    more(&mut out);
+    let start = out.len();
+    format::encode(command, &mut out).map_err(CallError::Command)?;
+    if out.len() > MAX_WRITE_BYTES {
+        return Err(WriteError::TooLarge(out.len()).into());
+    }
+    // In the log, such a command would pause every host.
+    format::decode_all::<S::Command>(&out[start..]).map_err(CallError::Command)?;
+    Ok(out.into())
+}
+
+pub(super) fn encode_reply<S: Service>(reply: &S::Reply) -> Bytes {
+    let mut out = Vec::with_capacity(32);
+    out.push(REPLY);
+    let reason = match format::encode(reply, &mut out) {
+        Ok(()) if out.len() <= MAX_WRITE_BYTES => return out.into(),
+        Ok(()) => format!(
+            "it has more than {MAX_WRITE_BYTES} bytes. Return less, and use `read` for the rest"
+        ),
+        Err(reason) => reason,
+    };
+    [&[BAD_REPLY], reason.as_bytes()].concat().into()
+}
+
+pub(super) fn encode_refusal(needs: u32) -> Bytes {
+    [&[REFUSED][..], &needs.to_le_bytes()].concat().into()
+}
+
+/// Decodes the result of a call.
+///
+/// # Errors
+///
+/// If the result contains no reply.
+pub fn decode_reply<S: Service>(result: &[u8]) -> Result<S::Reply, CallError> {
+    match *result {
+        [REPLY, ref reply @ ..] => format::decode(reply).map_err(CallError::Reply),
+        [REFUSED, a, b, c, d] => Err(CallError::NeedsVersion(u32::from_le_bytes([a, b, c, d]))),
+        [BAD_REPLY, ref reason @ ..] => Err(CallError::Reply(String::from_utf8_lossy(reason).into_owned())),
+        [REPEATED] => Err(CallError::Reply(
+            "an earlier call had this key, and its reply was not kept. Read the state, or raise `max_key_bytes`".to_owned(),
+        )),
+        [REPEATED, ref first @ ..] => decode_reply::<S>(first),
+        _ => Err(WriteError::ResultLost.into()),
+    }
+}

@@ -1,0 +1,131 @@
+//! The keys of the calls that were applied recently, and their replies.
+//!
+//! All replicas must keep the same keys. But the size of a reply can differ between versions of a program. So keys and replies each
+//! have half of the memory, and a key stays when its reply has to go.
+
+use std::collections::{HashMap, VecDeque};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::envelope::{Key, REPEATED};
+
+/// The memory that is counted for a key in addition to its bytes.
+const KEY_BYTES: u64 = 200;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Kept {
+    name: Bytes,
+    /// The time at which the key expires, in milliseconds.
+    until: u64,
+    result: Option<Bytes>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Keys {
+    /// The keys from the oldest to the newest. They are numbered from `first` on.
+    list: VecDeque<Kept>,
+    first: u64,
+    numbers: HashMap<Bytes, u64>,
+    /// The keys before this number have no results.
+    first_result: u64,
+    key_bytes: u64,
+    result_bytes: u64,
+}
+
+impl Keys {
+    pub(super) fn of(list: Vec<Kept>) -> Self {
+        let mut keys = Self::default();
+        list.into_iter().for_each(|it| keys.push(it));
+        keys
+    }
+
+    pub(super) fn list(&self) -> Vec<Kept> {
+        self.list.iter().cloned().collect()
+    }
+
+    pub(super) fn result(&self, name: &[u8]) -> Option<Bytes> {
+        let kept = &self.list[(self.numbers.get(name)? - self.first) as usize];
+        Some(
+            [&[REPEATED], kept.result.as_deref().unwrap_or_default()]
+                .concat()
+                .into(),
+        )
+    }
+
+    pub(super) fn expire(&mut self, now: u64) {
+        while self.list.front().is_some_and(|it| it.until < now) {
+            self.pop();
+        }
+    }
+
+    pub(super) fn add(&mut self, key: Key, result: Bytes, now: u64) {
+        self.push(Kept {
+            name: key.name,
+            until: now.saturating_add(key.keep_milliseconds),
+            result: Some(result),
+        });
+        while self.key_bytes > key.max_bytes / 2 {
+            metrics::counter!("almadia_keys_dropped_early").increment(1);
+            self.pop();
+        }
+        while self.result_bytes > key.max_bytes / 2 {
+            self.first_result = self.first_result.max(self.first);
+            let result = self.list[(self.first_result - self.first) as usize]
+                .result
+                .take();
+            self.result_bytes -= result.map_or(0, |it| it.len() as u64);
+            self.first_result += 1;
+        }
+    }
+
+    fn push(&mut self, kept: Kept) {
+        self.key_bytes += KEY_BYTES + kept.name.len() as u64;
+        self.result_bytes += kept.result.as_ref().map_or(0, |it| it.len() as u64);
+        self.numbers
+            .insert(kept.name.clone(), self.first + self.list.len() as u64);
+        self.list.push_back(kept);
+    }
+
+    fn pop(&mut self) {
+        if let Some(Kept { name, result, .. }) = self.list.pop_front() {
+            self.key_bytes -= KEY_BYTES + name.len() as u64;
+            self.result_bytes -= result.map_or(0, |it| it.len() as u64);
+            self.numbers.remove(&name);
+            self.first += 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_size_of_replies_does_not_decide_which_keys_stay() {
+        for (reply_bytes, replies) in [(1, 10), (1000, 2)] {
+            let mut keys = Keys::default();
+            for number in 0..100 {
+                let key = Key {
+                    name: vec![number].into(),
+                    keep_milliseconds: 50,
+                    max_bytes: 20 * (KEY_BYTES + 1),
+                };
+                keys.add(key, vec![0; reply_bytes].into(), number.into());
+                keys = Keys::of(keys.list());
+            }
+            let results = |keys: &Keys| {
+                (0..100)
+                    .filter_map(|it| keys.result(&[it]))
+                    .collect::<Vec<_>>()
+            };
+            assert_eq!(results(&keys).len(), 10);
+            assert_eq!(
+                results(&keys).iter().filter(|it| it.len() > 1).count(),
+                replies
+            );
+            keys.expire(149);
+            assert_eq!(results(&keys).len(), 1);
+        }
+    }
+}
