@@ -1,5 +1,7 @@
 //! The promises about connections and snapshot transfers.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::FOREVER;
 use crate::service::network::{SECOND, Time};
 use crate::service::world::{FIRST, World};
@@ -101,6 +103,19 @@ impl<const DISK: bool> World<'_, DISK> {
             self.flip_bit(leader, &file);
             self.totals.damaged_snapshots += 1;
         }
+        self.a_failed_restore_is_repeated();
+    }
+
+    fn a_failed_restore_is_repeated(&mut self) {
+        let leader = self.calm();
+        let follower = (leader + 1) % 3;
+        self.stop_for_long(follower);
+        self.fill_log(leader, FIRST);
+        self.start(follower);
+        let machine = &mut self.machines[follower];
+        machine.broken_until = FOREVER;
+        machine.breakdown.disk.store(true, Relaxed);
+        self.pass(5 * SECOND);
     }
 
     pub(super) fn slow_lookups_prevent_no_connection(&mut self) {

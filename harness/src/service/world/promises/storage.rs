@@ -145,8 +145,12 @@ impl<const DISK: bool> World<'_, DISK> {
         self.calm();
         let first = self.counter;
         self.machines[0].hanging_jobs = first..u64::MAX;
-        for group in self.group_ids() {
-            (0..4).for_each(|_| self.write(0, group, SMALL_LOG_BYTES / 16));
+        // Each file of the log gets entries of all groups, so all of them have to save their state.
+        for _ in 0..14 {
+            self.group_ids()
+                .into_iter()
+                .for_each(|group| self.write(0, group, SMALL_LOG_BYTES / 64));
+            self.pass(SECOND / 20);
         }
         self.pass(16 * SECOND);
         assert!(
