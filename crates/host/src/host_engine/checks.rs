@@ -343,7 +343,10 @@ impl Checks {
     pub(super) fn likeness(&self, id: NodeId, index: u64, tick: u64) -> Option<Likeness> {
         let verdict = self.streams[Evidence::States as usize].verdict(id);
         let is_away = match self.fresh(id, tick) {
-            Some(peer) => peer.standing.is_paused,
+            // A replica pauses as soon as it knows that it differs, and this one may need longer.
+            Some(Peer { standing, .. }) => {
+                standing.is_paused && standing.offers[Evidence::States as usize].span.1 < index
+            }
             None => tick > FRESH_TICKS,
         };
         match verdict {

@@ -38,7 +38,7 @@ pub(super) struct Verdict {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Offer {
-    span: Span,
+    pub(super) span: Span,
     digest: u64,
 }
 
