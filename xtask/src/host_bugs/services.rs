@@ -30,5 +30,5 @@ pub(super) const IN_SERVICES: &[Fault] = &[
     ("service-no-stamp", "writes do not wait until the clocks are known", "parts/group/requests.rs", "|| «self.stamping.waits» {", Never),
     ("service-diverged-reads", "a diverged replica can be read", "host_engine/hosted.rs", "«self.applier.replica.seal();»", Skip),
     ("service-diverged-starts", "a diverged replica starts again", "host_engine/host/services.rs", "«write_diverged(&mut self.storage.batch, id, Some((after + 1, last)));»", Skip),
-    ("service-old-starts", "an old program starts after the version has risen", "host_engine/host/services.rs", "«write_version(&mut self.storage.batch, key.group, agenda.stamp.version);»", Skip),
+    ("service-old-starts", "an old program starts after the version has risen", "host_engine/host/services.rs", "«write_version(&mut self.storage.batch, key.group, version);»", Skip),
 ];

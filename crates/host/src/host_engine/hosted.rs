@@ -1,5 +1,7 @@
 //! One group that runs on this host: its Raft node, its callers, and the condition of its state machine.
 
+mod services;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -8,6 +10,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
+use self::services::Duty;
+pub(super) use self::services::{Pause, Verifying};
 use super::apply::{Applier, Purpose};
 use super::callers::{Caller, reply};
 use super::checks::Checks;
@@ -17,7 +21,7 @@ use crate::error::{ReadError, WriteError};
 use crate::files::AnyFiles;
 use crate::parts::group::Group;
 use crate::problem::{Operation, Problem};
-use crate::status::{State, Status, Verification};
+use crate::status::{State, Status};
 
 type Reply<E> = Sender<Result<(), E>>;
 
@@ -48,28 +52,6 @@ struct Hold {
     done_bytes: u64,
     /// The tick of the last progress.
     progressed: u64,
-}
-
-/// The reason why a replica applies nothing any more. It still stores entries, and votes.
-pub(super) enum Pause {
-    NeedsUpgrade(String),
-    Diverged,
-}
-
-/// The last command that the leader of a service has added by itself.
-pub(super) struct Duty {
-    command: Bytes,
-    tick: u64,
-    /// The number of the write, until it has a result.
-    pub(super) number: Option<u64>,
-}
-
-/// A call of `verify`.
-pub(super) struct Verifying {
-    pub(super) number: u64,
-    /// The index of the comparison, as soon as this replica has reached it.
-    pub(super) index: Option<u64>,
-    pub(super) caller: Sender<Result<Verification, WriteError>>,
 }
 
 pub(super) struct Hosted {
@@ -104,7 +86,7 @@ pub(super) struct Hosted {
     pause: Option<Pause>,
     /// The indexes between which this replica has begun to differ from a majority.
     pub(super) diverged: Option<(u64, u64)>,
-    pub(super) duty: Option<Duty>,
+    duty: Option<Duty>,
     pub(super) verifying: Vec<Verifying>,
 }
 
@@ -266,53 +248,6 @@ impl Hosted {
         self.readers.clear();
         self.transfers.clear();
         (self.duty, self.verifying) = (None, Vec::new());
-    }
-
-    /// Stops applying entries until the host is started again, and ends all writes and reads.
-    pub(super) fn pause(&mut self, pause: Pause) {
-        if matches!(pause, Pause::Diverged) {
-            self.applier.replica.seal();
-        }
-        (self.pause, self.duty) = (Some(pause), None);
-        self.applier.pause();
-        self.group.give_up();
-        self.applier.callers.fail(WriteError::HasPaused);
-        self.retry_waiting();
-        let readers = std::mem::take(&mut self.readers).into_values();
-        readers.for_each(|(reader, _)| reply(reader, Err(ReadError::PAUSED)));
-        // A call with an index can still end: it reports the replicas that differ.
-        let (waiting, compared) = std::mem::take(&mut self.verifying)
-            .into_iter()
-            .partition(|it| it.index.is_none());
-        self.verifying = compared;
-        Vec::into_iter(waiting).for_each(|it| reply(it.caller, Err(WriteError::Paused)));
-    }
-
-    pub(super) const fn is_paused(&self) -> bool {
-        self.pause.is_some()
-    }
-
-    /// Returns whether the state of this replica must not reach a file or another host.
-    pub(super) const fn is_sealed(&self) -> bool {
-        matches!(self.pause, Some(Pause::Diverged))
-    }
-
-    /// Adds a command of the leader itself, unless an earlier one is unfinished. A command that changes nothing is repeated at most once
-    /// in a tick.
-    pub(super) fn do_duty(&mut self, command: Bytes) {
-        let tick = self.group.now();
-        let is_early = |it: &Duty| it.number.is_some() || it.tick == tick && it.command == command;
-        if !self.duty.as_ref().is_some_and(is_early)
-            && !self.is_paused()
-            && !self.group.is_disk_full()
-        {
-            let number = self.group.write(&command);
-            self.duty = Some(Duty {
-                command,
-                tick,
-                number,
-            });
-        }
     }
 
     /// Stops the group on this host, and ends all calls. Returns the applier, which still has the state machine.
@@ -504,50 +439,6 @@ impl Hosted {
             .filter(is_awaited)
             .filter_map(|id| self.group.name(id))
             .collect()
-    }
-
-    /// Returns the problem that has paused this replica, or the divergence that it only reports.
-    pub(super) fn worst_problem(&self) -> Option<Problem> {
-        let group = self.key().group.0;
-        match (&self.pause, self.diverged) {
-            (Some(Pause::NeedsUpgrade(reason)), _) => Some(Problem::NeedsUpgrade {
-                group,
-                reason: reason.clone(),
-            }),
-            (Some(Pause::Diverged) | None, span) => {
-                span.map(|(first, last)| Problem::Diverged { group, first, last })
-            }
-        }
-    }
-
-    fn problems_of_checks(&self) -> Vec<Problem> {
-        let (group, mut problems) = (self.key().group.0, Vec::from_iter(self.worst_problem()));
-        let Some(checks) = &self.checks else {
-            return problems;
-        };
-        let differences = checks.differences().filter(|_| self.diverged.is_none());
-        problems.extend(
-            differences.map(|(id, (after, last))| Problem::MemberDiffers {
-                group,
-                name: self.group.name(id).unwrap_or_default(),
-                first: after + 1,
-                last,
-            }),
-        );
-        problems.extend(
-            checks
-                .has_wrong_clock(self.group.now())
-                .then_some(Problem::Clock),
-        );
-        if let Some((_, Err(error))) = &checks.agenda.timer {
-            let error = format!("the command of its timer is {error}");
-            problems.push(Problem::Machine {
-                group,
-                operation: Operation::Apply,
-                error,
-            });
-        }
-        problems
     }
 
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {

@@ -107,13 +107,19 @@ impl Opening {
         if let Some((first, last)) = read_diverged(&self.log) {
             return Err(ReplicaError::Diverged(first, last));
         }
-        let own = machine.rules().map_or(0, |it| it.version);
-        match read_version(&self.log).filter(|&it| it > own) {
-            Some(version) => Err(ReplicaError::NeedsUpgrade(format!(
-                "version {version} of the group, because it has version {own}"
-            ))),
-            None => Ok(()),
-        }
+        let unknown = match (
+            read_version(&self.log),
+            machine.rules().map(|it| it.version),
+        ) {
+            (Some(_), None) => {
+                "the data of a `Service`, because it runs another kind of state machine".to_owned()
+            }
+            (Some(version), Some(own)) if version > own => {
+                format!("version {version} of the group, because it has version {own}")
+            }
+            _ => return Ok(()),
+        };
+        Err(ReplicaError::NeedsUpgrade(unknown))
     }
 
     fn replica<M: Machine>(&self, machine: M) -> Replica<M> {

@@ -24,7 +24,7 @@ const FIRST: u8 = 2;
 /// The key of a mark that a group has while it still has to be recovered. When a cluster is recovered, its first group is
 /// recovered at once, and all other groups receive this mark. Each of them is recovered when it is next opened.
 const RECOVER: u8 = 3;
-/// The key of the version of a service (4 bytes), as soon as it is above 1.
+/// The key of the version of a service (4 bytes). Other state machines have none.
 const VERSION: u8 = 4;
 /// The key of the two indexes between which this replica has diverged (8 bytes each).
 const DIVERGED: u8 = 5;

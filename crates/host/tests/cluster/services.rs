@@ -398,6 +398,14 @@ fn commands_are_applied_while_a_snapshot_is_encoded_and_keys_are_in_it() {
     let restored = builder.restore(&path, Served::new(Slow(0))).unwrap();
     assert_eq!(block_on(restored.call_once("first", ())), Ok(1));
     assert_eq!(block_on(restored.call_once("second", ())), Ok(2));
+    drop(host);
+    let error = Host::builder(directory.path())
+        .open(Counter::default())
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("another kind of state machine"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! `checks` keeps the knowledge of each group. This module passes notes and results to it, and acts on its conclusions.
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
 use super::Engine;
@@ -18,7 +18,7 @@ use crate::host_engine::storage::Written;
 use crate::host_engine::wire::{Features, Frame};
 use crate::log::GroupId;
 use crate::machine::Evidence;
-use crate::parts::storage::{write_diverged, write_version};
+use crate::parts::storage::{read_version, write_diverged, write_version};
 use crate::status::Verification;
 
 fn moment(settings: &Settings, instant: std::time::Instant, hosted: &Hosted) -> Moment {
@@ -163,9 +163,12 @@ impl Engine {
         let Some(checks) = &mut hosted.checks else {
             return;
         };
-        if agenda.stamp.version > checks.agenda.stamp.version.max(1) {
-            tracing::info!(group = %key.group, version = agenda.stamp.version, "the group has a new version");
-            write_version(&mut self.storage.batch, key.group, agenda.stamp.version);
+        let version = agenda.stamp.version;
+        if version > checks.agenda.stamp.version
+            && read_version(&self.log.other(key.group)) < Some(version)
+        {
+            tracing::info!(group = %key.group, version, "the group has a new version");
+            write_version(&mut self.storage.batch, key.group, version);
             self.storage.report(Written::Nothing);
         }
         checks.agenda = agenda;
@@ -265,22 +268,5 @@ impl Engine {
             },
         };
         reply(caller, Err(error));
-    }
-}
-
-impl Hosted {
-    /// Takes the results of the requests that this module has added.
-    pub(super) fn services_finished(&mut self, results: &[(u64, Option<Bytes>)]) {
-        let result = |number| results.iter().find(|it| it.0 == number);
-        if let Some(duty) = &mut self.duty {
-            duty.number.take_if(|it| result(*it).is_some());
-        }
-        self.verifying.retain_mut(|call| {
-            let Some((_, index)) = result(call.number) else {
-                return true;
-            };
-            call.index = index.as_deref().and_then(|mut it| it.try_get_u64_le().ok());
-            call.index.is_some()
-        });
     }
 }

@@ -1,0 +1,140 @@
+//! The pause of a replica, the commands that its leader adds by itself, and its calls of `verify`.
+
+use bytes::{Buf, Bytes};
+use tokio::sync::oneshot::Sender;
+
+use super::Hosted;
+use crate::error::{ReadError, WriteError};
+use crate::host_engine::callers::reply;
+use crate::problem::{Operation, Problem};
+use crate::status::Verification;
+
+/// The reason why a replica applies nothing any more. It still stores entries, and votes.
+pub(in crate::host_engine) enum Pause {
+    NeedsUpgrade(String),
+    Diverged,
+}
+
+/// The last command that the leader of a service has added by itself.
+pub(super) struct Duty {
+    command: Bytes,
+    tick: u64,
+    /// The number of the write, until it has a result.
+    number: Option<u64>,
+}
+
+/// A call of `verify`.
+pub(in crate::host_engine) struct Verifying {
+    pub(in crate::host_engine) number: u64,
+    /// The index of the comparison, as soon as this replica has reached it.
+    pub(in crate::host_engine) index: Option<u64>,
+    pub(in crate::host_engine) caller: Sender<Result<Verification, WriteError>>,
+}
+
+impl Hosted {
+    /// Stops applying entries until the host is started again, and ends all writes and reads.
+    pub(in crate::host_engine) fn pause(&mut self, pause: Pause) {
+        if matches!(pause, Pause::Diverged) {
+            self.applier.replica.seal();
+        }
+        (self.pause, self.duty) = (Some(pause), None);
+        self.applier.pause();
+        self.group.give_up();
+        self.applier.callers.fail(WriteError::HasPaused);
+        self.retry_waiting();
+        let readers = std::mem::take(&mut self.readers).into_values();
+        readers.for_each(|(reader, _)| reply(reader, Err(ReadError::PAUSED)));
+        // A call with an index can still end: it reports the replicas that differ.
+        let (waiting, compared) = std::mem::take(&mut self.verifying)
+            .into_iter()
+            .partition(|it| it.index.is_none());
+        self.verifying = compared;
+        Vec::into_iter(waiting).for_each(|it| reply(it.caller, Err(WriteError::Paused)));
+    }
+
+    pub(in crate::host_engine) const fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    /// Returns whether the state of this replica must not reach a file or another host.
+    pub(in crate::host_engine) const fn is_sealed(&self) -> bool {
+        matches!(self.pause, Some(Pause::Diverged))
+    }
+
+    /// Adds a command of the leader itself, unless an earlier one is unfinished. A command that changes nothing is repeated at most once
+    /// in a tick.
+    pub(in crate::host_engine) fn do_duty(&mut self, command: Bytes) {
+        let tick = self.group.now();
+        let is_early = |it: &Duty| it.number.is_some() || it.tick == tick && it.command == command;
+        if !self.duty.as_ref().is_some_and(is_early)
+            && !self.is_paused()
+            && !self.group.is_disk_full()
+        {
+            let number = self.group.write(&command);
+            self.duty = Some(Duty {
+                command,
+                tick,
+                number,
+            });
+        }
+    }
+
+    /// Takes the results of the requests of duties and of `verify`.
+    pub(in crate::host_engine) fn services_finished(&mut self, results: &[(u64, Option<Bytes>)]) {
+        let result = |number| results.iter().find(|it| it.0 == number);
+        if let Some(duty) = &mut self.duty {
+            duty.number.take_if(|it| result(*it).is_some());
+        }
+        self.verifying.retain_mut(|call| {
+            let Some((_, index)) = result(call.number) else {
+                return true;
+            };
+            call.index = index.as_deref().and_then(|mut it| it.try_get_u64_le().ok());
+            call.index.is_some()
+        });
+    }
+
+    /// Returns the problem that has paused this replica, or the divergence that it only reports.
+    pub(in crate::host_engine) fn worst_problem(&self) -> Option<Problem> {
+        let group = self.key().group.0;
+        match (&self.pause, self.diverged) {
+            (Some(Pause::NeedsUpgrade(reason)), _) => Some(Problem::NeedsUpgrade {
+                group,
+                reason: reason.clone(),
+            }),
+            (Some(Pause::Diverged) | None, span) => {
+                span.map(|(first, last)| Problem::Diverged { group, first, last })
+            }
+        }
+    }
+
+    pub(super) fn problems_of_checks(&self) -> Vec<Problem> {
+        let (group, mut problems) = (self.key().group.0, Vec::from_iter(self.worst_problem()));
+        let Some(checks) = &self.checks else {
+            return problems;
+        };
+        let differences = checks.differences().filter(|_| self.diverged.is_none());
+        problems.extend(
+            differences.map(|(id, (after, last))| Problem::MemberDiffers {
+                group,
+                name: self.group.name(id).unwrap_or_default(),
+                first: after + 1,
+                last,
+            }),
+        );
+        problems.extend(
+            checks
+                .has_wrong_clock(self.group.now())
+                .then_some(Problem::Clock),
+        );
+        if let Some((_, Err(error))) = &checks.agenda.timer {
+            let error = format!("the command of its timer is {error}");
+            problems.push(Problem::Machine {
+                group,
+                operation: Operation::Apply,
+                error,
+            });
+        }
+        problems
+    }
+}
