@@ -116,12 +116,18 @@ impl<M: Machine> Replicated<M> {
     }
 
     pub(super) async fn write_bytes(&self, command: Bytes) -> Result<M::Output, WriteError> {
-        let write = async {
+        let write = async |command: Bytes| {
             let permit = Arc::clone(&self.room).acquire_many_owned(room(&command)?);
             self.send(command, permit.await.map_err(|_| WriteError::Busy)?)
                 .await
         };
-        measure_write(self.in_time(write, WriteError::TimedOut)).await
+        let start = Instant::now();
+        let result = match self.timeout {
+            None => write(command).await,
+            // With its timer inside, the future of each write would be several times as large.
+            Some(_) => Box::pin(self.in_time(write(command), WriteError::TimedOut)).await,
+        };
+        measured(start, result)
     }
 
     /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if too many other writes are unfinished. Otherwise, the call
@@ -138,7 +144,10 @@ impl<M: Machine> Replicated<M> {
             self.send(command, permit.map_err(|_| WriteError::Busy)?)
                 .await
         };
-        measure_write(self.in_time(write, WriteError::TimedOut)).await
+        measured(
+            Instant::now(),
+            self.in_time(write, WriteError::TimedOut).await,
+        )
     }
 
     /// Like [`write`](Self::write), but blocks the thread until the result is there. So the thread stays blocked while the
@@ -335,11 +344,7 @@ fn room(command: &Bytes) -> Result<u32, WriteError> {
 }
 
 /// Records the outcome and the duration of a write in the metrics.
-async fn measure_write<T>(
-    write: impl Future<Output = Result<T, WriteError>>,
-) -> Result<T, WriteError> {
-    let start = Instant::now();
-    let result = write.await;
+fn measured<T>(start: Instant, result: Result<T, WriteError>) -> Result<T, WriteError> {
     // Constant labels need no allocation.
     let writes = match &result {
         Ok(_) => counter!("almadia_writes", "outcome" => "ok"),

@@ -81,6 +81,8 @@ pub struct Engine {
     groups: BTreeMap<GroupId, Hosted>,
     /// The groups that have received an event, and whose output was not collected yet.
     touched: BTreeSet<GroupId>,
+    /// The groups whose replicas exchange notes. It can contain groups that no longer run.
+    checked: BTreeSet<GroupId>,
     first_replica: Arc<dyn AnyReplica>,
     cluster: Cluster,
     changes: Changes,
@@ -132,6 +134,7 @@ impl Engine {
             links,
             groups: BTreeMap::new(),
             touched: BTreeSet::new(),
+            checked: BTreeSet::new(),
             first_replica,
             cluster: Cluster::default(),
             changes: Changes::default(),

@@ -2,6 +2,7 @@
 
 mod services;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -54,18 +55,9 @@ struct Hold {
     progressed: u64,
 }
 
+/// Each tick reads the fields before `group`, of thousands of groups. So they are small, and next to each other.
+#[repr(C)]
 pub(super) struct Hosted {
-    pub(super) group: Group<AnyFiles>,
-    pub(super) applier: Arc<Applier>,
-    pub(super) status: Arc<Mutex<Status>>,
-    /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
-    waiting: VecDeque<(Bytes, Caller)>,
-    /// The callers of the reads by their numbers, and the tick at which each began to wait.
-    readers: BTreeMap<u64, (Reply<ReadError>, u64)>,
-    /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
-    transfers: Vec<(String, Reply<WriteError>, u64)>,
-    /// The tick since which the disk is full.
-    full_since: Option<u64>,
     /// The last entry that the state machine has received, and the last one that it has applied.
     pub(super) handed: LogIndex,
     pub(super) applied: LogIndex,
@@ -73,21 +65,34 @@ pub(super) struct Hosted {
     progressed: u64,
     /// The tick at which the group has last served a caller of this host, or has had none.
     served: u64,
-    apply_failure: Option<Failure>,
-    save_failure: Option<(Failure, Purpose)>,
+    apply_failure: Option<Box<Failure>>,
+    save_failure: Option<Box<(Failure, Purpose)>>,
     /// The last error of reading the log, and its tick.
-    read_failure: Option<(String, u64)>,
+    read_failure: Option<Box<(String, u64)>>,
+    pause: Option<Box<Pause>>,
+    /// The tick since which the disk is full.
+    full_since: Option<u64>,
+    /// The callers of the reads by their numbers, and the tick at which each began to wait.
+    readers: BTreeMap<u64, (Reply<ReadError>, u64)>,
+    /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
+    transfers: Vec<(String, Reply<WriteError>, u64)>,
     /// Whether the last snapshot file is missing or damaged, and must not be sent.
     pub(super) has_bad_snapshot: bool,
-    holds: BTreeMap<NodeId, Hold>,
     /// Whether the group is in the queue of those that wait for room in the log.
     pub(super) is_queued: bool,
+    pub(super) group: Group<AnyFiles>,
+    pub(super) applier: Arc<Applier>,
+    pub(super) status: Arc<Mutex<Status>>,
+    /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
+    waiting: VecDeque<(Bytes, Caller)>,
+    holds: BTreeMap<NodeId, Hold>,
     pub(super) checks: Option<Box<Checks>>,
-    pause: Option<Pause>,
     /// The indexes between which this replica has begun to differ from a majority.
     pub(super) diverged: Option<(u64, u64)>,
     duty: Option<Duty>,
     pub(super) verifying: Vec<Verifying>,
+    /// The hashes of the facts from which the members and the replicas in the status were last made.
+    pub(super) published: Cell<[u64; 2]>,
 }
 
 impl Hosted {
@@ -116,6 +121,7 @@ impl Hosted {
             holds: BTreeMap::new(),
             is_queued: false,
             checks: None,
+            published: Cell::default(),
             pause: None,
             diverged: None,
             duty: None,
@@ -268,12 +274,12 @@ impl Hosted {
     pub(super) fn apply_failed(&mut self, operation: Operation, error: String) {
         self.progressed = self.group.now();
         let retry_at = self.group.now() + RETRY_TICKS;
-        self.apply_failure = Some(Failure {
+        self.apply_failure = Some(Box::new(Failure {
             operation,
             error,
             count: 1,
             retry_at,
-        });
+        }));
     }
 
     /// Returns whether a state machine whose disk has failed has to get its task again now.
@@ -287,14 +293,14 @@ impl Hosted {
 
     pub(super) fn save_succeeded(&mut self, is_file: bool) {
         self.save_failure
-            .take_if(|(_, purpose)| is_file || *purpose == Purpose::Log);
+            .take_if(|it| is_file || it.1 == Purpose::Log);
         self.has_bad_snapshot &= !is_file;
     }
 
     pub(super) fn save_failed(&mut self, purpose: Purpose, operation: Operation, error: String) {
         let (count, earlier) = self
             .save_failure
-            .as_ref()
+            .as_deref()
             .map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
         // The first attempts follow at once, because the log grows meanwhile.
         let retry_at = self.group.now() + ((1 << count.min(9)) / 8);
@@ -304,18 +310,18 @@ impl Hosted {
             count: count + 1,
             retry_at,
         };
-        self.save_failure = Some((failure, purpose.max(earlier)));
+        self.save_failure = Some(Box::new((failure, purpose.max(earlier))));
     }
 
     /// Returns whether the state may be saved now. After a failure, there is a pause.
     pub(super) fn may_save(&self) -> bool {
-        let failure = self.save_failure.as_ref();
+        let failure = self.save_failure.as_deref();
         !self.is_sealed() && failure.is_none_or(|(it, _)| self.group.now() >= it.retry_at)
     }
 
     /// Returns the purpose for which an earlier attempt has left the state unsaved.
     pub(super) fn unsaved(&self) -> Option<Purpose> {
-        let failed = self.save_failure.as_ref().map(|(_, purpose)| *purpose);
+        let failed = self.save_failure.as_deref().map(|(_, purpose)| *purpose);
         failed.max(self.has_bad_snapshot.then_some(Purpose::Host))
     }
 
@@ -383,7 +389,7 @@ impl Hosted {
         let is_over = |(reader, since): &(Sender<_>, u64)| {
             reader.is_closed() || lacks_entries && now - since >= 2 * ELECTION_TICKS
         };
-        if self.readers.values().any(is_over) {
+        if !self.readers.is_empty() && self.readers.values().any(is_over) {
             let (over, others) = std::mem::take(&mut self.readers)
                 .into_iter()
                 .partition(|(_, it)| is_over(it));
@@ -393,15 +399,17 @@ impl Hosted {
             self.group
                 .retain_reads(|read| self.readers.contains_key(&read));
         }
-        self.continue_transfers();
+        if !self.transfers.is_empty() {
+            self.continue_transfers();
+        }
         if self.applied >= self.handed {
             self.progressed = now;
         }
         self.read_failure
-            .take_if(|(_, since)| now - *since > 2 * ELECTION_TICKS);
+            .take_if(|it| now - it.1 > 2 * ELECTION_TICKS);
         let cannot_save = self
             .save_failure
-            .as_ref()
+            .as_deref()
             .is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
         let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || cannot_save;
         self.group.set_unfit(is_unfit || !may_lead);
@@ -412,7 +420,7 @@ impl Hosted {
 
     pub(super) fn note_read_failure(&mut self) {
         if let Some(error) = self.group.node().storage().take_failure() {
-            self.read_failure = Some((error, self.group.now()));
+            self.read_failure = Some(Box::new((error, self.group.now())));
         }
     }
 
@@ -445,14 +453,15 @@ impl Hosted {
         let (group, now) = (self.key().group.0, self.group.now());
         let failures = self
             .apply_failure
-            .iter()
+            .as_deref()
+            .into_iter()
             .chain(self.save_failure.iter().map(|it| &it.0));
         let failures = failures.map(move |it| Problem::Machine {
             group,
             operation: it.operation,
             error: it.error.clone(),
         });
-        let unreadable = self.read_failure.iter().map(|(error, _)| Problem::Log {
+        let unreadable = self.read_failure.as_deref().map(|(error, _)| Problem::Log {
             error: error.clone(),
         });
         let slow = self

@@ -41,14 +41,31 @@ const REQUESTED: u64 = 20;
 
 /// A Raft group on one host.
 #[derive(Debug)]
+// Each tick reads the fields up to `node`, of thousands of groups. So they are next to each other.
+#[repr(C)]
 pub struct Group<F: Files = Directory> {
-    node: RawNode<GroupStorage<F>>,
-    writes: Writes,
-    /// A block of memory for the encoded commands of the next writes.
-    chunk: BytesMut,
-    reads: Reads,
     /// The number of ticks since this group was opened.
     now: u64,
+    pace: Pace,
+    /// Whether the Raft node gets fewer ticks while the group is idle.
+    rests: bool,
+    /// Whether the disk of the leader is full. Such a leader accepts no new commands, and replicates only entries that are
+    /// already in its log. This node stores these entries even if its own disk is full too. For this, it uses its reserved disk
+    /// space.
+    is_leader_full: bool,
+    /// Whether this replica cannot work, for example because its state machine fails.
+    is_unfit: bool,
+    /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
+    is_leaving: bool,
+    /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
+    is_removed: bool,
+    writes: Writes,
+    forwarded: Forwarded,
+    reads: Reads,
+    pipeline: Pipeline,
+    node: RawNode<GroupStorage<F>>,
+    /// A block of memory for the encoded commands of the next writes.
+    chunk: BytesMut,
     /// The leader to which the writes were sent last, and its term.
     sent_to: Option<(NodeId, Term)>,
     applied: LogIndex,
@@ -56,20 +73,14 @@ pub struct Group<F: Files = Directory> {
     members: Arc<Members>,
     /// The replicas that have ever been members of this group, including removed ones.
     past: Arc<Members>,
-    /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
-    is_removed: bool,
     /// The number of the last `Ready` that has committed a membership change, until its commit index is durable.
     unstored_change: Option<u64>,
     /// A member can be replaced after it has sent nothing for this number of ticks.
     replace_after: u64,
-    pace: Pace,
-    /// Whether the Raft node gets fewer ticks while the group is idle.
-    rests: bool,
     peers: Peers,
     /// Until this tick, the leader sends each new commit index immediately, because callers on other hosts may wait for it.
     /// Afterwards, it sends the commit index only with entries or heartbeats, which saves half of all messages.
     requested_until: u64,
-    pipeline: Pipeline,
     /// The last entry in the latest snapshot that [`compact`](Self::compact) has used to shorten the log. If `compact` later
     /// receives an older snapshot, it ignores that snapshot. The group stores this entry itself, because the storage returns a
     /// new snapshot only after the snapshot is durable. [`compact_durable`](Self::compact_durable) treats its position like a
@@ -79,18 +90,9 @@ pub struct Group<F: Files = Directory> {
     work: Work,
     /// Whether the disk of this host is full. The log then has only its reserved space, for elections and for compaction.
     is_disk_full: bool,
-    /// Whether the disk of the leader is full. Such a leader accepts no new commands, and replicates only entries that are
-    /// already in its log. This node stores these entries even if its own disk is full too. For this, it uses its reserved disk
-    /// space.
-    is_leader_full: bool,
-    /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
-    is_leaving: bool,
     /// Whether the group began with data that no log entry contains, for example a part of the state of another group.
     has_first_state: bool,
-    forwarded: Forwarded,
     stamping: Stamping,
-    /// Whether this replica cannot work, for example because its state machine fails.
-    is_unfit: bool,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
     unfit_until: BTreeMap<NodeId, u64>,
     /// The last entry that compaction may remove, while another replica catches up from a snapshot.

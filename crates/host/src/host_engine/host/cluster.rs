@@ -41,6 +41,8 @@ pub(super) struct Cluster {
     backlog: Option<Vec<Request>>,
     /// The wanted members of the cluster, and the names of its replicas.
     pub(super) members: Arc<Members>,
+    /// How often `members` has changed.
+    pub(super) changes: u64,
     pub(super) hosts: Liveness,
     /// The listed addresses at which a host of another cluster has answered, with that cluster and the tick.
     strangers: BTreeMap<String, (u64, u64)>,
@@ -206,6 +208,7 @@ impl Engine {
                 .values_mut()
                 .for_each(|it| it.group.set_members(&summary.members));
             self.cluster.members = summary.members;
+            self.cluster.changes += 1;
         }
         if let Some(lists) = summary.groups {
             self.learn_groups(lists);

@@ -1,6 +1,7 @@
 //! The status, the metrics and the log messages of a host.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::mem::discriminant;
 
 use almadia::NodeId;
@@ -74,7 +75,17 @@ impl Engine {
             false => state_of(hosted),
         };
         let leader = node.leader().map(NodeId::get);
-        let voters: BTreeMap<String, u64> = group.voters().collect();
+        // Thousands of idle groups would otherwise build the same lists again and again.
+        let (members, [old_voters, mut old_replicas]) =
+            (node.membership().members(), hosted.published.get());
+        let mut hasher = DefaultHasher::new();
+        hasher.write_u64(self.cluster.changes);
+        members.iter().for_each(|&id| {
+            hasher.write_u64(id.get() << 1 | u64::from(node.membership().is_voter(id)))
+        });
+        let new_voters = hasher.finish();
+        let voters: Option<BTreeMap<String, u64>> =
+            (new_voters != old_voters).then(|| group.voters().collect());
         let mut status = hosted.status.lock();
         let is_new_leader =
             leader.is_some() && (status.leader, status.term) != (leader, node.current_term().0);
@@ -86,7 +97,8 @@ impl Engine {
                 .unwrap_or_default();
             tracing::info!(group = %id, leader = %name, term = node.current_term().0, "the group has a new leader");
         }
-        if status.members != voters {
+        let voters = voters.filter(|it| *it != status.members);
+        if let Some(voters) = &voters {
             tracing::info!(group = %id, members = ?voters.keys(), "the members have changed");
         }
         if status.state != state && id == FIRST_GROUP && state == State::Running {
@@ -94,13 +106,15 @@ impl Engine {
         } else if status.state != state && (id == FIRST_GROUP || status.term > 0) {
             tracing::info!(group = %id, %state, "the state of this host has changed");
         }
-        let has_changed = status.leader != leader
-            || status.members != voters
-            || status.replicas.len() != node.membership().members().len();
-        (status.state, status.leader, status.members) = (state, leader, voters);
+        let has_changed =
+            status.leader != leader || voters.is_some() || status.replicas.len() != members.len();
+        (status.state, status.leader) = (state, leader);
+        if let Some(voters) = voters {
+            status.members = voters;
+        }
         status.version = hosted
             .checks
-            .as_ref()
+            .as_deref()
             .filter(|it| it.is_service())
             .map(|it| it.agenda.stamp.version);
         status.no_leader = node.why_no_leader().map(|reason| reason.to_string());
@@ -115,8 +129,34 @@ impl Engine {
         status.updated = self.now;
         // For an idle group, this code runs seldom.
         if has_changed || status.is_idle || self.ticks % DETAILS_TICKS == 0 {
-            status.replicas = self.replicas(hosted);
+            let facts = self.facts_of_replicas(hosted, &members, hasher);
+            if facts != Some(std::mem::replace(&mut old_replicas, facts.unwrap_or(0))) {
+                status.replicas = self.replicas(hosted);
+            }
         }
+        hosted.published.set([new_voters, old_replicas]);
+    }
+
+    /// Continues a hash with the facts that [`replicas`](Self::replicas) uses. Returns `None` if a connection has a problem.
+    fn facts_of_replicas(
+        &self,
+        hosted: &Hosted,
+        members: &[NodeId],
+        mut hasher: DefaultHasher,
+    ) -> Option<u64> {
+        for &id in members {
+            let (address, progress) = (self.links.address(id), hosted.group.node().progress(id));
+            if address.is_some_and(|it| self.links.problem(it).is_some()) {
+                return None;
+            }
+            (
+                address,
+                self.is_reachable(id),
+                progress.map(|it| it.match_index().0),
+            )
+                .hash(&mut hasher);
+        }
+        Some(hasher.finish())
     }
 
     fn replicas(&self, hosted: &Hosted) -> BTreeMap<u64, ReplicaStatus> {

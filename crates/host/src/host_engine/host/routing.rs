@@ -118,8 +118,8 @@ impl Engine {
             if let Some(purpose) = hosted.unsaved() {
                 self.compaction.want(hosted, purpose);
             }
-            let declines = hosted.group.declines_leadership() && self.ticks % UNFIT_TICKS == 0;
-            if let Some(leader) = hosted.other_leader().filter(|_| declines) {
+            let declines = self.ticks % UNFIT_TICKS == 0 && hosted.group.declines_leadership();
+            if let Some(leader) = declines.then(|| hosted.other_leader()).flatten() {
                 self.links.send(leader, Frame::Unfit(id));
             }
         }

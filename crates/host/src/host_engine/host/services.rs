@@ -48,7 +48,7 @@ fn evidence(mut copy: Box<dyn std::io::Read + Send>, is_decoded: bool) -> std::i
 impl Engine {
     /// Gives a leader the stamp for its next writes, and the commands that are its own duty.
     pub(super) fn stamp(&mut self, id: GroupId) {
-        let Some(hosted) = self.groups.get_mut(&id).filter(|it| it.checks.is_some()) else {
+        let Some(hosted) = self.checked.get(&id).and_then(|id| self.groups.get_mut(id)) else {
             return;
         };
         let now = moment(&self.settings, self.now, hosted);
@@ -66,8 +66,9 @@ impl Engine {
     }
 
     pub(super) fn tick_services(&mut self) {
-        let checked = self.groups.iter().filter(|it| it.1.checks.is_some());
-        for id in checked.map(|it| *it.0).collect::<Vec<_>>() {
+        self.checked
+            .retain(|id| self.groups.get(id).is_some_and(|it| it.checks.is_some()));
+        for id in self.checked.clone() {
             if let Some(hosted) = self.groups.get_mut(&id) {
                 let (now, condition) = (
                     moment(&self.settings, self.now, hosted),

@@ -37,7 +37,7 @@ impl Hosted {
         if matches!(pause, Pause::Diverged) {
             self.applier.replica.seal();
         }
-        (self.pause, self.duty) = (Some(pause), None);
+        (self.pause, self.duty) = (Some(Box::new(pause)), None);
         self.applier.pause();
         self.group.give_up();
         self.applier.callers.fail(WriteError::HasPaused);
@@ -57,8 +57,8 @@ impl Hosted {
     }
 
     /// Returns whether the state of this replica must not reach a file or another host.
-    pub(in crate::host_engine) const fn is_sealed(&self) -> bool {
-        matches!(self.pause, Some(Pause::Diverged))
+    pub(in crate::host_engine) fn is_sealed(&self) -> bool {
+        matches!(self.pause.as_deref(), Some(Pause::Diverged))
     }
 
     /// Adds a command of the leader itself, unless an earlier one is unfinished. A command that changes nothing is repeated at most once
@@ -97,7 +97,7 @@ impl Hosted {
     /// Returns the problem that has paused this replica, or the divergence that it only reports.
     pub(in crate::host_engine) fn worst_problem(&self) -> Option<Problem> {
         let group = self.key().group.0;
-        match (&self.pause, self.diverged) {
+        match (self.pause.as_deref(), self.diverged) {
             (Some(Pause::NeedsUpgrade(reason)), _) => Some(Problem::NeedsUpgrade {
                 group,
                 reason: reason.clone(),

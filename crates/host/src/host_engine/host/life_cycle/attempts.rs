@@ -381,6 +381,8 @@ impl Engine {
             last,
         )
         .map(Box::new);
+        self.checked
+            .extend(hosted.checks.is_some().then_some(key.group));
         hosted.set_disk_full(self.storage.state.is_disk_full);
         self.groups.insert(key.group, hosted);
         self.touched.insert(key.group);
