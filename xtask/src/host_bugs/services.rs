@@ -28,7 +28,7 @@ pub(super) const IN_SERVICES: &[Fault] = &[
     ("service-digest-ignored", "different digests count as equal", "host_engine/checks/stream.rs", "if «digest == Some(offered)» {", Always),
     ("service-results-dropped", "results are dropped before a late member has compared them", "host_engine/checks/stream.rs", "|| «tick - it.tick > self.limits.1»", Use("tick - it.tick > 10")),
     ("service-no-stamp", "writes do not wait until the clocks are known", "parts/group/requests.rs", "|| «self.stamping.waits» {", Never),
-    ("service-diverged-reads", "a diverged replica can be read", "host_engine/hosted.rs", "«self.applier.replica.seal();»", Skip),
+    ("service-diverged-reads", "a diverged replica can be read", "host_engine/hosted/services.rs", "«self.applier.replica.seal();»", Skip),
     ("service-diverged-starts", "a diverged replica starts again", "host_engine/host/services.rs", "«write_diverged(&mut self.storage.batch, id, Some((after + 1, last)));»", Skip),
     ("service-old-starts", "an old program starts after the version has risen", "host_engine/host/services.rs", "«write_version(&mut self.storage.batch, key.group, version);»", Skip),
 ];
