@@ -224,7 +224,20 @@ pub fn check_services(seed: u64) -> Totals {
         0..4 => ((None, declared), Course::Random),
         4 | 5 => ((Some(first), declared), Course::Random),
         6 | 7 => ((Some(first), undeclared), Course::Random),
-        8 => return run_chain(seed, (number % 2 == 1, true), repetition, Course::Random),
+        8 => {
+            let course = [
+                Course::Random,
+                Course::OfServices(7),
+                Course::Random,
+                Course::OfServices(8),
+            ][number / 2 % 4];
+            return run_chain(
+                seed,
+                (number % 2 == 1, matches!(course, Course::Random)),
+                repetition,
+                course,
+            );
+        }
         _ => (
             ((number % 7 == 6).then_some(first), declared),
             Course::OfServices(number % 7),

@@ -13,6 +13,7 @@ mod members;
 mod recovery;
 mod replicated;
 mod service;
+mod stopwatch;
 mod waiting;
 
 use std::fmt;

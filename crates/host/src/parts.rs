@@ -6,6 +6,7 @@
 pub mod command;
 pub mod formation;
 pub mod group;
+pub(crate) mod items;
 pub mod members;
 pub mod pace;
 mod peers;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use almadia_host::{Command, DiskStateMachine, StateMachine};
 use bytes::Bytes;
 
+use super::ledger::{SKEW, Skew};
 use crate::Dice;
 
 /// A state machine whose state depends on every command, and on the order of the commands.
@@ -21,7 +22,11 @@ impl StateMachine for Chain {
         for &byte in command.data {
             self.0 = (self.0 ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3);
         }
-        self.0
+        self.0 ^ u64::from(SKEW.get() == Skew::Reply)
+    }
+
+    fn knows(&self, command: &[u8]) -> bool {
+        SKEW.get() != Skew::Old || command.first().is_some_and(|it| it % 2 == 0)
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
@@ -110,6 +115,10 @@ impl DiskStateMachine for StoredChain {
         }
         self.with(|disk| disk.all.push((state, position)));
         Ok(())
+    }
+
+    fn knows(&self, command: &[u8]) -> bool {
+        Chain::default().knows(command)
     }
 
     fn position(&self) -> io::Result<Option<Bytes>> {

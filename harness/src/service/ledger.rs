@@ -17,6 +17,8 @@ pub(super) enum Skew {
     Reply,
     OtherReply,
     State,
+    /// The program knows only half of the commands.
+    Old,
 }
 
 thread_local! {

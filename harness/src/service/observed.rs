@@ -236,6 +236,7 @@ impl<const DISK: bool> Machine for Observed<DISK> {
             facts.latest_time = facts.latest_time.max(time);
             facts.lowest_version = Some(facts.lowest_version.map_or(version, |it| it.min(version)));
         }
+        self.breakdown.enter();
         self.subject.prepare(&decode(command).1, stamp)
     }
 

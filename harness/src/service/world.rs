@@ -58,7 +58,7 @@ pub(super) struct Service<'a> {
     pub(super) command: &'a dyn Fn(&mut Dice) -> Vec<u8>,
     /// For a service: its old program if the run is an upgrade, and its new one.
     pub(super) programs: Option<(Option<&'a dyn Program>, &'a dyn Program)>,
-    /// Whether the hosts compare their replicas.
+    /// Whether the run calls `verify`, and a diverged replica has to stop.
     pub(super) is_compared: bool,
 }
 

@@ -6,14 +6,16 @@
 use std::fmt;
 use std::io::{self, Read};
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use metrics::{counter, histogram};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
+use super::stopwatch::Stopwatch;
 use super::{Host, backup};
 use crate::error::{MAX_WRITE_BYTES, ReadError, WriteError};
 use crate::host_engine::{
@@ -112,22 +114,28 @@ impl<M: Machine> Replicated<M> {
     /// [`WriteError::may_be_applied`] returns whether the command may have had an effect.
     pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
-        self.write_bytes(command.into()).await
+        self.write_bytes(command.into(), true).await
     }
 
-    pub(super) async fn write_bytes(&self, command: Bytes) -> Result<M::Output, WriteError> {
-        let write = async |command: Bytes| {
-            let permit = Arc::clone(&self.room).acquire_many_owned(room(&command)?);
-            self.send(command, permit.await.map_err(|_| WriteError::Busy)?)
-                .await
-        };
-        let start = Instant::now();
-        let result = match self.timeout {
-            None => write(command).await,
-            // With its timer inside, the future of each write would be several times as large.
-            Some(_) => Box::pin(self.in_time(write(command), WriteError::TimedOut)).await,
-        };
-        measured(start, result)
+    /// `may_wait` says whether the call waits for memory.
+    pub(super) async fn write_bytes(
+        &self,
+        command: Bytes,
+        may_wait: bool,
+    ) -> Result<M::Output, WriteError> {
+        let stopwatch = Stopwatch::start(histogram!("almadia_write_seconds"));
+        let result = self
+            .in_time(pin!(self.send(command, may_wait)), WriteError::TimedOut)
+            .await;
+        // Constant labels need no allocation.
+        stopwatch.stop(match &result {
+            Ok(_) => counter!("almadia_writes", "outcome" => "ok"),
+            Err(error) if error.may_be_applied() => {
+                counter!("almadia_writes", "outcome" => "unknown")
+            }
+            Err(_) => counter!("almadia_writes", "outcome" => "refused"),
+        });
+        result
     }
 
     /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if too many other writes are unfinished. Otherwise, the call
@@ -138,16 +146,7 @@ impl<M: Machine> Replicated<M> {
     /// The same errors as [`write`](Self::write), and [`WriteError::Busy`].
     pub async fn try_write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
-        let command = command.into();
-        let write = async {
-            let permit = Arc::clone(&self.room).try_acquire_many_owned(room(&command)?);
-            self.send(command, permit.map_err(|_| WriteError::Busy)?)
-                .await
-        };
-        measured(
-            Instant::now(),
-            self.in_time(write, WriteError::TimedOut).await,
-        )
+        self.write_bytes(command.into(), false).await
     }
 
     /// Like [`write`](Self::write), but blocks the thread until the result is there. So the thread stays blocked while the
@@ -160,11 +159,16 @@ impl<M: Machine> Replicated<M> {
         block_on(self.write(command))
     }
 
-    async fn send(
-        &self,
-        command: Bytes,
-        permit: OwnedSemaphorePermit,
-    ) -> Result<M::Output, WriteError> {
+    async fn send(&self, command: Bytes, may_wait: bool) -> Result<M::Output, WriteError> {
+        let bytes = room(&command)?;
+        let permit = match Arc::clone(&self.room).try_acquire_many_owned(bytes) {
+            // Thousands of writes can be unfinished, so their futures should be small.
+            Err(_) if may_wait => Box::pin(Arc::clone(&self.room).acquire_many_owned(bytes))
+                .await
+                .ok(),
+            permit => permit.ok(),
+        };
+        let permit = permit.ok_or(WriteError::Busy)?;
         let write = |result| {
             Request::Write(
                 self.target,
@@ -236,7 +240,7 @@ impl<M: Machine> Replicated<M> {
         needs_majority: bool,
         read: impl FnOnce(&M) -> R,
     ) -> Result<R, ReadError> {
-        let start = Instant::now();
+        let stopwatch = Stopwatch::start(histogram!("almadia_read_seconds"));
         let read = async {
             self.confirm(needs_majority).await?;
             self.replica
@@ -244,13 +248,11 @@ impl<M: Machine> Replicated<M> {
                 .await
                 .ok_or_else(|| self.unreadable())
         };
-        let result = self.in_time(read, ReadError::TIMED_OUT).await;
-        let reads = match result {
+        let result = self.in_time(pin!(read), ReadError::TIMED_OUT).await;
+        stopwatch.stop(match result {
             Ok(_) => counter!("almadia_reads", "outcome" => "ok"),
             Err(_) => counter!("almadia_reads", "outcome" => "failed"),
-        };
-        reads.increment(1);
-        histogram!("almadia_read_seconds").record(start.elapsed());
+        });
         result
     }
 
@@ -311,7 +313,7 @@ impl<M: Machine> Replicated<M> {
     pub async fn verify(&self) -> Result<Verification, WriteError> {
         let verified = self.host.ask(|caller| Request::Verify(self.target, caller));
         let verified = async { verified.await.unwrap_or(Err(WriteError::Stopped)) };
-        self.in_time(verified, WriteError::TimedOut).await
+        self.in_time(pin!(verified), WriteError::TimedOut).await
     }
 
     /// Returns whether this host currently leads the group. This can change at any moment.
@@ -341,17 +343,4 @@ fn room(command: &Bytes) -> Result<u32, WriteError> {
         bytes @ 0..=MAX_WRITE_BYTES => Ok((WRITE_BYTES + bytes) as u32),
         bytes => Err(WriteError::TooLarge(bytes)),
     }
-}
-
-/// Records the outcome and the duration of a write in the metrics.
-fn measured<T>(start: Instant, result: Result<T, WriteError>) -> Result<T, WriteError> {
-    // Constant labels need no allocation.
-    let writes = match &result {
-        Ok(_) => counter!("almadia_writes", "outcome" => "ok"),
-        Err(error) if error.may_be_applied() => counter!("almadia_writes", "outcome" => "unknown"),
-        Err(_) => counter!("almadia_writes", "outcome" => "refused"),
-    };
-    writes.increment(1);
-    histogram!("almadia_write_seconds").record(start.elapsed());
-    result
 }

@@ -77,6 +77,6 @@ impl<S: Service> ServiceHandle<S> {
     ) -> Result<S::Reply, CallError> {
         let bytes = encode_call::<S>(&command, key.as_ref())?;
         drop(command);
-        decode_reply::<S>(&self.write_bytes(bytes).await?)
+        decode_reply::<S>(&self.write_bytes(bytes, true).await?)
     }
 }

@@ -1,7 +1,7 @@
 //! The calls that wait for a condition, and the time limit of calls.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -44,19 +44,20 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Runs a call within the time limit of this handle.
-    pub(super) async fn in_time<T, E>(
+    ///
+    /// The call is pinned by the caller, because a future that is moved into another one takes its memory twice.
+    pub(super) fn in_time<T, E: Copy>(
         &self,
-        call: impl Future<Output = Result<T, E>>,
+        mut call: Pin<&mut impl Future<Output = Result<T, E>>>,
         late: E,
-    ) -> Result<T, E> {
-        let Some(timeout) = self.timeout else {
-            return call.await;
-        };
-        let limit = async {
-            Delay::new(timeout).await;
-            Err(late)
-        };
-        race(call, limit).await
+    ) -> impl Future<Output = Result<T, E>> {
+        let mut limit = self.timeout.map(Delay::new);
+        poll_fn(
+            move |context| match (call.as_mut().poll(context), &mut limit) {
+                (Poll::Pending, Some(limit)) => Pin::new(limit).poll(context).map(|()| Err(late)),
+                (polled, _) => polled,
+            },
+        )
     }
 
     /// Waits until `condition` returns a value for the state, and returns this value. Use this for long polling.
@@ -93,7 +94,7 @@ impl<M: Machine> Replicated<M> {
                 race(applied, ticked).await;
             }
         };
-        self.in_time(wait, ReadError::TIMED_OUT).await
+        self.in_time(pin!(wait), ReadError::TIMED_OUT).await
     }
 
     /// Waits until `condition` is true for the [status](Self::status), and returns this status. For example, wait for a change of the
@@ -106,7 +107,7 @@ impl<M: Machine> Replicated<M> {
         &self,
         condition: impl FnMut(&Status) -> bool,
     ) -> Result<Status, ReadError> {
-        self.in_time(self.watch(condition), ReadError::TIMED_OUT)
+        self.in_time(pin!(self.watch(condition)), ReadError::TIMED_OUT)
             .await
     }
 
@@ -135,7 +136,7 @@ impl<M: Machine> Replicated<M> {
                 .await?;
             self.confirm(false).await
         };
-        self.in_time(wait, ReadError::TIMED_OUT).await
+        self.in_time(pin!(wait), ReadError::TIMED_OUT).await
     }
 
     /// Waits until the group has ended on this host, and returns the reason. A [paused](State::Paused) replica has not ended, because it

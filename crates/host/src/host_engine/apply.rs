@@ -175,11 +175,11 @@ impl Applier {
     /// Like [`next_task`], but ends the task at an entry at which the replicas compare their states.
     fn next_task(&self, tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
         let verify = match tasks.front()? {
-            Task::Apply(runs) if self.replica.is_compared() => {
+            Task::Apply(runs) => {
                 let mut entries = runs.iter().flatten().take(slice);
                 entries.position(|it| matches!(&it.payload, Payload::Data(data) if is_verify(data)))
             }
-            Task::Apply(_) | Task::Restore(_) => None,
+            Task::Restore(_) => None,
         };
         next_task(tasks, verify.map_or(slice, |at| at + 1))
     }
@@ -190,9 +190,11 @@ impl Applier {
         report: &dyn Fn(MachineReport),
     ) -> Result<(), ReplicaError> {
         let (group, mut writes) = (self.key.group, Vec::new());
-        let summary = self
-            .replica
-            .perform(task, (group, &self.snapshots), &mut writes)?;
+        let summary = self.replica.perform(
+            task,
+            (group, &self.snapshots),
+            (self.callers.origin, &mut writes),
+        )?;
         let is_unknown = summary
             .findings
             .as_ref()

@@ -61,12 +61,11 @@ impl Callers {
     }
 
     /// Removes the callers of these applied writes from `waiting`. Returns each removed caller with its result. Pass
-    /// these pairs to [`answer`]. Ignores writes of other hosts.
+    /// these pairs to [`answer`].
     pub(super) fn take(&self, writes: &[Applied]) -> Vec<(Caller, Option<Bytes>)> {
         let mut taken = Vec::with_capacity(writes.len());
-        let own = writes.iter().filter(|write| write.id.origin == self.origin);
         let mut waiting = self.waiting.lock();
-        for write in own {
+        for write in writes {
             let Some(position) = write.id.number.checked_sub(waiting.first) else {
                 continue;
             };

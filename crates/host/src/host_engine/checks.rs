@@ -1,6 +1,7 @@
 //! What the replicas of one group tell each other outside of the log, and what follows from it.
 //!
-//! Each replica regularly sends its [`Standing`] to all others: its clock, the version of its program, and how far it has compared.
+//! Each replica regularly sends its [`Standing`] to all others: its clock, the version of its program, and how far it has compared. Only
+//! services need clocks and versions. So other replicas fall silent when they have compared everything.
 //!
 //! * The leader takes the time of its stamps from the clocks, and the version of the group from the versions.
 //! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees.
@@ -15,13 +16,13 @@ use almadia::{Membership, NodeId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::stream::Hashed;
 use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
 use super::settings::{Divergence, ELECTION_TICKS, Settings};
 use crate::machine::{Agenda, Evidence, IsSame, Rules, Stamp};
+use crate::parts::items::Items;
 
 /// The numbers of ticks between two standings of a busy and of an idle group.
-const BUSY_TICKS: u64 = 2;
+const BUSY_TICKS: u64 = 5;
 const IDLE_TICKS: u64 = ELECTION_TICKS;
 /// A standing is valid for this number of ticks.
 const FRESH_TICKS: u64 = 3 * IDLE_TICKS;
@@ -47,6 +48,8 @@ struct Standing {
     clock: u64,
     version: u32,
     is_paused: bool,
+    /// Whether the sender waits for a standing of the receiver.
+    asks: bool,
     offers: [Offer; 2],
     /// The comparisons of the sender with each other replica.
     verdicts: BTreeMap<u64, [Verdict; 2]>,
@@ -108,6 +111,15 @@ pub(super) struct Moment {
     pub(super) tick: u64,
 }
 
+/// The condition of the own replica.
+#[derive(Clone, Copy)]
+pub(super) struct Condition {
+    pub(super) is_idle: bool,
+    pub(super) is_paused: bool,
+    /// Whether a call of `verify` waits.
+    pub(super) is_verifying: bool,
+}
+
 /// The result of the comparison of the states with one replica.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Likeness {
@@ -129,6 +141,10 @@ pub(super) struct Checks {
     streams: [Stream; 2],
     /// The tick at which the clock of this host last agreed with those of a majority, or could not be compared.
     clock_agreed: u64,
+    /// The tick of the last standings.
+    sent: Option<u64>,
+    /// The tick since which this replica has asked all others for their standings.
+    asks_since: Option<u64>,
     /// The notes that have to be sent.
     pub(super) outbox: Vec<(NodeId, Bytes)>,
 }
@@ -157,6 +173,8 @@ impl Checks {
             peers: BTreeMap::new(),
             streams: [RESULT_LIMITS, STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
             clock_agreed: 0,
+            sent: None,
+            asks_since: None,
             outbox: Vec::new(),
         })
     }
@@ -181,7 +199,7 @@ impl Checks {
     }
 
     /// Adds the evidence up to the index `last`. `None` if this replica lacks it.
-    pub(super) fn add(&mut self, kind: Evidence, items: Option<Vec<Hashed>>, last: u64, tick: u64) {
+    pub(super) fn add(&mut self, kind: Evidence, items: Option<Items>, last: u64, tick: u64) {
         let stream = &mut self.streams[kind as usize];
         match items {
             Some(items) => stream.extend(items, last, tick),
@@ -189,16 +207,17 @@ impl Checks {
         }
     }
 
-    pub(super) fn tick(
-        &mut self,
-        members: &Membership,
-        now: Moment,
-        (is_idle, is_paused): (bool, bool),
-    ) {
-        let period = if is_idle { IDLE_TICKS } else { BUSY_TICKS };
-        if now.tick % period != 1 {
-            return;
+    /// Sends the standings that are due. Returns false if there is nothing to do before the next item, note or call of `verify`.
+    pub(super) fn tick(&mut self, members: &Membership, now: Moment, own: Condition) -> bool {
+        let asks_all = self.is_service() || own.is_verifying;
+        self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(now.tick));
+        let period = if own.is_idle { IDLE_TICKS } else { BUSY_TICKS };
+        // Writes wait for the first standings, and these are lost if another host opens the group later.
+        let is_new = self.is_service() && now.tick < ELECTION_TICKS;
+        if self.sent.is_some_and(|it| now.tick - it < period) && !is_new {
+            return true;
         }
+        self.sent = Some(now.tick);
         let mut others = members.members();
         others.retain(|&id| id != self.me);
         self.peers
@@ -209,23 +228,46 @@ impl Checks {
             .for_each(|it| it.trim(&others, now.tick));
         let verdicts = |&id: &NodeId| (id.get(), self.streams.each_ref().map(|it| it.verdict(id)));
         let verdicts: BTreeMap<_, _> = others.iter().map(verdicts).collect();
+        let mut has_asked = asks_all;
         for to in others {
+            let asks = asks_all || self.streams.iter().any(|it| it.is_open(to));
+            let is_asked = self
+                .peers
+                .get_mut(&to)
+                .is_some_and(|it| std::mem::take(&mut it.standing.asks));
+            if !asks && !is_asked {
+                continue;
+            }
+            has_asked |= asks;
             let standing = Standing {
                 start: self.start,
                 clock: now.clock,
                 version: self.version(),
-                is_paused,
+                is_paused: own.is_paused,
+                asks,
                 offers: self.streams.each_ref().map(|it| it.offer(to)),
                 verdicts: verdicts.clone(),
             };
             self.send(to, &Note::Standing(Box::new(standing)));
         }
-        if self
-            .agreed_time(members, now)
-            .is_none_or(|it| it.abs_diff(now.clock) <= self.max_offset)
-        {
+        let agreed = self
+            .is_service()
+            .then(|| self.agreed_time(members, now))
+            .flatten();
+        if agreed.is_none_or(|it| it.abs_diff(now.clock) <= self.max_offset) {
             self.clock_agreed = now.tick;
         }
+        has_asked
+    }
+
+    /// Returns whether the group needs every tick, because a timer can become due, or because there is a problem to report.
+    pub(super) fn is_alert(&self, is_leader: bool, tick: u64) -> bool {
+        let has_timer = self
+            .agenda
+            .timer
+            .as_ref()
+            .is_some_and(|it| is_leader || it.1.is_err());
+        has_timer || self.has_wrong_clock(tick) || self.differences().next().is_some()
     }
 
     fn advance(&mut self, with: NodeId, tick: u64) {
@@ -347,7 +389,7 @@ impl Checks {
             Some(Peer { standing, .. }) => {
                 standing.is_paused && standing.offers[Evidence::States as usize].span.1 < index
             }
-            None => tick > FRESH_TICKS,
+            None => self.asks_since.is_some_and(|it| tick - it > FRESH_TICKS),
         };
         match verdict {
             Verdict {

@@ -9,7 +9,7 @@ use tokio::sync::oneshot::Sender;
 
 use super::apply::MachineReport;
 use super::callers::Caller;
-use super::checks::{Hashed, Judgement};
+use super::checks::Judgement;
 use super::key::ReplicaKey;
 use super::links::LinkResult;
 use super::net::{NetEffect, NetEvent};
@@ -20,6 +20,7 @@ use crate::error::{OpenError, ReadError, WriteError};
 use crate::files::AnyFiles;
 use crate::log::GroupId;
 use crate::parts::group::Group;
+use crate::parts::items::Items;
 use crate::parts::members::NamesChange;
 use crate::status::{Status, Verification};
 
@@ -103,7 +104,7 @@ pub(super) enum Outcome {
     Removed(Vec<GroupId>, bool),
     Judged(ReplicaKey, Judgement),
     /// The state at this index was read for a comparison, or could not be read.
-    State(ReplicaKey, u64, Option<Hashed>),
+    State(ReplicaKey, u64, Option<Items>),
     /// These snapshots have no files.
     Missing(Vec<(GroupId, almadia::LogId)>),
 }

@@ -8,6 +8,7 @@
 //! * `members` serves the calls that change the members.
 //! * `life_cycle` opens, closes and deletes groups.
 //! * `routing` passes messages, tasks and results between a group and the other parts.
+//! * `ticks` passes the ticks to the groups that need them.
 //! * `compaction` decides which groups save their state, and which writes wait.
 //! * `services` stamps the time, fires timers, and compares the replicas.
 //! * `reporting` publishes the status and the metrics.
@@ -19,6 +20,7 @@ mod members;
 mod reporting;
 mod routing;
 mod services;
+mod ticks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -31,6 +33,7 @@ use self::cluster::Cluster;
 use self::compaction::Compaction;
 use self::life_cycle::LifeCycle;
 use self::members::Changes;
+use self::ticks::Timetable;
 use super::clock::Clock;
 use super::directory::{About, HostDirectory, Random, write_others};
 use super::event::{
@@ -81,8 +84,9 @@ pub struct Engine {
     groups: BTreeMap<GroupId, Hosted>,
     /// The groups that have received an event, and whose output was not collected yet.
     touched: BTreeSet<GroupId>,
-    /// The groups whose replicas exchange notes. It can contain groups that no longer run.
-    checked: BTreeSet<GroupId>,
+    timetable: Timetable,
+    /// A hash of what the status of each group shows about the hosts.
+    shown_hosts: u64,
     first_replica: Arc<dyn AnyReplica>,
     cluster: Cluster,
     changes: Changes,
@@ -134,7 +138,8 @@ impl Engine {
             links,
             groups: BTreeMap::new(),
             touched: BTreeSet::new(),
-            checked: BTreeSet::new(),
+            timetable: Timetable::default(),
+            shown_hosts: 0,
             first_replica,
             cluster: Cluster::default(),
             changes: Changes::default(),
@@ -155,6 +160,7 @@ impl Engine {
     /// Returns a running group, and marks it as touched.
     fn touch(&mut self, id: GroupId) -> Option<&mut Hosted> {
         let hosted = self.groups.get_mut(&id)?;
+        hosted.catch_up(self.ticks);
         self.touched.insert(id);
         Some(hosted)
     }
@@ -248,7 +254,7 @@ impl Engine {
             Outcome::Opened(key, opened) => self.opened(key, *opened),
             Outcome::Judged(key, judgement) => self.judged(key, judgement),
             Outcome::State(key, index, state) => {
-                self.add_evidence(key, Evidence::States, state.map(|it| vec![it]), index)
+                self.add_evidence(key, Evidence::States, state, index)
             }
             Outcome::Missing(snapshots) => self.snapshots_missing(snapshots),
             Outcome::Removed(groups, are_removed) => self.snapshots_removed(groups, are_removed),
@@ -329,7 +335,6 @@ impl Engine {
                 .any(|it| it.group.node().membership().is_voter(it.group.node().id()));
             self.storage.tick(is_voter);
             self.tick_groups(ticks);
-            self.tick_services();
             self.tick_life_cycle();
             self.tick_changes();
             self.tick_compaction();

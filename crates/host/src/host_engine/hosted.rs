@@ -21,6 +21,7 @@ use super::settings::ELECTION_TICKS;
 use crate::error::{ReadError, WriteError};
 use crate::files::AnyFiles;
 use crate::parts::group::Group;
+use crate::parts::pace::Liveness;
 use crate::problem::{Operation, Problem};
 use crate::status::{State, Status};
 
@@ -58,6 +59,12 @@ struct Hold {
 /// Each tick reads the fields before `group`, of thousands of groups. So they are small, and next to each other.
 #[repr(C)]
 pub(super) struct Hosted {
+    /// The tick of the engine up to which the clock of the group has advanced.
+    ticked: u64,
+    /// Whether the group gets only the ticks that its Raft node needs.
+    pub(super) is_resting: bool,
+    /// Whether `checks` needs ticks.
+    pub(super) is_checking: bool,
     /// The last entry that the state machine has received, and the last one that it has applied.
     pub(super) handed: LogIndex,
     pub(super) applied: LogIndex,
@@ -91,8 +98,8 @@ pub(super) struct Hosted {
     pub(super) diverged: Option<(u64, u64)>,
     duty: Option<Duty>,
     pub(super) verifying: Vec<Verifying>,
-    /// The hashes of the facts from which the members and the replicas in the status were last made.
-    pub(super) published: Cell<[u64; 2]>,
+    /// The facts, other than those of its members, from which the lists in the status were last made.
+    pub(super) listed: Cell<[u64; 4]>,
 }
 
 impl Hosted {
@@ -100,6 +107,7 @@ impl Hosted {
         group: Group<AnyFiles>,
         applier: Applier,
         status: Arc<Mutex<Status>>,
+        tick: u64,
     ) -> Self {
         let applied = group.node().last_applied();
         Self {
@@ -121,7 +129,10 @@ impl Hosted {
             holds: BTreeMap::new(),
             is_queued: false,
             checks: None,
-            published: Cell::default(),
+            listed: Cell::default(),
+            ticked: tick,
+            is_resting: false,
+            is_checking: false,
             pause: None,
             diverged: None,
             duty: None,
@@ -370,6 +381,36 @@ impl Hosted {
 
     pub(super) fn is_held(&self) -> bool {
         !self.holds.is_empty()
+    }
+
+    /// Returns the number of ticks until the group needs one, if it has no work, no callers and no problems.
+    pub(super) fn rest(&self, hosts: &Liveness) -> Option<u64> {
+        let rest = self.group.rest(hosts)?;
+        let has_callers =
+            !(self.readers.is_empty() && self.transfers.is_empty() && self.verifying.is_empty());
+        let has_failed =
+            self.save_failure.is_some() || self.read_failure.is_some() || self.has_bad_snapshot;
+        let is_alert =
+            |it: &Checks| self.is_checking && it.is_alert(self.is_leader(), self.group.now());
+        let is_well =
+            !has_failed && self.diverged.is_none() && !self.checks.as_deref().is_some_and(is_alert);
+        (is_well && !has_callers && self.applied >= self.handed && !self.is_machine_stuck())
+            .then_some(rest)
+    }
+
+    /// Counts the ticks for which the group has rested, up to this tick of the engine.
+    pub(super) const fn catch_up(&mut self, tick: u64) {
+        if tick > self.ticked {
+            self.group.skip(tick - self.ticked);
+            (self.ticked, self.served, self.progressed) =
+                (tick, self.group.now(), self.group.now());
+        }
+    }
+
+    /// Returns false if the group has had this tick of the engine.
+    pub(super) const fn begin_tick(&mut self, tick: u64) -> bool {
+        self.catch_up(tick - 1);
+        std::mem::replace(&mut self.ticked, tick) < tick
     }
 
     /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.

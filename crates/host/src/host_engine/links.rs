@@ -286,6 +286,13 @@ impl Links {
         }
     }
 
+    /// Returns the known addresses of the other replicas.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = (NodeId, &String)> {
+        self.peers
+            .iter()
+            .filter_map(|(&id, it)| Some((id, it.address.as_ref()?)))
+    }
+
     /// Returns whether this host and all these replicas have announced a feature.
     pub(super) fn all_have(&self, replicas: &[NodeId], feature: Features) -> bool {
         let has = |id: ReplicaId| {

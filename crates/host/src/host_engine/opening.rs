@@ -16,6 +16,7 @@ use crate::log::{Batch, GroupLog};
 use crate::machine::Machine;
 use crate::parts::Owner;
 use crate::parts::group::Group;
+use crate::parts::items::Items;
 use crate::parts::members::Members;
 use crate::parts::recovery::{begin_with_state, replace_log, replay};
 use crate::parts::replica::{Replica, ReplicaError};
@@ -83,8 +84,8 @@ impl Opening {
         let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
         let opened = replica.open(&mut storage, &self.snapshots, self.members.clone());
         opened.map_err(OpenError::State)?;
-        let divergence = Divergence::chosen(self.divergence, replica.machine().rules().is_some());
-        replica.results = (divergence != Divergence::Ignore).then(Vec::new);
+        let is_compared = self.divergence != Some(Divergence::Ignore);
+        replica.results = is_compared.then(|| Items::new(replica.machine().rules().is_some()));
         let members = Arc::clone(replica.members());
         let config = self.config(replica.last_applied())?;
         let mut group = Group::open(config, storage, self.origin, members, self.replace_after)?;

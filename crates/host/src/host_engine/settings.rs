@@ -33,7 +33,7 @@ pub enum Divergence {
 
 impl Divergence {
     pub(super) fn chosen(setting: Option<Self>, is_service: bool) -> Self {
-        setting.unwrap_or(if is_service { Self::Stop } else { Self::Ignore })
+        setting.unwrap_or(if is_service { Self::Stop } else { Self::Report })
     }
 }
 

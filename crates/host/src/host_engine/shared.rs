@@ -12,7 +12,6 @@ use almadia::{LogIndex, Snapshot};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use super::checks::Hashed;
 use super::opening::Opening;
 use crate::error::OpenError;
 use crate::files::AnyFiles;
@@ -20,6 +19,7 @@ use crate::lock::StateLock;
 use crate::log::GroupId;
 use crate::machine::{Agenda, Machine, Rules, panic_message};
 use crate::parts::group::Group;
+use crate::parts::items::Items;
 use crate::parts::members::Members;
 use crate::parts::pipeline::Task;
 use crate::parts::replica::{Applied, Replica, ReplicaError, is_permanent};
@@ -44,7 +44,7 @@ pub(crate) struct Summary {
 #[derive(Default)]
 pub(super) struct Findings {
     /// The results of the task. `None` if they are not compared, or if the task has restored a snapshot.
-    pub(super) results: Option<Vec<Hashed>>,
+    pub(super) results: Option<Items>,
     /// A copy of the state, if the last entry has requested a comparison.
     pub(super) copy: Option<io::Result<Box<dyn Read + Send>>>,
     pub(super) agenda: Agenda,
@@ -66,12 +66,13 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn has_disk(&self) -> bool;
     /// Restores the state from the directory, and returns the Raft node.
     fn open(&self, opening: Opening) -> Result<(Group<AnyFiles>, Summary), OpenError>;
-    /// Carries out a task. After [`ReplicaError::Disk`], pass `None` to continue a [`Task::Apply`].
+    /// Carries out a task, and collects the writes of one run of a host. After [`ReplicaError::Disk`], pass `None` to continue a
+    /// [`Task::Apply`].
     fn perform(
         &self,
         task: Option<&Task>,
         snapshots: (GroupId, &Snapshots<AnyFiles>),
-        writes: &mut Vec<Applied>,
+        writes: (Origin, &mut Vec<Applied>),
     ) -> Result<Summary, ReplicaError>;
     /// Returns the writes of one run of a host whose results the state still contains.
     fn results_of(&self, origin: Origin) -> Vec<Applied>;
@@ -81,8 +82,6 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn copy(&self) -> io::Result<StateCopy>;
     /// Returns the first voters of another group, if this state lists it and is not being changed.
     fn first_voters(&self, group: GroupId) -> Option<Bytes>;
-    /// Returns whether the results are compared with those of other replicas.
-    fn is_compared(&self) -> bool;
     /// Makes all further reads and copies fail, because the state has diverged.
     fn seal(&self);
     /// Drops the state machine, so that the user can open its data again.
@@ -92,7 +91,6 @@ pub(crate) trait AnyReplica: Send + Sync {
 /// The replica of a group on this host.
 pub struct SharedReplica<M> {
     slot: StateLock<Slot<M>>,
-    is_compared: AtomicBool,
     is_sealed: AtomicBool,
     /// Wakes the callers that wait for a change of the state.
     pub(crate) changed: Notify,
@@ -133,11 +131,7 @@ impl<M: Machine> Slot<M> {
         let mut findings = Box::<Findings>::default();
         self.change(|replica| {
             let results = replica.results.as_mut().filter(|_| has_results);
-            findings.results = results.map(|it| {
-                it.drain(..)
-                    .map(|(index, result)| Hashed::new(index, result))
-                    .collect()
-            });
+            findings.results = results.map(Items::take);
             if replica.verified.take() == Some(replica.last_applied().index) && is_compared {
                 let copy = guarded(|| replica.machine().save());
                 findings.copy = Some(copy.map(|it| Box::new(Guarded(it)) as _));
@@ -240,7 +234,6 @@ impl<M: Machine> SharedReplica<M> {
                 id: 0,
                 is_service: false,
             }),
-            is_compared: AtomicBool::new(false),
             is_sealed: AtomicBool::new(false),
             changed: Notify::new(),
         }
@@ -293,8 +286,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
                 OpenError::State(ReplicaError::Panicked { place, message })
             })??;
             let rules = replica.machine().rules();
-            self.is_compared
-                .store(replica.results.is_some(), Ordering::Relaxed);
+
             (slot.replica, slot.is_service) = (Some(replica), rules.is_some());
             let summary = slot.summary(false, None).map_err(OpenError::State)?;
             Ok((group, Summary { rules, ..summary }))
@@ -305,9 +297,13 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         &self,
         task: Option<&Task>,
         snapshots: (GroupId, &Snapshots<AnyFiles>),
-        writes: &mut Vec<Applied>,
+        (origin, writes): (Origin, &mut Vec<Applied>),
     ) -> Result<Summary, ReplicaError> {
-        let report = |write| writes.push(write);
+        let report = |write: Applied| {
+            if write.id.origin == origin {
+                writes.push(write);
+            }
+        };
         let summary = self.slot.change(|slot| {
             // A snapshot replaces the whole state, even an incomplete one.
             let is_restore = matches!(task, Some(Task::Restore(_)));
@@ -329,10 +325,6 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         });
         self.changed.notify_waiters();
         summary
-    }
-
-    fn is_compared(&self) -> bool {
-        self.is_compared.load(Ordering::Relaxed)
     }
 
     fn seal(&self) {

@@ -270,17 +270,34 @@ impl<F: Files> Group<F> {
         if !self.rests {
             return true;
         }
-        let me = self.node.id();
-        let has_lost = |leader| leader != me && hosts.is_silent(leader);
-        let is_busy = self.node.leader().is_none_or(has_lost)
-            || self.has_writes()
-            || !(self.reads.is_empty() && self.pipeline.is_empty());
+        let is_busy = self.is_busy(hosts);
         let is_due = is_busy || self.pace.is_due(self.now);
         // The clock of the leader limits how fast the members change.
         if is_busy || is_due && self.node.role() == RoleKind::Leader && !self.is_complete() {
             self.wake();
         }
         is_due
+    }
+
+    /// Returns whether the group lacks a running leader, or has unfinished work.
+    fn is_busy(&self, hosts: &Liveness) -> bool {
+        let me = self.node.id();
+        let has_lost = |leader| leader != me && hosts.is_silent(leader);
+        self.node.leader().is_none_or(has_lost)
+            || self.has_writes()
+            || !(self.reads.is_empty() && self.pipeline.is_empty())
+    }
+
+    /// Returns the number of ticks until [`tick`](Self::tick) has work, if the group is idle and nothing else happens.
+    pub(crate) fn rest(&self, hosts: &Liveness) -> Option<u64> {
+        let is_idle = self.rests && self.is_idle() && !self.is_busy(hosts);
+        let is_settled = !self.is_removed && !self.declines_leadership();
+        (is_idle && is_settled && !self.asks_for_admission()).then(|| self.pace.until_due(self.now))
+    }
+
+    /// Advances the clock by ticks for which the group has [rested](Self::rest).
+    pub(crate) const fn skip(&mut self, ticks: u64) {
+        self.now += ticks;
     }
 
     /// Processes a message from another node.

@@ -14,7 +14,7 @@ use almadia::NodeId;
 const IDLE_AFTER: u64 = 60;
 
 /// The Raft node of an idle group gets only one of this number of ticks.
-const SLOWNESS: u64 = 10;
+pub(crate) const SLOWNESS: u64 = 10;
 
 /// A host may have failed if no message from it has arrived for this number of ticks. A host with several groups sends a
 /// keepalive message every [`ALIVE_TICKS`].
@@ -54,6 +54,11 @@ impl Pace {
     /// skips most ticks.
     pub(super) const fn is_due(&self, now: u64) -> bool {
         !self.is_idle(now) || now.wrapping_add(self.offset) % SLOWNESS == 0
+    }
+
+    /// Returns the number of ticks until the next one that an idle node receives.
+    pub(super) const fn until_due(&self, now: u64) -> u64 {
+        SLOWNESS - now.wrapping_add(self.offset) % SLOWNESS
     }
 }
 
@@ -103,6 +108,11 @@ impl Liveness {
     /// Returns the hosts that have reported something that keeps them from working as leaders.
     pub(crate) fn unable_to_lead(&self) -> impl Iterator<Item = NodeId> {
         self.full.union(&self.unfit).copied()
+    }
+
+    /// Returns the hosts that are not [silent](Self::is_silent).
+    pub(crate) fn running(&self) -> impl Iterator<Item = NodeId> {
+        self.heard.keys().copied().filter(|&it| !self.is_silent(it))
     }
 
     /// Returns whether the disk of a host is full.

@@ -18,6 +18,7 @@ pub(crate) use self::error::is_permanent;
 use self::error::is_unknown;
 use super::command::{Content, Decoded, Request};
 use super::formation::Plan;
+use super::items::Items;
 use super::members::Members;
 use super::pipeline::Task;
 use super::requests::{Admission, Origin, RequestId};
@@ -55,8 +56,10 @@ pub struct Replica<M> {
     stored: LogId,
     /// The number of entries whose request an earlier entry had already contained.
     repeated: u64,
-    /// The indexes and the results of the applied commands, if they are compared with those of other replicas.
-    pub(crate) results: Option<Vec<(u64, Bytes)>>,
+    /// The results of the applied commands, if they are compared with those of other replicas.
+    pub(crate) results: Option<Items>,
+    /// The reason why the program does not know the entry after the pending requests.
+    unknown: Option<String>,
     /// The last entry that has requested a comparison of the states.
     pub(crate) verified: Option<LogIndex>,
 }
@@ -90,6 +93,7 @@ impl<M: Machine> Replica<M> {
             stored: LogId::ZERO,
             repeated: 0,
             results: None,
+            unknown: None,
             verified: None,
         }
     }
@@ -276,7 +280,11 @@ impl<M: Machine> Replica<M> {
         report: impl FnMut(Applied),
     ) -> Result<(), ReplicaError> {
         let mut entries = runs.iter().flatten();
-        let known = entries.try_for_each(|entry| self.take(entry));
+        let mut known = entries.try_for_each(|entry| self.take(entry));
+        if let Err(ReplicaError::NeedsUpgrade(reason)) = known {
+            // The disk can fail first. The call that completes the earlier commands then has to return this error.
+            (self.unknown, known) = (Some(reason), Ok(()));
+        }
         self.complete(report)?;
         known
     }
@@ -353,7 +361,8 @@ impl<M: Machine> Replica<M> {
             results: recorded,
             ..
         } = self;
-        let (mut commands, mut ids) = (Vec::new(), Vec::new());
+        let mut commands = Vec::with_capacity(pending.len());
+        let mut ids = Vec::with_capacity(pending.len());
         for Pending { id, outcome } in &*pending {
             if let Outcome::Apply(index, data) = outcome {
                 commands.push(Command::new(*index, data));
@@ -379,12 +388,7 @@ impl<M: Machine> Replica<M> {
             }
             *stored = state.last_applied;
             if let Some(recorded) = recorded {
-                recorded.extend(
-                    commands
-                        .iter()
-                        .map(|it| it.index.0)
-                        .zip(results.iter().cloned()),
-                );
+                recorded.extend(commands.iter().map(|it| it.index.0), &results);
             }
         }
         let mut results = results.into_iter();
@@ -396,7 +400,10 @@ impl<M: Machine> Replica<M> {
             };
             report(Applied { id, result });
         }
-        Ok(())
+        self.unknown
+            .take()
+            .map(ReplicaError::NeedsUpgrade)
+            .map_or(Ok(()), Err)
     }
 
     /// Makes all applied changes durable, if the state machine has its own disk. Returns the position of the last change. The log

@@ -73,9 +73,7 @@ impl<const DISK: bool> World<'_, DISK> {
             if matches!(status.state, State::Failed(_) | State::Outdated) {
                 return self.has_failed(at, &status.state.to_string());
             }
-            if self.service.is_compared {
-                self.check_service(at, group, &status);
-            }
+            self.check_service(at, group, &status);
             if group == FIRST && status.leader.is_some() {
                 let cluster = status.cluster.expect("a host with a leader has a cluster");
                 assert_eq!(

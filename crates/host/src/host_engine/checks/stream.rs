@@ -9,8 +9,10 @@ use almadia::NodeId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The memory that is counted for an item in addition to its bytes.
-const ITEM_BYTES: usize = 96;
+use crate::parts::items::Items;
+
+/// The memory that is counted for the content of an item in addition to its bytes.
+const CONTENT_BYTES: usize = 80;
 /// A question is repeated after this number of ticks without an answer.
 const ASK_TICKS: u64 = 20;
 
@@ -21,8 +23,6 @@ struct Item {
     index: u64,
     /// The sum of the hashes of all items up to this one. The digest of a span is the difference of two sums.
     sum: u64,
-    bytes: Bytes,
-    tick: u64,
 }
 
 /// How far a replica has compared its items with those of one other replica.
@@ -95,6 +95,10 @@ impl Peer {
 pub(super) struct Stream {
     /// All items in `span`.
     items: VecDeque<Item>,
+    /// The content of each item, or nothing if the replicas cannot decode it.
+    contents: VecDeque<Bytes>,
+    /// The ticks at which items have arrived, and the last index at each.
+    arrivals: VecDeque<(u64, u64)>,
     span: Span,
     /// The sum before the first item.
     base: u64,
@@ -104,27 +108,12 @@ pub(super) struct Stream {
     peers: BTreeMap<NodeId, Peer>,
 }
 
-fn hash(index: u64, bytes: &[u8]) -> u64 {
-    let mixed =
-        (index << 32 | u64::from(crc32fast::hash(bytes))).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    (mixed ^ mixed >> 29)
-        .wrapping_mul(0xbf58_476d_1ce4_e5b9)
-        .rotate_left(31)
-}
-
-/// An item that is ready to be added. Its hash is computed outside of the engine's thread.
-pub(crate) struct Hashed(u64, u64, Bytes);
-
-impl Hashed {
-    pub(crate) fn new(index: u64, bytes: Bytes) -> Self {
-        Self(index, hash(index, &bytes), bytes)
-    }
-}
-
 impl Stream {
     pub(super) const fn new(start: u64, limits: (usize, u64)) -> Self {
         Self {
             items: VecDeque::new(),
+            contents: VecDeque::new(),
+            arrivals: VecDeque::new(),
             span: (start, start),
             base: 0,
             bytes: 0,
@@ -134,60 +123,103 @@ impl Stream {
     }
 
     /// Adds all items up to the index `last`.
-    pub(super) fn extend(&mut self, items: impl IntoIterator<Item = Hashed>, last: u64, tick: u64) {
+    pub(super) fn extend(&mut self, items: Items, last: u64, tick: u64) {
         if last <= self.span.1 {
             return;
         }
-        let mut sum = self.items.back().map_or(self.base, |it| it.sum);
-        for Hashed(index, hash, bytes) in items {
-            sum = sum.wrapping_add(hash);
-            self.bytes += ITEM_BYTES + bytes.len();
-            self.items.push_back(Item {
-                index,
-                sum,
-                bytes,
-                tick,
-            });
-        }
         self.span.1 = last;
+        if items.hashes.is_empty() {
+            return;
+        }
+        let mut sum = self.sum_of(self.items.len());
+        self.bytes += items.hashes.len() * size_of::<Item>();
+        self.items
+            .extend(items.hashes.into_iter().map(|(index, hash)| {
+                sum = sum.wrapping_add(hash);
+                Item { index, sum }
+            }));
+        for content in items.contents.into_iter().flatten() {
+            self.bytes += CONTENT_BYTES + content.len();
+            self.contents.push_back(content);
+        }
+        match self.arrivals.back_mut().filter(|it| it.0 == tick) {
+            Some(arrival) => arrival.1 = last,
+            None => self.arrivals.push_back((tick, last)),
+        }
         while self.bytes > self.limits.0 && self.items.len() > 1 {
-            self.pop();
+            self.drop_first(1);
         }
     }
 
     /// Records that this replica lacks the items up to an index, for example because it has restored a snapshot.
     pub(super) fn skip(&mut self, last: u64) {
         if last > self.span.1 {
-            (self.items, self.bytes, self.span) = (VecDeque::new(), 0, (last, last));
+            self.drop_first(self.items.len());
+            self.span = (last, last);
         }
     }
 
-    fn pop(&mut self) {
-        if let Some(item) = self.items.pop_front() {
-            (self.span.0, self.base) = (item.index, item.sum);
-            self.bytes -= ITEM_BYTES + item.bytes.len();
-        }
+    fn drop_first(&mut self, count: usize) {
+        let Some(last) = count.checked_sub(1).map(|at| &self.items[at]) else {
+            return;
+        };
+        (self.span.0, self.base) = (last.index, last.sum);
+        self.items.drain(..count);
+        let contents = self.contents.drain(..count.min(self.contents.len()));
+        self.bytes -=
+            count * size_of::<Item>() + contents.map(|it| CONTENT_BYTES + it.len()).sum::<usize>();
+    }
+
+    /// Returns the index after which a peer still needs the items.
+    fn needed_after(&self, by: NodeId) -> u64 {
+        self.peers
+            .get(&by)
+            .map_or(0, |it| it.acknowledged.min(it.verdict.done))
+    }
+
+    /// Returns whether items wait for their comparison with a peer, or have shown a difference.
+    pub(super) fn is_open(&self, with: NodeId) -> bool {
+        self.items
+            .back()
+            .is_some_and(|it| it.index > self.needed_after(with))
+            || self.verdict(with).differs.is_some()
     }
 
     /// Forgets former members, and the items that are old or that no member needs.
     pub(super) fn trim(&mut self, others: &[NodeId], tick: u64) {
         self.peers.retain(|id, _| others.contains(id));
-        let needed = |id| {
-            self.peers
-                .get(id)
-                .map_or(0, |it| it.acknowledged.min(it.verdict.done))
-        };
-        let after = others.iter().map(needed).min().unwrap_or(u64::MAX);
-        while self
-            .items
+        let mut after = others
+            .iter()
+            .map(|&id| self.needed_after(id))
+            .min()
+            .unwrap_or(u64::MAX);
+        while let Some(&(_, last)) = self
+            .arrivals
             .front()
-            .is_some_and(|it| it.index <= after || tick - it.tick > self.limits.1)
+            .filter(|it| it.1 <= after || tick - it.0 > self.limits.1)
         {
-            self.pop();
+            after = after.max(last);
+            self.arrivals.pop_front();
         }
-        if self.items.capacity() > 4 * self.items.len() + 64 && self.items.is_empty() {
-            self.items = VecDeque::new();
+        self.drop_first(self.position(after));
+        if self.items.is_empty() {
+            (self.items, self.contents, self.arrivals) = Default::default();
         }
+    }
+
+    /// Returns the sum of the hashes before the item at this position.
+    fn sum_of(&self, count: usize) -> u64 {
+        count
+            .checked_sub(1)
+            .map_or(self.base, |at| self.items[at].sum)
+    }
+
+    /// Returns the content of the item at this position. Its hash stands for a content that is not kept.
+    fn content(&self, at: usize) -> Bytes {
+        self.contents.get(at).cloned().unwrap_or_else(|| {
+            let hash = self.sum_of(at + 1).wrapping_sub(self.sum_of(at));
+            Bytes::copy_from_slice(&hash.to_le_bytes())
+        })
     }
 
     /// Returns the number of items up to an index.
@@ -196,11 +228,7 @@ impl Stream {
     }
 
     fn digest(&self, (after, last): Span) -> u64 {
-        let sum = |index| {
-            self.position(index)
-                .checked_sub(1)
-                .map_or(self.base, |at| self.items[at].sum)
-        };
+        let sum = |index| self.sum_of(self.position(index));
         sum(last).wrapping_sub(sum(after))
     }
 
@@ -303,10 +331,9 @@ impl Stream {
             max_bytes,
         );
         let mut skipped = offset as usize;
-        for item in self.items.range(self.position(after)..self.position(last)) {
-            let bytes = item
-                .bytes
-                .slice(std::mem::take(&mut skipped).min(item.bytes.len())..);
+        for at in self.position(after)..self.position(last) {
+            let (item, content) = (&self.items[at], self.content(at));
+            let bytes = content.slice(std::mem::take(&mut skipped).min(content.len())..);
             if bytes.len() > room || room == 0 {
                 answer.last = answer.items.last().map(|it| it.0);
                 if answer.last.is_none() {
@@ -348,14 +375,13 @@ impl Stream {
         inquiry.asks_at = None;
         let last = answer.last.unwrap_or(inquiry.last);
         let own = |index| {
-            self.items
-                .get(self.position(index).checked_sub(1)?)
-                .filter(|it| it.index == index)
+            let at = self.position(index).checked_sub(1)?;
+            (self.items[at].index == index).then(|| self.content(at))
         };
         let mut pairs: Vec<_> = answer
             .items
             .into_iter()
-            .filter_map(|(index, other)| Some((index, own(index)?.bytes.clone(), other)))
+            .filter_map(|(index, other)| Some((index, own(index)?, other)))
             .collect();
         let is_compared = !pairs.is_empty();
         pairs.retain(|(_, own, other)| own != other);

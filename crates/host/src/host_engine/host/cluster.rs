@@ -241,8 +241,7 @@ impl Engine {
         let known = self.cluster.members.known.get(&replica).cloned();
         let member = known.or(Some(member).filter(|_| id == FIRST_GROUP));
         let is_removed = self
-            .groups
-            .get_mut(&id)
+            .touch(id)
             .zip(member)
             .is_some_and(|(it, member)| it.group.candidate(replica, member));
         if let Some(replica) = NodeId::new(replica.0).filter(|_| is_removed) {
@@ -265,7 +264,7 @@ impl Engine {
     }
 
     pub(super) fn tick_cluster(&mut self) {
-        let asks = || self.groups.values().any(|it| it.group.asks_for_admission());
+        let asks = || self.awake_groups().any(|it| it.group.asks_for_admission());
         if self.ticks % GREET_TICKS == 0 && (self.cluster.formation.is_some() || asks()) {
             self.links.greet();
         }
@@ -339,6 +338,7 @@ impl Engine {
     pub(super) fn hand_over(&mut self, caller: Option<Sender<()>>) {
         self.cluster.is_leaving = true;
         self.groups.values_mut().for_each(|it| it.group.leave());
+        self.wake_groups();
         self.cluster.leavers.push((caller, self.ticks));
         self.send_keepalives();
     }

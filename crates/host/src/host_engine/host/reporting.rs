@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::mem::discriminant;
 
-use almadia::NodeId;
+use almadia::{Membership, NodeId};
 use metrics::{counter, gauge};
 
 use super::Engine;
@@ -13,7 +13,7 @@ use crate::host_engine::hosted::Hosted;
 use crate::host_engine::settings::FIRST_GROUP;
 use crate::log::GroupId;
 use crate::problem::Problem;
-use crate::status::{HostStatus, ReplicaStatus, State};
+use crate::status::{HostStatus, ReplicaStatus, State, Status};
 
 /// A host counts as unreachable if it has sent nothing for this number of ticks.
 const REACHABLE_TICKS: u64 = 3 * LIFE_TICKS;
@@ -36,6 +36,12 @@ fn state_of(hosted: &Hosted) -> State {
         (false, true) if members.is_voter(me) => State::Running,
         (false, true) => State::Waiting("the host is receiving the data of its cluster".to_owned()),
     }
+}
+
+fn lists_members(status: &Status, membership: &Membership) -> bool {
+    let members = membership.members().into_iter();
+    let listed = status.replicas.iter().map(|(&id, it)| (id, it.is_voter));
+    listed.eq(members.map(|id| (id.get(), membership.is_voter(id))))
 }
 
 /// Returns whether two problems have the same cause. Their texts can differ, for example because they contain the time.
@@ -75,18 +81,17 @@ impl Engine {
             false => state_of(hosted),
         };
         let leader = node.leader().map(NodeId::get);
-        // Thousands of idle groups would otherwise build the same lists again and again.
-        let (members, [old_voters, mut old_replicas]) =
-            (node.membership().members(), hosted.published.get());
-        let mut hasher = DefaultHasher::new();
-        hasher.write_u64(self.cluster.changes);
-        members.iter().for_each(|&id| {
-            hasher.write_u64(id.get() << 1 | u64::from(node.membership().is_voter(id)))
-        });
-        let new_voters = hasher.finish();
-        let voters: Option<BTreeMap<String, u64>> =
-            (new_voters != old_voters).then(|| group.voters().collect());
         let mut status = hosted.status.lock();
+        // Thousands of idle groups would otherwise build the same lists again and again.
+        let facts = [
+            self.shown_hosts,
+            self.cluster.changes,
+            node.current_term().0,
+            leader.unwrap_or(0),
+        ];
+        let are_lists_old = hosted.listed.replace(facts) != facts
+            || !hosted.is_resting
+                && (self.ticks % DETAILS_TICKS == 0 || !lists_members(&status, node.membership()));
         let is_new_leader =
             leader.is_some() && (status.leader, status.term) != (leader, node.current_term().0);
         if is_new_leader {
@@ -97,6 +102,7 @@ impl Engine {
                 .unwrap_or_default();
             tracing::info!(group = %id, leader = %name, term = node.current_term().0, "the group has a new leader");
         }
+        let voters: Option<BTreeMap<String, u64>> = are_lists_old.then(|| group.voters().collect());
         let voters = voters.filter(|it| *it != status.members);
         if let Some(voters) = &voters {
             tracing::info!(group = %id, members = ?voters.keys(), "the members have changed");
@@ -106,8 +112,6 @@ impl Engine {
         } else if status.state != state && (id == FIRST_GROUP || status.term > 0) {
             tracing::info!(group = %id, %state, "the state of this host has changed");
         }
-        let has_changed =
-            status.leader != leader || voters.is_some() || status.replicas.len() != members.len();
         (status.state, status.leader) = (state, leader);
         if let Some(voters) = voters {
             status.members = voters;
@@ -115,7 +119,7 @@ impl Engine {
         status.version = hosted
             .checks
             .as_deref()
-            .filter(|it| it.is_service())
+            .filter(|it| hosted.is_checking && it.is_service())
             .map(|it| it.agenda.stamp.version);
         status.no_leader = node.why_no_leader().map(|reason| reason.to_string());
         status.is_leader = hosted.is_leader();
@@ -127,36 +131,19 @@ impl Engine {
         status.is_idle = group.is_idle();
         status.is_disk_hanging = group.is_disk_hanging() || self.storage.is_hanging();
         status.updated = self.now;
-        // For an idle group, this code runs seldom.
-        if has_changed || status.is_idle || self.ticks % DETAILS_TICKS == 0 {
-            let facts = self.facts_of_replicas(hosted, &members, hasher);
-            if facts != Some(std::mem::replace(&mut old_replicas, facts.unwrap_or(0))) {
-                status.replicas = self.replicas(hosted);
-            }
+        if are_lists_old {
+            status.replicas = self.replicas(hosted);
         }
-        hosted.published.set([new_voters, old_replicas]);
     }
 
-    /// Continues a hash with the facts that [`replicas`](Self::replicas) uses. Returns `None` if a connection has a problem.
-    fn facts_of_replicas(
-        &self,
-        hosted: &Hosted,
-        members: &[NodeId],
-        mut hasher: DefaultHasher,
-    ) -> Option<u64> {
-        for &id in members {
-            let (address, progress) = (self.links.address(id), hosted.group.node().progress(id));
-            if address.is_some_and(|it| self.links.problem(it).is_some()) {
-                return None;
-            }
-            (
-                address,
-                self.is_reachable(id),
-                progress.map(|it| it.match_index().0),
-            )
-                .hash(&mut hasher);
+    /// Returns a hash of the facts about hosts that [`replicas`](Self::replicas) uses.
+    pub(super) fn hash_of_hosts(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for (id, address) in self.links.addresses() {
+            let problem = self.links.problem(address).map(Problem::to_string);
+            (id, address, self.is_reachable(id), problem).hash(&mut hasher);
         }
-        Some(hasher.finish())
+        hasher.finish()
     }
 
     fn replicas(&self, hosted: &Hosted) -> BTreeMap<u64, ReplicaStatus> {
@@ -190,7 +177,7 @@ impl Engine {
         let of_groups = self
             .life_cycle
             .problems()
-            .chain(self.groups.values().flat_map(Hosted::problems));
+            .chain(self.awake_groups().flat_map(Hosted::problems));
         let mut has_clock = false;
         let of_groups = of_groups
             .filter(|it| *it != Problem::Clock || !std::mem::replace(&mut has_clock, true));

@@ -7,6 +7,7 @@ use almadia::{Body, Message, NodeId, SnapshotStatus};
 use bytes::Bytes;
 use metrics::counter;
 
+use super::services::stamp;
 use super::{Engine, job};
 use crate::host_engine::apply::{Applier, MachineReport, Purpose};
 use crate::host_engine::event::{Job, Outcome, Queue};
@@ -22,10 +23,7 @@ use crate::parts::pipeline::{Task, Work};
 use crate::parts::replica::Applied;
 use crate::status::State;
 
-/// A replica that must not lead repeats this to its leader after this number of ticks.
-const UNFIT_TICKS: u64 = 10;
-
-fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> Job {
+pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> Job {
     let applier = Arc::clone(applier);
     job(Queue::Apply(applier.key.group.0), move |context| {
         let report = |report| context.send(Outcome::Machine(applier.key, report).into());
@@ -90,55 +88,11 @@ impl Engine {
         }
     }
 
-    pub(super) fn tick_groups(&mut self, ticks: u32) {
-        self.cluster.hosts.tick();
-        let (mut ticked, mut failed) = (Vec::new(), Vec::new());
-        let first = self.groups.get(&FIRST_GROUP);
-        let is_removed = first.is_some_and(|it| it.group.is_removed());
-        // Without the first group, this host learns of no changes of the members. As a leader, it could not carry them out.
-        let knows_members = !is_removed && first.is_some_and(|it| !it.is_machine_stuck());
-        if is_removed {
-            // A removed host gets no keepalives, but must still pass its groups to the others.
-            self.cluster.hosts.forget_conditions();
-        }
-        for (&id, hosted) in &mut self.groups {
-            if is_removed && !hosted.group.was_member() {
-                // A group that has never added this replica would not report its removal.
-                hosted.removed();
-            }
-            hosted.supervise(knows_members && !self.compaction.is_hanging(id, self.ticks));
-            match hosted.group.tick(ticks, &self.cluster.hosts) {
-                Ok(true) => ticked.push(id),
-                Ok(false) => {}
-                Err(error) => failed.push((id, error)),
-            }
-            if hosted.takes_retry() {
-                self.jobs.push(apply_job(&hosted.applier, true));
-            }
-            if let Some(purpose) = hosted.unsaved() {
-                self.compaction.want(hosted, purpose);
-            }
-            let declines = self.ticks % UNFIT_TICKS == 0 && hosted.group.declines_leadership();
-            if let Some(leader) = declines.then(|| hosted.other_leader()).flatten() {
-                self.links.send(leader, Frame::Unfit(id));
-            }
-        }
-        for id in ticked {
-            self.touched.insert(id);
-            self.publish(id);
-        }
-        for (id, error) in failed {
-            self.fail(id, State::Failed(error.to_string()));
-        }
-    }
-
     pub(super) fn work_of_groups(&mut self) {
         while let Some(id) = self.next_with_room() {
-            self.stamp(id);
             self.work_of(id);
         }
         while let Some(id) = self.touched.pop_first() {
-            self.stamp(id);
             self.work_of(id);
         }
     }
@@ -148,6 +102,7 @@ impl Engine {
         let Some(hosted) = self.groups.get_mut(&id) else {
             return;
         };
+        stamp(hosted, &self.settings, self.now);
         let work = hosted.group.work_within(&mut self.storage.batch, &mut room);
         let Work {
             messages,
@@ -183,6 +138,9 @@ impl Engine {
         }
         if room == 0 && hosted.is_leader() && hosted.group.has_writes() {
             self.compaction.queue(hosted);
+        }
+        if hosted.is_resting && hosted.rest(&self.cluster.hosts).is_none() {
+            self.timetable.wake(id, hosted);
         }
         for message in messages {
             match matches!(message.body, Body::InstallSnapshot(_)) {

@@ -2,13 +2,15 @@
 //!
 //! `checks` keeps the knowledge of each group. This module passes notes and results to it, and acts on its conclusions.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
 use super::Engine;
 use crate::error::WriteError;
 use crate::host_engine::callers::reply;
-use crate::host_engine::checks::{Hashed, Judgement, Likeness, Moment};
+use crate::host_engine::checks::{Condition, Judgement, Likeness, Moment};
 use crate::host_engine::event::{Outcome, Queue, Target};
 use crate::host_engine::hosted::{Hosted, Pause, Verifying};
 use crate::host_engine::key::ReplicaKey;
@@ -18,10 +20,11 @@ use crate::host_engine::storage::Written;
 use crate::host_engine::wire::{Features, Frame};
 use crate::log::GroupId;
 use crate::machine::Evidence;
+use crate::parts::items::Items;
 use crate::parts::storage::{read_version, write_diverged, write_version};
 use crate::status::Verification;
 
-fn moment(settings: &Settings, instant: std::time::Instant, hosted: &Hosted) -> Moment {
+fn moment(settings: &Settings, instant: Instant, hosted: &Hosted) -> Moment {
     Moment {
         instant,
         clock: (settings.clock.0)(instant),
@@ -45,53 +48,46 @@ fn evidence(mut copy: Box<dyn std::io::Read + Send>, is_decoded: bool) -> std::i
     }
 }
 
+/// Gives a leader the stamp for its next writes, and the commands that are its own duty.
+pub(super) fn stamp(hosted: &mut Hosted, settings: &Settings, now: Instant) {
+    let checks = hosted.checks.as_ref().filter(|_| hosted.is_checking);
+    let Some(checks) = checks.filter(|it| it.is_service()) else {
+        return;
+    };
+    let stamp = hosted
+        .is_leader()
+        .then(|| {
+            checks.stamp(
+                hosted.group.node().membership(),
+                moment(settings, now, hosted),
+            )
+        })
+        .flatten();
+    if let Some(command) = stamp.and_then(|it| checks.duty(it)).cloned() {
+        hosted.do_duty(command);
+    }
+    hosted.group.set_stamp(stamp);
+}
+
 impl Engine {
-    /// Gives a leader the stamp for its next writes, and the commands that are its own duty.
-    pub(super) fn stamp(&mut self, id: GroupId) {
-        let Some(hosted) = self.checked.get(&id).and_then(|id| self.groups.get_mut(id)) else {
+    pub(super) fn tick_checks(&mut self, id: GroupId) {
+        let Some(hosted) = self.groups.get_mut(&id) else {
             return;
         };
         let now = moment(&self.settings, self.now, hosted);
-        let Some(checks) = hosted.checks.as_ref().filter(|it| it.is_service()) else {
-            return;
+        let own = Condition {
+            is_idle: hosted.group.is_idle(),
+            is_paused: hosted.is_paused(),
+            is_verifying: !hosted.verifying.is_empty(),
         };
-        let stamp = hosted
-            .is_leader()
-            .then(|| checks.stamp(hosted.group.node().membership(), now))
-            .flatten();
-        if let Some(command) = stamp.and_then(|it| checks.duty(it)).cloned() {
-            hosted.do_duty(command);
+        if let Some(checks) = hosted
+            .checks
+            .as_mut()
+            .filter(|_| !hosted.group.is_removed())
+        {
+            hosted.is_checking = checks.tick(hosted.group.node().membership(), now, own);
         }
-        hosted.group.set_stamp(stamp);
-    }
-
-    pub(super) fn tick_services(&mut self) {
-        self.checked
-            .retain(|id| self.groups.get(id).is_some_and(|it| it.checks.is_some()));
-        for id in self.checked.clone() {
-            if let Some(hosted) = self.groups.get_mut(&id) {
-                let (now, condition) = (
-                    moment(&self.settings, self.now, hosted),
-                    (hosted.group.is_idle(), hosted.is_paused()),
-                );
-                if let Some(checks) = hosted
-                    .checks
-                    .as_mut()
-                    .filter(|_| !hosted.group.is_removed())
-                {
-                    checks.tick(hosted.group.node().membership(), now, condition);
-                }
-            }
-            self.conclude(id);
-            self.touch_leader(id);
-        }
-    }
-
-    /// Makes the next round look at a leader, because a timer may be due, or writes may have waited for a stamp.
-    fn touch_leader(&mut self, id: GroupId) {
-        if self.groups.get(&id).is_some_and(Hosted::is_leader) {
-            self.touched.insert(id);
-        }
+        self.conclude(id);
     }
 
     pub(super) fn receive_note(&mut self, id: GroupId, from: almadia::NodeId, note: &[u8]) {
@@ -99,6 +95,7 @@ impl Engine {
             return;
         };
         let (key, tick) = (hosted.key(), hosted.group.now());
+        hosted.is_checking = hosted.checks.is_some();
         let trial = hosted
             .checks
             .as_mut()
@@ -109,7 +106,6 @@ impl Engine {
             });
         }
         self.conclude(id);
-        self.touch_leader(id);
     }
 
     pub(super) fn judged(&mut self, key: ReplicaKey, judgement: Judgement) {
@@ -128,15 +124,17 @@ impl Engine {
         &mut self,
         key: ReplicaKey,
         kind: Evidence,
-        items: Option<Vec<Hashed>>,
+        items: Option<Items>,
         last: u64,
     ) {
         if let Some(Hosted {
             checks: Some(checks),
             group,
+            is_checking,
             ..
         }) = self.touch_run(key)
         {
+            *is_checking |= items.as_ref().is_some_and(|it| !it.hashes.is_empty());
             checks.add(kind, items, last, group.now());
         }
     }
@@ -178,7 +176,12 @@ impl Engine {
             self.run(Queue::Background, move || {
                 let bytes = copy.and_then(|it| evidence(it, is_decoded));
                 let bytes = bytes.inspect_err(|error| tracing::warn!(group = %key.group, %error, "the state cannot be verified"));
-                Some(Outcome::State(key, last, bytes.ok().map(|it| Hashed::new(last, it))))
+                let items = bytes.ok().map(|bytes| {
+                    let mut items = Items::new(is_decoded);
+                    items.extend([last].into_iter(), &[bytes]);
+                    items
+                });
+                Some(Outcome::State(key, last, items))
             });
         }
     }
@@ -188,10 +191,17 @@ impl Engine {
         let Some(hosted) = self.groups.get_mut(&id) else {
             return;
         };
-        let at_once = hosted.is_paused().then_some(Likeness::Unknown);
+        let (at_once, is_leader) = (
+            hosted.is_paused().then_some(Likeness::Unknown),
+            hosted.is_leader(),
+        );
         let Some(checks) = &mut hosted.checks else {
             return;
         };
+        if is_leader && checks.is_service() {
+            // A timer may be due, or writes may have waited for a stamp.
+            self.touched.insert(id);
+        }
         for (to, note) in checks.outbox.drain(..) {
             self.links.send(to, Frame::Note(id, note));
         }
@@ -235,8 +245,9 @@ impl Engine {
                 write_diverged(&mut self.storage.batch, id, Some((after + 1, last)));
                 self.storage.report(Written::Nothing);
                 hosted.pause(Pause::Diverged);
-                self.publish(id);
             }
+            self.timetable.wake(id, hosted);
+            self.publish(id);
             self.publish_host();
         }
     }
@@ -259,6 +270,7 @@ impl Engine {
             Some(_) if !is_known => WriteError::NeedsUpgrade,
             Some(Divergence::Report | Divergence::Stop) => match hosted.group.verify() {
                 Some(number) => {
+                    hosted.is_checking = true;
                     return hosted.verifying.push(Verifying {
                         number,
                         index: None,

@@ -14,7 +14,7 @@ use crate::service::observed::Observed;
 impl<const DISK: bool> World<'_, DISK> {
     /// Runs the course with this number. The cluster has three members, and begins with the old program if there is one.
     pub(in crate::service) fn check_promise_of_services(&mut self, number: usize) {
-        match number % 6 {
+        match number {
             _ if self.service.programs.is_some_and(|it| it.0.is_some()) => {
                 self.old_program_is_refused()
             }
@@ -23,7 +23,9 @@ impl<const DISK: bool> World<'_, DISK> {
             2 => self.one_of_two_witnesses_stops_no_replica(),
             3 => self.late_clock_does_not_stop_the_time(),
             4 => self.first_command_has_the_version_of_the_programs(),
-            _ => self.replicas_that_all_differ_continue(),
+            5 => self.replicas_that_all_differ_continue(),
+            7 => self.idle_state_machine_reports_divergence(),
+            _ => self.unknown_command_pauses_state_machine(),
         }
     }
 
@@ -171,6 +173,67 @@ impl<const DISK: bool> World<'_, DISK> {
             (0..3).all(|at| self.state_of(at) == Some(State::Running)),
             "a replica stops, although no majority agrees"
         );
+    }
+
+    /// By default, a state machine only reports. Its replicas are silent while the group is idle, and one command has to be enough.
+    fn idle_state_machine_reports_divergence(&mut self) {
+        self.create_group();
+        self.calm();
+        let (group, victim) = (self.group_ids()[1], self.dice.position(3));
+        self.write(victim, group, 0);
+        self.pass(8 * SECOND);
+        assert!(
+            self.verify_now(victim, group).is_confirmed(),
+            "`verify` skips a silent replica"
+        );
+        self.pass(8 * SECOND);
+        self.skew(victim, Skew::Reply);
+        self.write((victim + 1) % 3, group, 0);
+        self.wait_until("a diverged replica does not report it", 5 * SECOND, |it| {
+            it.reports(victim, |it| matches!(it, Problem::Diverged { .. }))
+        });
+        self.totals.divergences += 1;
+        self.pass(5 * SECOND);
+        let state = self.handle(victim, group).map(|it| it.status().state);
+        assert_eq!(
+            state,
+            Some(State::Running),
+            "a state machine stops by default"
+        );
+        for at in 0..3 {
+            let is_reported = self.reports(at, |it| matches!(it, Problem::Diverged { .. }));
+            assert_eq!(
+                is_reported,
+                at == victim,
+                "the wrong replicas report a divergence"
+            );
+        }
+    }
+
+    /// The disk of the state machine fails at the commands before the unknown one.
+    fn unknown_command_pauses_state_machine(&mut self) {
+        let leader = self.calm();
+        let victim = (leader + self.dice.position(2)) % 3;
+        self.skew(victim, Skew::Old);
+        self.machines[victim].broken_until = self.now + SECOND;
+        self.machines[victim].breakdown.disk.store(DISK, Relaxed);
+        (0..40).for_each(|_| self.write((victim + 1) % 3, FIRST, 0));
+        self.wait_until("an unknown command pauses no replica", 5 * SECOND, |it| {
+            it.reports(victim, |it| matches!(it, Problem::NeedsUpgrade { .. }))
+        });
+        self.totals.paused += 1;
+        self.pass(3 * SECOND);
+        assert!(
+            matches!(self.state_of(victim), Some(State::Paused(_))),
+            "a paused replica stops"
+        );
+        assert!(
+            self.leader().is_some_and(|it| it != victim),
+            "a paused replica leads"
+        );
+        self.end_process(victim, false);
+        self.skew(victim, Skew::None);
+        self.heal();
     }
 
     fn late_clock_does_not_stop_the_time(&mut self) {

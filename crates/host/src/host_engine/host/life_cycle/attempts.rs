@@ -372,7 +372,7 @@ impl Engine {
             Callers::new(self.origin(key)),
             self.snapshots.clone(),
         );
-        let mut hosted = Hosted::new(group, applier, status);
+        let mut hosted = Hosted::new(group, applier, status, self.ticks);
         let (node, last) = (hosted.group.node().id(), summary.last_applied.0);
         hosted.checks = Checks::new(
             (node, key.start),
@@ -381,8 +381,8 @@ impl Engine {
             last,
         )
         .map(Box::new);
-        self.checked
-            .extend(hosted.checks.is_some().then_some(key.group));
+        hosted.is_checking = hosted.checks.is_some();
+        self.timetable.add(key.group);
         hosted.set_disk_full(self.storage.state.is_disk_full);
         self.groups.insert(key.group, hosted);
         self.touched.insert(key.group);
