@@ -332,7 +332,11 @@ impl<M: Machine> Replicated<M> {
     /// Returns the current status of this host and of this group.
     #[must_use]
     pub fn status(&self) -> Status {
-        let group = self.status.lock().clone();
+        let mut group = self.status.lock().clone();
+        if group.is_idle && group.state == State::Running {
+            // The engine seldom looks at a group that sleeps.
+            group.updated = group.updated.max(self.host.published.first.lock().updated);
+        }
         group.with_host(self.host.published.host.lock().clone())
     }
 }

@@ -80,8 +80,8 @@ pub struct Engine {
     snapshots: Snapshots<AnyFiles>,
     storage: Storage,
     links: Links,
-    /// The running groups.
-    groups: BTreeMap<GroupId, Hosted>,
+    /// The running groups. With the boxes, the map itself stays in the cache of the processor.
+    groups: BTreeMap<GroupId, Box<Hosted>>,
     /// The groups that have received an event, and whose output was not collected yet.
     touched: BTreeSet<GroupId>,
     timetable: Timetable,
@@ -351,7 +351,7 @@ impl Engine {
         self.start_saves();
         // With several groups, the others would have to wait for the disk.
         let has_time = self.groups.len() == 1
-            && self.groups.values().all(Hosted::has_time)
+            && self.groups.values().all(|it| it.has_time())
             && !self.snapshots.is_writing();
         let stuck = || self.compaction.stuck(self.ticks);
         let log_jobs: Vec<LogJob> = self.storage.jobs(has_time, stuck).collect();

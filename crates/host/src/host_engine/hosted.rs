@@ -65,6 +65,7 @@ pub(super) struct Hosted {
     pub(super) is_resting: bool,
     /// Whether `checks` needs ticks.
     pub(super) is_checking: bool,
+    pub(super) is_service: bool,
     /// The last entry that the state machine has received, and the last one that it has applied.
     pub(super) handed: LogIndex,
     pub(super) applied: LogIndex,
@@ -87,19 +88,19 @@ pub(super) struct Hosted {
     pub(super) has_bad_snapshot: bool,
     /// Whether the group is in the queue of those that wait for room in the log.
     pub(super) is_queued: bool,
+    /// The indexes between which this replica has begun to differ from a majority.
+    pub(super) diverged: Option<(u64, u64)>,
+    pub(super) verifying: Vec<Verifying>,
+    pub(super) status: Arc<Mutex<Status>>,
+    /// The facts, other than those of its members, from which the lists in the status were last made.
+    pub(super) listed: Cell<[u64; 4]>,
     pub(super) group: Group<AnyFiles>,
     pub(super) applier: Arc<Applier>,
-    pub(super) status: Arc<Mutex<Status>>,
     /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
     waiting: VecDeque<(Bytes, Caller)>,
     holds: BTreeMap<NodeId, Hold>,
     pub(super) checks: Option<Box<Checks>>,
-    /// The indexes between which this replica has begun to differ from a majority.
-    pub(super) diverged: Option<(u64, u64)>,
     duty: Option<Duty>,
-    pub(super) verifying: Vec<Verifying>,
-    /// The facts, other than those of its members, from which the lists in the status were last made.
-    pub(super) listed: Cell<[u64; 4]>,
 }
 
 impl Hosted {
@@ -133,6 +134,7 @@ impl Hosted {
             ticked: tick,
             is_resting: false,
             is_checking: false,
+            is_service: false,
             pause: None,
             diverged: None,
             duty: None,
@@ -385,15 +387,18 @@ impl Hosted {
 
     /// Returns the number of ticks until the group needs one, if it has no work, no callers and no problems.
     pub(super) fn rest(&self, hosts: &Liveness) -> Option<u64> {
-        let rest = self.group.rest(hosts)?;
+        // The members cannot change during the rest.
+        let rest = self
+            .group
+            .rest(hosts)
+            .filter(|_| self.is_resting || self.group.is_member())?;
         let has_callers =
             !(self.readers.is_empty() && self.transfers.is_empty() && self.verifying.is_empty());
         let has_failed =
             self.save_failure.is_some() || self.read_failure.is_some() || self.has_bad_snapshot;
-        let is_alert =
-            |it: &Checks| self.is_checking && it.is_alert(self.is_leader(), self.group.now());
-        let is_well =
-            !has_failed && self.diverged.is_none() && !self.checks.as_deref().is_some_and(is_alert);
+        let is_alert = |it: &Checks| it.is_alert(self.is_leader(), self.group.now());
+        let is_alert = self.is_checking && self.checks.as_deref().is_some_and(is_alert);
+        let is_well = !has_failed && self.diverged.is_none() && !is_alert;
         (is_well && !has_callers && self.applied >= self.handed && !self.is_machine_stuck())
             .then_some(rest)
     }

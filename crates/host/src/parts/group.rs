@@ -270,29 +270,39 @@ impl<F: Files> Group<F> {
         if !self.rests {
             return true;
         }
-        let is_busy = self.is_busy(hosts);
-        let is_due = is_busy || self.pace.is_due(self.now);
+        let (is_busy, is_due) = (self.is_busy(), self.pace.is_due(self.now));
         // The clock of the leader limits how fast the members change.
         if is_busy || is_due && self.node.role() == RoleKind::Leader && !self.is_complete() {
             self.wake();
         }
-        is_due
+        // A silent leader does not wake the group. It may only have paused, and its next heartbeat can be far away.
+        is_busy || is_due || self.has_lost_leader(hosts)
     }
 
-    /// Returns whether the group lacks a running leader, or has unfinished work.
-    fn is_busy(&self, hosts: &Liveness) -> bool {
-        let me = self.node.id();
-        let has_lost = |leader| leader != me && hosts.is_silent(leader);
-        self.node.leader().is_none_or(has_lost)
+    /// Returns whether the group lacks a leader, or has unfinished work.
+    fn is_busy(&self) -> bool {
+        self.node.leader().is_none()
             || self.has_writes()
             || !(self.reads.is_empty() && self.pipeline.is_empty())
     }
 
+    fn has_lost_leader(&self, hosts: &Liveness) -> bool {
+        self.node
+            .leader()
+            .is_some_and(|it| it != self.node.id() && hosts.is_silent(it))
+    }
+
+    /// Sets whether the Raft node gets even fewer ticks while the group is idle.
+    pub(crate) const fn set_sleeping(&mut self, sleeps: bool) {
+        self.pace.sleeps = sleeps;
+    }
+
     /// Returns the number of ticks until [`tick`](Self::tick) has work, if the group is idle and nothing else happens.
     pub(crate) fn rest(&self, hosts: &Liveness) -> Option<u64> {
-        let is_idle = self.rests && self.is_idle() && !self.is_busy(hosts);
+        let is_idle =
+            self.rests && self.is_idle() && !self.is_busy() && !self.has_lost_leader(hosts);
         let is_settled = !self.is_removed && !self.declines_leadership();
-        (is_idle && is_settled && !self.asks_for_admission()).then(|| self.pace.until_due(self.now))
+        (is_idle && is_settled).then(|| self.pace.until_due(self.now))
     }
 
     /// Advances the clock by ticks for which the group has [rested](Self::rest).

@@ -14,7 +14,10 @@ use almadia::NodeId;
 const IDLE_AFTER: u64 = 60;
 
 /// The Raft node of an idle group gets only one of this number of ticks.
-pub(crate) const SLOWNESS: u64 = 10;
+const SLOWNESS: u64 = 10;
+/// The same number for a group that sleeps. The heartbeats of a sleeping leader are still twice as frequent as a follower with
+/// [`SLOWNESS`] needs them. So the hosts do not have to agree on who sleeps.
+const SLEEP_SLOWNESS: u64 = 5 * SLOWNESS;
 
 /// A host may have failed if no message from it has arrived for this number of ticks. A host with several groups sends a
 /// keepalive message every [`ALIVE_TICKS`].
@@ -30,6 +33,7 @@ pub(super) struct Pace {
     /// A number that differs between groups, so that the nodes of idle groups get different ticks and do not all work at the same
     /// time.
     offset: u64,
+    pub(super) sleeps: bool,
 }
 
 impl Pace {
@@ -37,6 +41,7 @@ impl Pace {
         Self {
             busy_until: IDLE_AFTER,
             offset,
+            sleeps: false,
         }
     }
 
@@ -53,12 +58,20 @@ impl Pace {
     /// Returns whether the Raft node of this group receives the current tick. `now` is the number of this tick. An idle group
     /// skips most ticks.
     pub(super) const fn is_due(&self, now: u64) -> bool {
-        !self.is_idle(now) || now.wrapping_add(self.offset) % SLOWNESS == 0
+        !self.is_idle(now) || now.wrapping_add(self.offset) % self.slowness() == 0
     }
 
     /// Returns the number of ticks until the next one that an idle node receives.
     pub(super) const fn until_due(&self, now: u64) -> u64 {
-        SLOWNESS - now.wrapping_add(self.offset) % SLOWNESS
+        self.slowness() - now.wrapping_add(self.offset) % self.slowness()
+    }
+
+    const fn slowness(&self) -> u64 {
+        if self.sleeps {
+            SLEEP_SLOWNESS
+        } else {
+            SLOWNESS
+        }
     }
 }
 

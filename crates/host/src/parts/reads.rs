@@ -85,6 +85,9 @@ impl Reads {
 
     /// Removes and returns the reads that can be answered, because all entries up to `applied` are applied.
     pub(super) fn take_ready(&mut self, applied: LogIndex) -> Vec<u64> {
+        if self.waiting.is_empty() {
+            return Vec::new();
+        }
         let later = self.waiting.split_off(&applied.next());
         let ready = std::mem::replace(&mut self.waiting, later);
         ready.into_values().flatten().collect()

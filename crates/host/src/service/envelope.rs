@@ -4,7 +4,8 @@
 //! each). A call with a key continues with the two limits of the keys (8 bytes each), the size of the key (4 bytes), and the key.
 //! A result begins with its kind (1 byte).
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use serde::Serialize;
 
 use super::{Service, format};
 use crate::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
@@ -25,6 +26,9 @@ const BAD_REPLY: u8 = 3;
 pub(super) const REPEATED: u8 = 4;
 /// The result of a stamp, and of a timer that is no longer due.
 pub(super) const NOTHING: &[u8] = &[5];
+
+/// The size of the memory that small replies share.
+const BLOCK_BYTES: usize = 512;
 
 /// The key of a call, and the limits of its host. All replicas use these limits, so they keep the same keys.
 #[derive(Clone, Debug)]
@@ -127,17 +131,36 @@ fn seal<S: Service>(
     Ok(out.into())
 }
 
-pub(super) fn encode_reply<S: Service>(reply: &S::Reply) -> Bytes {
-    let mut out = Vec::with_capacity(32);
-    out.push(REPLY);
-    let reason = match format::encode(reply, &mut out) {
-        Ok(()) if out.len() <= MAX_WRITE_BYTES => return out.into(),
-        Ok(()) => format!(
-            "it has more than {MAX_WRITE_BYTES} bytes. Return less, and use `read` for the rest"
-        ),
-        Err(reason) => reason,
-    };
-    [&[BAD_REPLY], reason.as_bytes()].concat().into()
+/// Encodes replies. Small ones share a block of memory, because an allocation would cost more than their encoding.
+#[derive(Default)]
+pub(super) struct Replies {
+    encoded: Vec<u8>,
+    block: BytesMut,
+}
+
+impl Replies {
+    pub(super) fn encode(&mut self, reply: &impl Serialize) -> Bytes {
+        self.encoded.clear();
+        self.encoded.push(REPLY);
+        let encoded = format::encode(reply, &mut self.encoded);
+        let length = self.encoded.len();
+        if encoded.is_ok() && length <= BLOCK_BYTES / 8 {
+            if self.block.capacity() < length {
+                self.block = BytesMut::with_capacity(BLOCK_BYTES);
+            }
+            self.block.extend_from_slice(&self.encoded);
+            return self.block.split().freeze();
+        }
+        let out = std::mem::take(&mut self.encoded);
+        let reason = match encoded {
+            Ok(()) if length <= MAX_WRITE_BYTES => return out.into(),
+            Ok(()) => format!(
+                "it has more than {MAX_WRITE_BYTES} bytes. Return less, and use `read` for the rest"
+            ),
+            Err(reason) => reason,
+        };
+        [&[BAD_REPLY], reason.as_bytes()].concat().into()
+    }
 }
 
 pub(super) fn encode_refusal(needs: u32) -> Bytes {

@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::io::{self, Write};
 
 use rmp::Marker;
 use serde::Serialize;
@@ -18,7 +19,7 @@ pub(super) fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), St
     write(value, out)
 }
 
-fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), String> {
+fn write(value: &impl Serialize, out: &mut impl Write) -> Result<(), String> {
     // Inside `flatten` and tagged enums, serde decodes types such as addresses only in their readable form.
     let serializer = rmp_serde::Serializer::new(out).with_struct_map();
     let written = value.serialize(&mut serializer.with_human_readable());
@@ -33,9 +34,29 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     T::deserialize(&mut deserializer).map_err(|error| shortened(&error.to_string()))
 }
 
+/// A writer that only compares, and so needs no memory. It contains the bytes that must follow, or `None` after a difference.
+struct Expected<'a>(Option<&'a [u8]>);
+
+impl Write for Expected<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 = self.0.and_then(|it| it.strip_prefix(bytes));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Decodes a value, unless a part of it would be lost.
 pub(super) fn decode_all<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let (value, mut again) = (decode(bytes)?, Vec::with_capacity(bytes.len()));
+    let (value, mut expected) = (decode(bytes)?, Expected(Some(bytes)));
+    write(&value, &mut expected)?;
+    if expected.0.is_some_and(<[u8]>::is_empty) {
+        return Ok(value);
+    }
+    let mut again = Vec::with_capacity(bytes.len());
     write(&value, &mut again)?;
     match first_lost(bytes, &again) {
         None => Ok(value),

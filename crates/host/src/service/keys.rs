@@ -63,7 +63,8 @@ impl Keys {
         self.push(Kept {
             name: key.name,
             until: now.saturating_add(key.keep_milliseconds),
-            result: Some(result),
+            // The result can be a part of a larger block of memory.
+            result: Some(Bytes::copy_from_slice(&result)),
         });
         while self.key_bytes > key.max_bytes / 2 {
             metrics::counter!("almadia_keys_dropped_early").increment(1);

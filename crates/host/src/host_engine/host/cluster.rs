@@ -237,6 +237,8 @@ impl Engine {
 
     /// Informs a replica if the group has removed it for good.
     pub(super) fn candidate(&mut self, id: GroupId, replica: ReplicaId, member: Member) {
+        // The replica may only lack a heartbeat.
+        self.end_sleep();
         // Only the first group records names. Another group could never remove a replica whose name stays unknown.
         let known = self.cluster.members.known.get(&replica).cloned();
         let member = known.or(Some(member).filter(|_| id == FIRST_GROUP));

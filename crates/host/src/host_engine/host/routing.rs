@@ -74,8 +74,23 @@ impl Engine {
             // The leader sends these entries again.
             return;
         }
-        let stepped = self.touch(id).map(|it| it.group.step(message));
-        self.check(id, stepped);
+        let Some(hosted) = self.groups.get_mut(&id) else {
+            return;
+        };
+        hosted.catch_up(self.ticks);
+        let (stepped, is_idle) = (hosted.group.step(message), hosted.group.is_idle());
+        let is_resting = hosted.is_resting && is_idle;
+        self.check(id, Some(stepped));
+        self.collect(id, is_resting);
+    }
+
+    /// Collects the output of a group in the next round. A resting group has nothing to batch, so this happens at once, while the
+    /// group is in the cache of the processor.
+    pub(super) fn collect(&mut self, id: GroupId, is_resting: bool) {
+        match is_resting {
+            true => self.work_of(id),
+            false => drop(self.touched.insert(id)),
+        }
     }
 
     /// Sends the writes for the groups that this replica leads again, because some of them were lost on the way.
@@ -115,8 +130,6 @@ impl Engine {
             Ok(work) => work,
             Err(error) => return self.fail(id, State::Failed(error.to_string())),
         };
-        let key = hosted.key();
-        hosted.note_read_failure();
         hosted.answer_reads(&reads);
         if let Some(last) = tasks.last() {
             let last = match last {
@@ -128,7 +141,7 @@ impl Engine {
             self.jobs.push(apply_job(&hosted.applier, false));
         }
         if let Some(number) = written {
-            self.storage.report(Written::Ready(key, number));
+            self.storage.report(Written::Ready(hosted.key(), number));
         }
         if wants_snapshot {
             self.compaction.want(hosted, Purpose::Host);
@@ -142,9 +155,12 @@ impl Engine {
         if hosted.is_resting && hosted.rest(&self.cluster.hosts).is_none() {
             self.timetable.wake(id, hosted);
         }
+        if !hosted.is_resting {
+            hosted.note_read_failure();
+        }
         for message in messages {
             match matches!(message.body, Body::InstallSnapshot(_)) {
-                true => self.send_snapshot(key, message),
+                true => self.send_snapshot(id, message),
                 false => self.links.send(message.to, Frame::Message(id, message)),
             }
         }
@@ -170,9 +186,9 @@ impl Engine {
         }
     }
 
-    fn send_snapshot(&mut self, key: ReplicaKey, message: Message) {
+    fn send_snapshot(&mut self, id: GroupId, message: Message) {
         let (Some(hosted), Body::InstallSnapshot(snapshot)) =
-            (self.groups.get_mut(&key.group), &message.body)
+            (self.groups.get_mut(&id), &message.body)
         else {
             return;
         };
@@ -184,7 +200,7 @@ impl Engine {
         }
         self.compaction
             .hold(hosted, message.to, snapshot.last_included.index);
-        self.links.send_snapshot(key, message);
+        self.links.send_snapshot(hosted.key(), message);
     }
 
     pub(super) fn snapshot_sent(&mut self, links::Outcome { key, to, result }: links::Outcome) {

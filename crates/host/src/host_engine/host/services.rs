@@ -50,8 +50,7 @@ fn evidence(mut copy: Box<dyn std::io::Read + Send>, is_decoded: bool) -> std::i
 
 /// Gives a leader the stamp for its next writes, and the commands that are its own duty.
 pub(super) fn stamp(hosted: &mut Hosted, settings: &Settings, now: Instant) {
-    let checks = hosted.checks.as_ref().filter(|_| hosted.is_checking);
-    let Some(checks) = checks.filter(|it| it.is_service()) else {
+    let Some(checks) = hosted.service() else {
         return;
     };
     let stamp = hosted

@@ -1,30 +1,35 @@
 //! Which groups get a tick.
 //!
-//! The Raft node of an idle group needs only one of [`SLOWNESS`] ticks. If the group also has no callers and no problems, it rests: the
-//! engine does not look at it between these ticks. An event for the group can wake it, and so can a change of any host.
+//! The Raft node of an idle group needs only some of the ticks. If the group also has no callers and no problems, it *rests*: the engine
+//! does not look at it between these ticks. An event for the group can wake it, and so can a change of any host.
+//!
+//! While all hosts are well, a resting group *sleeps*, and gets even fewer ticks. A service never sleeps, because of its timers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::NodeId;
 
 use super::Engine;
 use super::routing::apply_job;
 use crate::host_engine::hosted::Hosted;
-use crate::host_engine::settings::FIRST_GROUP;
-use crate::host_engine::wire::Frame;
+use crate::host_engine::settings::{ELECTION_TICKS, FIRST_GROUP};
+use crate::host_engine::wire::{Features, Frame};
 use crate::log::GroupId;
-use crate::parts::pace::SLOWNESS;
 use crate::status::State;
 
 /// A replica that must not lead repeats this to its leader after this number of ticks.
 const UNFIT_TICKS: u64 = 10;
+/// No group sleeps for this number of ticks after a change of a host.
+const ALERT_TICKS: u64 = 5 * ELECTION_TICKS;
 
 /// Both lists can contain groups that no longer run.
 #[derive(Default)]
 pub(super) struct Timetable {
     awake: BTreeSet<GroupId>,
-    /// The resting groups, by the remainder of their next tick. Some of them may have woken up.
-    resting: [Vec<GroupId>; SLOWNESS as usize],
+    /// The resting groups, by their next tick. Some of them may have woken up.
+    resting: BTreeMap<u64, Vec<GroupId>>,
+    /// The tick from which groups may sleep.
+    sleeps_from: u64,
     conditions: Conditions,
 }
 
@@ -34,6 +39,7 @@ struct Conditions {
     is_removed: bool,
     may_lead: bool,
     member_changes: u64,
+    shown_hosts: u64,
     running: Vec<NodeId>,
 }
 
@@ -47,10 +53,6 @@ impl Timetable {
             self.awake.insert(id);
         }
     }
-
-    fn slot(&mut self, tick: u64) -> &mut Vec<GroupId> {
-        &mut self.resting[(tick % SLOWNESS) as usize]
-    }
 }
 
 impl Engine {
@@ -59,13 +61,31 @@ impl Engine {
         self.timetable
             .awake
             .iter()
-            .filter_map(|id| self.groups.get(id))
+            .filter_map(|id| self.groups.get(id).map(Box::as_ref))
     }
 
     pub(super) fn wake_groups(&mut self) {
         for (&id, hosted) in &mut self.groups {
             self.timetable.wake(id, hosted);
         }
+    }
+
+    /// Keeps all groups from sleeping for some time, for example because a replica waits for a heartbeat.
+    pub(super) fn end_sleep(&mut self) {
+        if self.ticks
+            >= std::mem::replace(&mut self.timetable.sleeps_from, self.ticks + ALERT_TICKS)
+        {
+            self.wake_groups();
+        }
+    }
+
+    /// Returns whether all other members run. None of them may have the first release, which elects a new leader if a sleeping one pauses.
+    fn are_hosts_well(&self) -> bool {
+        let members = self.member_ids();
+        let is_there = |&id: &NodeId| {
+            id.get() == self.about.identity.replica.0 || !self.cluster.hosts.is_silent(id)
+        };
+        members.iter().all(is_there) && self.links.all_have(&members, Features::SUPERVISION)
     }
 
     pub(super) fn tick_groups(&mut self, ticks: u32) {
@@ -78,18 +98,30 @@ impl Engine {
             // A removed host gets no keepalives, but must still pass its groups to the others.
             self.cluster.hosts.forget_conditions();
         }
+        self.shown_hosts = self.hash_of_hosts();
         let conditions = Conditions {
             is_removed,
-            may_lead: knows_members && !self.storage.state.is_disk_full,
+            may_lead: knows_members
+                && !self.storage.state.is_disk_full
+                && !self.storage.is_hanging(),
             member_changes: self.cluster.changes,
+            shown_hosts: self.shown_hosts,
             running: self.cluster.hosts.running().collect(),
         };
+        if self.groups.len() > 1 && !self.are_hosts_well()
+            || conditions != self.timetable.conditions
+        {
+            self.end_sleep();
+        }
         if conditions != self.timetable.conditions {
             self.timetable.conditions = conditions;
             self.wake_groups();
         }
-        self.shown_hosts = self.hash_of_hosts();
-        let mut due = std::mem::take(self.timetable.slot(self.ticks));
+        let mut due = self
+            .timetable
+            .resting
+            .remove(&self.ticks)
+            .unwrap_or_default();
         due.extend(&self.timetable.awake);
         for id in due {
             self.tick_group(id, ticks, knows_members);
@@ -109,6 +141,8 @@ impl Engine {
             hosted.removed();
         }
         hosted.supervise(knows_members && !self.compaction.is_hanging(id, self.ticks));
+        let may_sleep = self.ticks >= self.timetable.sleeps_from && !hosted.is_checking;
+        hosted.group.set_sleeping(may_sleep && hosted.is_resting);
         let has_work = match hosted.group.tick(ticks, &self.cluster.hosts) {
             Ok(has_work) => has_work,
             Err(error) => return self.fail(id, State::Failed(error.to_string())),
@@ -128,16 +162,21 @@ impl Engine {
                 if !std::mem::replace(&mut hosted.is_resting, true) {
                     self.timetable.awake.remove(&id);
                 }
-                self.timetable.slot(self.ticks + rest).push(id);
+                self.timetable
+                    .resting
+                    .entry(self.ticks + rest)
+                    .or_default()
+                    .push(id);
             }
             None => self.timetable.wake(id, hosted),
         }
+        let is_resting = hosted.is_resting;
         if hosted.is_checking {
             self.tick_checks(id);
         }
         if has_work {
-            self.touched.insert(id);
             self.publish(id);
+            self.collect(id, is_resting);
         }
     }
 }

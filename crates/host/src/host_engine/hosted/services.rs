@@ -6,6 +6,7 @@ use tokio::sync::oneshot::Sender;
 use super::Hosted;
 use crate::error::{ReadError, WriteError};
 use crate::host_engine::callers::reply;
+use crate::host_engine::checks::Checks;
 use crate::problem::{Operation, Problem};
 use crate::status::Verification;
 
@@ -32,6 +33,11 @@ pub(in crate::host_engine) struct Verifying {
 }
 
 impl Hosted {
+    /// Returns the checks if the state machine is a service.
+    pub(in crate::host_engine) fn service(&self) -> Option<&Checks> {
+        self.is_service.then(|| self.checks.as_deref())?
+    }
+
     /// Stops applying entries until the host is started again, and ends all writes and reads.
     pub(in crate::host_engine) fn pause(&mut self, pause: Pause) {
         if matches!(pause, Pause::Diverged) {

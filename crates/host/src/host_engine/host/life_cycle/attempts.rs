@@ -374,6 +374,7 @@ impl Engine {
         );
         let mut hosted = Hosted::new(group, applier, status, self.ticks);
         let (node, last) = (hosted.group.node().id(), summary.last_applied.0);
+        hosted.is_service = summary.rules.is_some();
         hosted.checks = Checks::new(
             (node, key.start),
             summary.rules.take(),
@@ -384,7 +385,7 @@ impl Engine {
         hosted.is_checking = hosted.checks.is_some();
         self.timetable.add(key.group);
         hosted.set_disk_full(self.storage.state.is_disk_full);
-        self.groups.insert(key.group, hosted);
+        self.groups.insert(key.group, Box::new(hosted));
         self.touched.insert(key.group);
         self.life_cycle.used.insert(key.group);
         if let Some(findings) = summary.findings.take() {
