@@ -214,7 +214,7 @@ pub enum WriteError {
     TimedOut,
     /// [`Replicated::verify`](crate::Replicated::verify) was called for a group whose replicas are not compared.
     #[error(
-        "not applied: this host does not compare the replicas of this group. Set `on_divergence` on all hosts"
+        "not applied: this host does not compare the replicas of this group. Remove the setting `on_divergence` on all hosts"
     )]
     NotCompared,
 }

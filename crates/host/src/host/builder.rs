@@ -144,10 +144,10 @@ impl HostBuilder {
     }
 
     /// Sets what this host does if the results of its replicas differ from those of other hosts. Use the same value on all hosts. Default:
-    /// [`Divergence::Stop`] for a [`Service`](crate::Service), and [`Divergence::Ignore`] for other state machines.
+    /// [`Divergence::Stop`] for a [`Service`](crate::Service), and [`Divergence::Report`] for other state machines.
     ///
     /// The replies of a service are compared as decoded values. The results of other state machines must have equal bytes. Each group keeps
-    /// up to 32 MiB of results for up to 30 election timeouts, until all members have compared them.
+    /// up to 32 MiB of replies or hashes for up to 30 election timeouts, until all members have compared them.
     pub const fn on_divergence(mut self, divergence: Divergence) -> Self {
         self.settings.divergence = Some(divergence);
         self
