@@ -156,6 +156,13 @@ pub enum Problem {
     /// The clock of this host differs from those of the other members by more than
     /// [`max_clock_offset`](crate::HostBuilder::max_clock_offset). Only hosts with a [`Service`](crate::Service) compare their clocks.
     Clock,
+    /// The [timer](crate::Service::next_timer) of a service does not work.
+    Timer {
+        /// The id of the group.
+        group: u64,
+        /// What is wrong.
+        error: String,
+    },
 }
 
 /// An operation of a state machine.
@@ -202,7 +209,7 @@ impl Problem {
                 "Check the disk. If it is broken, replace the host"
             }
             Self::LogFull { .. } => {
-                "Check the other problems of these groups. If their snapshots only take long, raise `max_log_bytes`"
+                "Check the other problems of these groups. If their snapshots take long, or if you have to write a correction, raise `max_log_bytes`"
             }
             Self::Machine { .. } => "Repair the state machine or its disk. The host tries again",
             Self::MachineHanging { .. } => {
@@ -233,6 +240,7 @@ impl Problem {
             Self::MemberDiffers { .. } => {
                 "Check the status of that member. Make `apply` depend only on the state and the command"
             }
+            Self::Timer { .. } => "Correct `next_timer` or `apply` in a new version",
             Self::Clock => "Synchronize the clocks of all hosts",
             Self::Refused { .. } => "Correct the settings of one of the two hosts",
             Self::OtherCluster { .. } => {
@@ -268,6 +276,7 @@ impl fmt::Display for Problem {
                 };
                 write!(f, "group {group} cannot {operation}: {error}")
             }
+            Self::Timer { group, error } => write!(f, "group {group} has a fault: {error}"),
             Self::MachineHanging { group } => {
                 write!(
                     f,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 /// The advice for the author of a state machine, which is shown if two hosts differ.
 pub(super) const ADVICE: &str = "`apply` must depend only on the state and the command, and `snapshot` must contain the whole state. \
-    Common causes are the time, random numbers, the order of a `HashMap`, and a forgotten field";
+    Common causes are the time, random numbers, the order of a `HashMap`, NaN, and a forgotten or skipped field";
 
 /// The record that all hosts of a run share.
 #[derive(Clone, Default)]

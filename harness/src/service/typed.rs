@@ -4,8 +4,8 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::ops::Range;
 
-use almadia_host::host_engine::{Key, encode_call};
-use almadia_host::{Served, Service};
+use almadia_host::host_engine::{Key, decode_reply, encode_call};
+use almadia_host::{CallError, Served, Service};
 use bytes::Bytes;
 
 use super::observed::Subject;
@@ -19,6 +19,8 @@ pub(super) trait Program {
     fn open(&self) -> Box<dyn Subject>;
     /// Returns a random call for a state of this program, and its description.
     fn call(&self, state: &dyn Any, dice: &mut Dice, key: Option<&Key>) -> (Bytes, String);
+    /// Returns the reason why a caller would get no reply from this result.
+    fn lacks_reply(&self, result: &[u8]) -> Option<String>;
     /// Returns whether two states are equal. `None` if one of them belongs to another program.
     fn are_equal(&self, first: &dyn Any, second: &dyn Any) -> Option<bool>;
 }
@@ -44,6 +46,11 @@ where
         let bytes =
             encode_call::<S>(&command, key).unwrap_or_else(|error| panic!("{text} is {error}"));
         (bytes, text)
+    }
+
+    fn lacks_reply(&self, result: &[u8]) -> Option<String> {
+        let error = decode_reply::<S>(result).err()?;
+        matches!(error, CallError::Reply(_)).then(|| error.to_string())
     }
 
     fn are_equal(&self, first: &dyn Any, second: &dyn Any) -> Option<bool> {

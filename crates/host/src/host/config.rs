@@ -32,6 +32,7 @@ use crate::host_engine::Divergence;
 #[non_exhaustive]
 pub struct Config {
     /// The directory of the host. Only this field is required.
+    #[serde(deserialize_with = "directory")]
     pub directory: PathBuf,
     /// See [`HostBuilder::name`].
     pub name: Option<String>,
@@ -88,7 +89,19 @@ fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Err
         };
         humantime::parse_duration(text.trim()).map_err(wrong)
     };
-    Option::deserialize(from)?.map(parse).transpose()
+    let no_text = |_| D::Error::custom("a duration is a text with a unit, such as \"30s\"");
+    Option::deserialize(from)
+        .map_err(no_text)?
+        .map(parse)
+        .transpose()
+}
+
+/// An empty path often comes from a variable that is not set.
+fn directory<'a, D: Deserializer<'a>>(from: D) -> Result<PathBuf, D::Error> {
+    let path = Some(PathBuf::deserialize(from)?).filter(|it| !it.as_os_str().is_empty());
+    path.ok_or_else(|| {
+        D::Error::custom("the directory is empty. For the current directory, write \".\"")
+    })
 }
 
 /// Calls a method of the builder if the setting has a value.

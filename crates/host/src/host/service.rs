@@ -40,7 +40,7 @@ impl<S: Service> ServiceHandle<S> {
     }
 
     /// Like [`call`](Self::call), but applies only the first command with this key. Later calls with the key return the first reply, on
-    /// any host. So a client can repeat a call after any error.
+    /// any host, even if their command differs. So a client can repeat a call after any error.
     ///
     /// The key is a request id of the client, with 1 to 1,024 bytes. [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept.
     ///

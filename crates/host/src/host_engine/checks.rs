@@ -26,6 +26,8 @@ const BUSY_TICKS: u64 = 5;
 const IDLE_TICKS: u64 = ELECTION_TICKS;
 /// A standing is valid for this number of ticks.
 const FRESH_TICKS: u64 = 3 * IDLE_TICKS;
+/// A timer is reported if commands leave it due for this number of ticks.
+const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
 /// The limits of the items that wait for their comparison: bytes and ticks.
 const RESULT_LIMITS: (usize, u64) = (32 << 20, 30 * ELECTION_TICKS);
 const STATE_LIMITS: (usize, u64) = (0, 600 * ELECTION_TICKS);
@@ -134,6 +136,8 @@ pub(super) struct Checks {
     /// `None` for a state machine that is not a service.
     rules: Option<Rules>,
     pub(super) agenda: Agenda,
+    /// The time of a timer that is still due after a command, and the first and the last tick of such commands.
+    overdue: Option<(u64, u64, u64)>,
     pub(super) divergence: Divergence,
     max_offset: u64,
     max_note_bytes: usize,
@@ -163,6 +167,7 @@ impl Checks {
             start,
             rules,
             agenda: Agenda::default(),
+            overdue: None,
             divergence,
             max_offset: settings
                 .max_clock_offset
@@ -196,6 +201,30 @@ impl Checks {
     fn send(&mut self, to: NodeId, note: &Note) {
         let bytes = rmp_serde::to_vec(note).expect("it contains only numbers and bytes");
         self.outbox.push((to, bytes.into()));
+    }
+
+    pub(super) fn set_agenda(&mut self, agenda: Agenda, tick: u64) {
+        let due = agenda
+            .timer
+            .as_ref()
+            .map(|it| it.0)
+            .filter(|&it| it <= agenda.stamp.time);
+        let since = self
+            .overdue
+            .filter(|it| Some(it.0) == due)
+            .map_or(tick, |it| it.1);
+        (self.overdue, self.agenda) = (due.map(|time| (time, since, tick)), agenda);
+    }
+
+    /// Returns what is wrong with the next timer.
+    pub(super) fn timer_fault(&self) -> Option<String> {
+        match (&self.agenda.timer, self.overdue) {
+            (Some((_, Err(error))), _) => Some(format!("the command of its timer is {error}")),
+            (_, Some((_, first, last))) if last - first > OVERDUE_TICKS => {
+                Some("its timer stays due, although the command was applied. That command must remove or postpone the timer".to_owned())
+            }
+            _ => None,
+        }
     }
 
     /// Adds the evidence up to the index `last`. `None` if this replica lacks it.

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use almadia_host::{
     CallError, Command, Config, Context, Divergence, Host, HostBuilder, Machine, OpenError,
@@ -100,7 +100,8 @@ fn a_replica_with_another_reply_stops_and_the_order_of_a_set_does_not_count() {
 fn verify_finds_a_state_that_no_reply_shows_in_any_group() {
     let three = Three::new();
     let hosts = [0, 1, 2].map(|at| three.host(at).open(Counter::default()).unwrap());
-    assert_eq!(block_on(hosts[0].verify()), Err(WriteError::NotCompared));
+    hosts[0].write_blocking("a").unwrap();
+    assert!(block_on(hosts[0].verify()).unwrap().is_confirmed());
     let good = [0, 1].map(|at| {
         hosts[at]
             .group_blocking(2, Served::new(Numbers::<0>::default()))
@@ -254,7 +255,7 @@ impl StateMachine for Letters {
 fn a_state_machine_reports_its_divergence_and_pauses_at_an_unknown_command() {
     let three = Three::new();
     let open = |at, error, is_new| {
-        let host = three.host(at).on_divergence(Divergence::Report);
+        let host = three.host(at);
         host.open(Letters(Counter::default(), error, is_new))
             .unwrap()
     };
@@ -483,4 +484,48 @@ fn settings_come_from_toml_and_from_the_environment() {
         incomplete.serve(Old::default()),
         Err(OpenError::IncompleteTls)
     ));
+}
+
+/// Its timer stays due until a call clears it.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Alarm(bool);
+
+impl Service for Alarm {
+    type Command = bool;
+    type Reply = ();
+
+    fn apply(&mut self, clears: bool, _: &Context) {
+        self.0 &= !clears;
+    }
+
+    fn next_timer(&self) -> Option<(SystemTime, bool)> {
+        self.0.then_some((SystemTime::UNIX_EPOCH, false))
+    }
+}
+
+#[test]
+fn a_timer_that_stays_due_is_reported() {
+    let directory = TempDir::new().unwrap();
+    let host = Host::builder(directory.path()).election_timeout(Duration::from_millis(100));
+    let alarm = host
+        .on_divergence(Divergence::Ignore)
+        .serve(Alarm(true))
+        .unwrap();
+    wait_for(&alarm, |it| {
+        matches!(it.problems[..], [Problem::Timer { group: 1, .. }])
+    });
+    alarm.call_blocking(true).unwrap();
+    wait_for(&alarm, |it| it.problems.is_empty());
+    assert_eq!(block_on(alarm.verify()), Err(WriteError::NotCompared));
+}
+
+#[test]
+fn an_empty_directory_and_a_duration_without_a_unit_are_refused() {
+    for (settings, advice) in [
+        ("directory = ''", "is empty"),
+        ("directory = 'a'\nreplace_after = 30", "\"30s\""),
+    ] {
+        let error = toml::from_str::<Config>(settings).unwrap_err();
+        assert!(error.to_string().contains(advice), "{error}");
+    }
 }

@@ -113,6 +113,7 @@ impl<const DISK: bool> World<'_, DISK> {
                 self.history
                     .lock()
                     .check_write(group, number, &result, seen);
+                self.check_reply(number, &result);
                 self.totals.writes += 1;
             }
             Outcome::Write {

@@ -36,7 +36,10 @@ impl<const DISK: bool> World<'_, DISK> {
         while let Some(illness) = self.illness() {
             assert!(
                 self.now < limit,
-                "the cluster does not heal: {illness}\n{}",
+                "the cluster does not heal: {illness}{}\n{}",
+                self.machine_problem()
+                    .map(|it| format!(", and {it}"))
+                    .unwrap_or_default(),
                 self.describe()
             );
             self.pass(SECOND / 4);
@@ -85,6 +88,14 @@ impl<const DISK: bool> World<'_, DISK> {
                 self.history.lock().last_commands(group, u64::MAX)
             );
         }
+    }
+
+    /// Returns a fault of the state machine that a host reports. It is the likely cause of everything else.
+    fn machine_problem(&self) -> Option<Problem> {
+        let mut problems = (0..MACHINES)
+            .filter_map(|at| self.handle(at, FIRST))
+            .flat_map(|it| it.status().problems);
+        problems.find(|it| matches!(it, Problem::Machine { .. } | Problem::Timer { .. }))
     }
 
     /// Returns something that has not healed yet.

@@ -92,7 +92,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             let key = self.dice.chance(300).then(|| Key {
                 name: number.to_string().into(),
                 keep_milliseconds: KEY_TIME.as_millis() as u64,
-                max_bytes: 1 << 20,
+                max_bytes: u64::MAX,
             });
             let handle = self.handle(at, group)?.clone();
             let state =
@@ -108,6 +108,26 @@ impl<'a, const DISK: bool> World<'a, DISK> {
         };
         self.history.lock().texts.insert(number, text);
         Some(bytes)
+    }
+
+    /// Checks that a caller can decode its reply. During an upgrade, the other program may have encoded it for an earlier call with the key.
+    pub(super) fn check_reply(&self, number: u64, result: &[u8]) {
+        let Some((old, new)) = self.service.programs else {
+            return;
+        };
+        if let Some(error) = new
+            .lacks_reply(result)
+            .filter(|_| old.is_none_or(|it| it.lacks_reply(result).is_some()))
+        {
+            let command = self
+                .history
+                .lock()
+                .texts
+                .get(&number)
+                .cloned()
+                .unwrap_or_default();
+            panic!("{command} is {error}");
+        }
     }
 
     /// Causes an event that concerns only services, or the comparison of replicas.
@@ -278,7 +298,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             .handle(at, group)?
             .read_stale(|it| almadia_host::Machine::agenda(it).timer)
             .ok()?;
-        if timer.is_some_and(|it| it.0 + MAX_OFFSET < self.true_time()) {
+        if timer.is_some_and(|it| it.0 < self.true_time() - MAX_OFFSET) {
             return Some("a timer stays due. Its command must remove or postpone it".to_owned());
         }
         (status.version != Some(lowest))

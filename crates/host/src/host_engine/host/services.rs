@@ -169,7 +169,7 @@ impl Engine {
             write_version(&mut self.storage.batch, key.group, version);
             self.storage.report(Written::Nothing);
         }
-        checks.agenda = agenda;
+        checks.set_agenda(agenda, hosted.group.now());
         if let Some(copy) = copy {
             let is_decoded = checks.is_service();
             self.run(Queue::Background, move || {

@@ -7,7 +7,7 @@ use super::Hosted;
 use crate::error::{ReadError, WriteError};
 use crate::host_engine::callers::reply;
 use crate::host_engine::checks::Checks;
-use crate::problem::{Operation, Problem};
+use crate::problem::Problem;
 use crate::status::Verification;
 
 /// The reason why a replica applies nothing any more. It still stores entries, and votes.
@@ -133,14 +133,11 @@ impl Hosted {
                 .has_wrong_clock(self.group.now())
                 .then_some(Problem::Clock),
         );
-        if let Some((_, Err(error))) = &checks.agenda.timer {
-            let error = format!("the command of its timer is {error}");
-            problems.push(Problem::Machine {
-                group,
-                operation: Operation::Apply,
-                error,
-            });
-        }
+        problems.extend(
+            checks
+                .timer_fault()
+                .map(|error| Problem::Timer { group, error }),
+        );
         problems
     }
 }
