@@ -23,6 +23,7 @@ use crate::tls::ClientTls;
 mod backup;
 mod files;
 mod formats;
+mod output;
 mod screen;
 mod table;
 
@@ -208,10 +209,21 @@ impl Cli {
             }
             Command::Health => health(nodes).await,
             Command::Member(member) => change_members(nodes, member).await,
-            Command::Backup { file } => backup::back_up(nodes, &file).await,
-            Command::Export(transfer) => files::export(nodes, transfer).await,
+            Command::Backup { file } => until(stop, backup::back_up(nodes, &file)).await,
+            Command::Export(transfer) => until(stop, files::export(nodes, transfer)).await,
             Command::Import(transfer) => files::import(nodes, transfer).await,
         }
+    }
+}
+
+/// Runs work that has to remove its temporary file if the user interrupts it.
+async fn until(
+    stop: impl Future<Output = ()>,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    tokio::select! {
+        result = work => result,
+        () = stop => Err("interrupted".into()),
     }
 }
 
@@ -220,13 +232,39 @@ fn encode(text: &str) -> String {
 }
 
 fn decode(value: &Value) -> Result<Vec<u8>, Failure> {
-    let text = value.as_str().unwrap_or_default();
+    let text = value
+        .as_str()
+        .ok_or_else(|| unknown(&"a text is missing"))?;
     let decoded = BASE64.decode(text);
     decoded.map_err(|error| unknown(&error))
 }
 
+/// Returns a field that a result must have.
+fn field<'a>(result: &'a Value, name: &str) -> Result<&'a Value, Failure> {
+    result
+        .get(name)
+        .ok_or_else(|| unknown(&format!("`{name}` is missing")))
+}
+
+fn list<'a>(result: &'a Value, name: &str) -> Result<&'a [Value], Failure> {
+    let list = field(result, name)?.as_array();
+    list.map(Vec::as_slice)
+        .ok_or_else(|| unknown(&format!("`{name}` is no list")))
+}
+
+/// Returns the pairs in the result of a scan, and the key at which the next scan begins.
+fn page_of(result: &Value) -> Result<(&[Value], &Value), Failure> {
+    Ok((list(result, "pairs")?, field(result, "next")?))
+}
+
+fn is_done(result: &Value) -> Result<(), Failure> {
+    (result["done"] == true)
+        .then_some(())
+        .ok_or_else(|| unknown(&"the write is not confirmed"))
+}
+
 /// Returns the error message for an answer that has an unknown form.
-fn unknown(error: &dyn std::error::Error) -> Failure {
+fn unknown(error: &dyn std::fmt::Display) -> Failure {
     format!(
         "the node has sent an unknown answer; use the same version for the node and this program: {error}"
     )
@@ -244,7 +282,7 @@ fn print(lines: &[String]) -> Result<(), Failure> {
 async fn get(mut nodes: Nodes, key: String, consistency: String) -> Result<(), Failure> {
     let params = json!({ "key": encode(&key), "consistency": consistency, "encoding": "base64" });
     let answer = nodes.call("get", &params).await?;
-    if answer["value"].is_null() {
+    if field(&answer, "value")?.is_null() {
         return Err(format!("there is no key {key:?}").into());
     }
     let mut value = decode(&answer["value"])?;
@@ -257,7 +295,7 @@ fn print_pairs(answer: &Value) -> Result<(), Failure> {
         Ok(printable(&String::from_utf8_lossy(&decode(value)?)))
     };
     let mut lines = Vec::new();
-    let pairs = answer["pairs"].as_array().map_or(&[][..], Vec::as_slice);
+    let (pairs, next) = page_of(answer)?;
     for pair in pairs {
         lines.push(format!(
             "{}\t{}",
@@ -266,7 +304,7 @@ fn print_pairs(answer: &Value) -> Result<(), Failure> {
         ));
     }
     print(&lines)?;
-    if let Some(last) = pairs.last().filter(|_| !answer["next"].is_null()) {
+    if let Some(last) = pairs.last().filter(|_| !next.is_null()) {
         let (shown, last) = (show(&last["key"])?, decode(&last["key"])?);
         match String::from_utf8(last) {
             Ok(last) if !last.contains(char::is_control) => eprintln!(
@@ -283,7 +321,7 @@ fn print_pairs(answer: &Value) -> Result<(), Failure> {
 
 async fn health(mut nodes: Nodes) -> Result<(), Failure> {
     let health = nodes.call("cluster.health", &json!({})).await?;
-    let problems = health["problems"].as_array().into_iter().flatten();
+    let problems = list(&health, "problems")?.iter();
     let problems = problems.map(|it| it.as_str().unwrap_or_default().to_owned());
     let problems: Vec<String> = problems.collect();
     if !problems.is_empty() {
@@ -317,7 +355,7 @@ async fn change_members(nodes: Nodes, member: Member) -> Result<(), Failure> {
         }
     };
     eprintln!("this can take a long time, because the cluster may have to copy all data");
-    nodes.call(method, &params).await.map(drop)
+    field(&nodes.call(method, &params).await?, "regions").map(drop)
 }
 
 /// The connections to the given nodes. Each request first goes to one node. If this node does not answer, or answers with an
@@ -355,7 +393,7 @@ impl Nodes {
         params["encoding"] = "base64".into();
         params["client"] = format!("cli-{:032x}", rand::random::<u128>()).into();
         params["sequence"] = 1.into();
-        self.call(method, &params).await.map(drop)
+        is_done(&self.call(method, &params).await?)
     }
 
     pub(crate) async fn call(&mut self, method: &str, params: &Value) -> Result<Value, Failure> {

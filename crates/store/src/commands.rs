@@ -1,7 +1,7 @@
 //! The commands of the program `almadia-store`. The options of a node are in `options.rs`.
 
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use almadia_store_front::telemetry::Telemetry;
@@ -99,9 +99,11 @@ pub fn main() -> std::process::ExitCode {
 async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Serve(node) => {
+            // After an upgrade has replaced the file, the system no longer knows its path.
+            let program = std::env::current_exe()?;
             if serve(&node, stop_signal()).await? == Served::StartAgain {
                 // A new process has no open files of the old format.
-                return Err(start_again().into());
+                return Err(start_again(&program).into());
             }
         }
         Command::Cluster(options) => {
@@ -136,10 +138,14 @@ async fn run(command: Command) -> Result<(), Failure> {
 }
 
 /// Replaces this process by a new one with the same arguments. Returns only after an error.
-fn start_again() -> std::io::Error {
-    let arguments = std::env::args_os().skip(1);
-    let start = |program| std::process::Command::new(program).args(arguments).exec();
-    std::env::current_exe().map_or_else(|error| error, start)
+fn start_again(program: &Path) -> String {
+    let error = std::process::Command::new(program)
+        .args(std::env::args_os().skip(1))
+        .exec();
+    format!(
+        "the node has to start again, but cannot run {}: {error}; start it with the same options",
+        program.display()
+    )
 }
 
 fn fail(error: &dyn std::fmt::Display) -> std::process::ExitCode {

@@ -22,6 +22,9 @@ const KEPT: &str = "replaced-";
 /// The name of this folder while it does not contain all files yet.
 const INCOMPLETE: &str = "incomplete-replaced";
 
+/// A node whose directory contains this file only joins a cluster. If all nodes lose their data, they must not begin an empty database.
+pub(crate) const ONLY_JOINS: &str = "only-joins";
+
 /// The content of the file `identity.json`, which says to which node a directory belongs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
@@ -176,7 +179,14 @@ pub(crate) fn set_aside(data: &Path) -> io::Result<String> {
         fs::create_dir(&incomplete)?;
         sync_name(&incomplete)?;
     }
-    for name in ["log", "snapshots", "host", "state.redb", "identity.json"] {
+    for name in [
+        "log",
+        "snapshots",
+        "host",
+        "state.redb",
+        "state.sums",
+        "identity.json",
+    ] {
         match fs::rename(data.join(name), incomplete.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
@@ -187,6 +197,13 @@ pub(crate) fn set_aside(data: &Path) -> io::Result<String> {
     fs::rename(&incomplete, data.join(&kept))?;
     sync_name(&incomplete)?;
     Ok(kept)
+}
+
+/// Like [`set_aside`], for a node that has to receive the data of its cluster again.
+pub(crate) fn rejoin(data: &Path) -> io::Result<String> {
+    File::create(data.join(ONLY_JOINS))?;
+    sync_name(&data.join(ONLY_JOINS))?;
+    set_aside(data)
 }
 
 /// Writes an identity into a file. After a crash, the file contains either the old or the new identity.

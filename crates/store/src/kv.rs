@@ -4,12 +4,15 @@
 //! transaction. There is no transaction for each batch of commands, because these transactions would take longer than replicating
 //! the commands. After a crash, the map is in the state of the last checkpoint. Does not know the meaning of the keys and values.
 
+mod checked;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Range;
 use std::io;
 use std::iter::Peekable;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,10 +21,13 @@ use std::time::Duration;
 use almadia_store_front::disk::free_bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{
-    Database, DatabaseError, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, Table,
-    TableDefinition, TableError,
+    Database, DatabaseError, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _,
+    StorageError, Table, TableDefinition, TableError, WriteTransaction,
 };
 use smallvec::SmallVec;
+
+pub(crate) use self::checked::Damaged;
+use self::checked::{CheckedFile, Health};
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 /// The memory in which the database caches its pages, in bytes.
@@ -42,6 +48,9 @@ pub(crate) const CHECKED_BYTES: usize = 16 << 20;
 pub(crate) const CLOSED: &str =
     "the disk of this node has failed, and the node is opening its database again";
 
+/// The advice for a damaged file.
+pub(crate) const REPAIR: &str = "the node gets a new copy as soon as a majority of other nodes runs; if there are none, restore a backup";
+
 /// The new value of a key. `None` if the key was removed.
 type Change = Option<Vec<u8>>;
 /// A key in memory. Comparing short keys is faster without a separate allocation.
@@ -58,6 +67,7 @@ pub(crate) type Records<'txn> = Table<'txn, &'static [u8], &'static [u8]>;
 /// An ordered map, which consists of a database on the disk and of newer changes in memory.
 pub(crate) struct Kv {
     path: PathBuf,
+    health: Health,
     /// The database. Only one thread at a time writes to it. `None` after an error, until the database is open again.
     database: Mutex<Option<Database>>,
     layers: RwLock<Layers>,
@@ -116,13 +126,44 @@ fn failed(error: impl Into<redb::Error>) -> io::Error {
     io::Error::other(format!("the database of the state has failed: {error}"))
 }
 
-fn open(path: &Path) -> io::Result<(Database, Base)> {
+/// Opens the file. Without valid checksums, this reads and checks all of it.
+fn open_file(path: &Path, health: &Health) -> io::Result<Result<Database, DatabaseError>> {
+    let file = CheckedFile::open(health)?;
+    let needs_check = file.needs_check();
+    if needs_check && stored_bytes(path)? > 0 {
+        tracing::info!(path = %path.display(), "checking the whole database, and computing its checksums");
+    }
     let mut settings = Database::builder();
-    settings.set_cache_size(CACHE_BYTES);
-    let database = match settings.create(path) {
+    settings
+        .set_cache_size(CACHE_BYTES)
+        .set_check_integrity_on_open(needs_check);
+    let opened = catch_unwind(AssertUnwindSafe(|| {
+        settings.create_with_backend(file.clone())
+    }));
+    match opened.map_err(|_| health.report("the database cannot read it".to_owned()))? {
+        Err(DatabaseError::Storage(StorageError::Corrupted(reason))) => Err(health.report(reason)),
+        Err(DatabaseError::Storage(StorageError::Io(error)))
+            if error.kind() == io::ErrorKind::InvalidData && health.damage().is_none() =>
+        {
+            Err(health.report(error.to_string()))
+        }
+        Ok(database) if needs_check => {
+            file.trust()?;
+            if free_bytes(path)? > SPARE_BYTES {
+                // This stores which pages are free. Otherwise redb would read the whole file again after a crash.
+                begin_write(&database)?.commit().map_err(failed)?;
+            }
+            Ok(Ok(database))
+        }
+        opened => Ok(opened),
+    }
+}
+
+fn open(path: &Path, health: &Health) -> io::Result<(Database, Base)> {
+    let database = match open_file(path, health)? {
         Err(DatabaseError::UpgradeRequired(_)) => {
             crate::upgrade::convert_file(path)?;
-            settings.create(path)
+            open_file(path, health)?
         }
         database => database,
     }
@@ -130,7 +171,7 @@ fn open(path: &Path) -> io::Result<(Database, Base)> {
     // A table of the current format is read without a write, because the disk may be full.
     let base = match database.begin_read().map_err(failed)?.open_table(TABLE) {
         Err(TableError::TableDoesNotExist(_)) => {
-            let transaction = database.begin_write().map_err(failed)?;
+            let transaction = begin_write(&database)?;
             transaction.open_table(TABLE).map_err(failed)?;
             transaction.commit().map_err(failed)?;
             latest(&database)?
@@ -138,6 +179,13 @@ fn open(path: &Path) -> io::Result<(Database, Base)> {
         table => Arc::new(table.map_err(failed)?),
     };
     Ok((database, base))
+}
+
+fn begin_write(database: &Database) -> io::Result<WriteTransaction> {
+    let mut transaction = database.begin_write().map_err(failed)?;
+    // Without this, the whole database would be read after a crash. The checksums also need it: all pages then come before their header.
+    transaction.set_quick_repair(true);
+    Ok(transaction)
 }
 
 fn latest(database: &Database) -> io::Result<Base> {
@@ -148,7 +196,8 @@ fn latest(database: &Database) -> io::Result<Base> {
 impl Kv {
     /// Opens the map in this file, or creates the file.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        let (database, base) = open(path)?;
+        let health = Health::new(path);
+        let (database, base) = open(path, &health)?;
         let layers = Layers {
             recent: Layer::default(),
             undo: Vec::new(),
@@ -158,10 +207,16 @@ impl Kv {
         };
         Ok(Self {
             path: path.to_owned(),
+            health,
             database: Mutex::new(Some(database)),
             layers: RwLock::new(layers),
             stored: AtomicU64::new(stored_bytes(path)?),
         })
+    }
+
+    /// Returns the first damage that a read of the file has found. Such reads fail.
+    pub(crate) fn damage(&self) -> Option<Damaged> {
+        self.health.damage()
     }
 
     /// Locks the map for reading. The map cannot change while it is locked.
@@ -241,7 +296,7 @@ impl Kv {
         change: impl FnOnce(&mut Records<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
         if database.is_none() {
-            let (opened, base) = open(&self.path)?;
+            let (opened, base) = open(&self.path, &self.health)?;
             self.layers.write().base = Some(base);
             *database = Some(opened);
         }
@@ -272,9 +327,7 @@ impl Kv {
         let frozen = layers.frozen.clone();
         drop(layers);
         self.check_space(database, &frozen)?;
-        let mut transaction = database.begin_write().map_err(failed)?;
-        // Without this, the whole database would be read after a crash.
-        transaction.set_quick_repair(true);
+        let transaction = begin_write(database)?;
         let mut records = transaction.open_table(TABLE).map_err(failed)?;
         for (key, value) in frozen.iter().flat_map(|layer| &layer.changes) {
             match value {
@@ -396,7 +449,7 @@ impl Layers {
     }
 
     /// Records that a read of the database has failed. The database then possibly refuses all reads until it is opened again.
-    fn fail(&self, error: redb::StorageError) -> io::Error {
+    fn fail(&self, error: StorageError) -> io::Error {
         self.has_failed.store(true, Ordering::Relaxed);
         failed(error)
     }

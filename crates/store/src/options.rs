@@ -12,7 +12,7 @@ use almadia_store_front::tls::Files;
 use clap::Args;
 
 use crate::Failure;
-use crate::directory::NodeDirectory;
+use crate::directory::{NodeDirectory, ONLY_JOINS};
 
 /// By default, the log takes at most 1 / `LOG_PART` of the free disk space.
 const LOG_PART: u64 = 16;
@@ -127,7 +127,7 @@ impl Options {
         if let Some(listener) = listener {
             host = host.listener(listener);
         }
-        if self.join {
+        if self.join || directory.path(ONLY_JOINS).exists() {
             host = host.join();
         }
         if self.lease_reads {

@@ -2,6 +2,7 @@
 //!
 //! Owns the order in which the parts of a node start and stop.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +18,16 @@ use tokio::time::{sleep, timeout};
 
 use crate::database::Database;
 use crate::directory::{self, NodeDirectory};
+use crate::kv::{Damaged, REPAIR};
 use crate::metrics;
 use crate::options::Options;
 use crate::region::RegionId;
 use crate::state::{RegionMachine, State as Data};
 use crate::{Failure, upgrade};
 
-/// The time between two checks whether the directory is an old copy.
+/// The time between two checks whether the directory is an old copy, or damaged.
 const LOOK: Duration = Duration::from_millis(500);
+const OUTDATED: &str = "the directory was an old copy, which the other nodes reject";
 /// The names of the files and folders that contain the data of a node.
 pub(crate) const DATA: [&str; 2] = ["state.redb", "host"];
 /// The time limit for a stopping node to transfer leadership to other nodes and to write its data.
@@ -70,43 +73,73 @@ pub(crate) async fn serve(
             directory.store_identity(&options.cluster, options.id)?;
         }
     }
-    let is_outdated = run(options, &directory, listeners, stop).await;
-    let is_outdated = is_outdated.or_else(|error| match error.downcast_ref() {
-        Some(OpenError::Outdated(_)) => Ok(true),
-        _ => Err(error),
-    })?;
-    if !is_outdated {
-        return Ok(Served::Stopped);
-    }
-    let kept = directory::set_aside(&options.data)?;
-    tracing::warn!(
-        %kept, "the directory was an old copy, which the other nodes reject; this node receives all data again"
-    );
+    let reason = match run(options, &directory, listeners, stop).await {
+        Ok(None) => return Ok(Served::Stopped),
+        Ok(Some(reason)) => reason,
+        Err(error) if matches!(error.downcast_ref(), Some(OpenError::Outdated(_))) => {
+            OUTDATED.to_owned()
+        }
+        Err(error) if !is_damage(&error) => return Err(error),
+        Err(error) if options.peers().keys().any(|&id| id != options.id) => error.to_string(),
+        Err(error) => {
+            return Err(format!("{error}; to get a new copy, add other nodes of the cluster to `--peers`; if there are none, restore a backup").into());
+        }
+    };
+    let kept = directory::rejoin(&options.data)?;
+    tracing::warn!(%kept, "{reason}; this node receives all data again");
     Ok(Served::StartAgain)
 }
 
-/// Waits until another node reports that the directory of this node is an old copy.
-async fn outdated(database: &Database) {
-    while database.first.status().state != State::Outdated {
+fn is_damage(error: &Failure) -> bool {
+    let inner = error
+        .downcast_ref::<io::Error>()
+        .and_then(io::Error::get_ref);
+    inner.unwrap_or(&**error).is::<Damaged>()
+}
+
+/// Waits until the directory has to be replaced, and returns the reason.
+async fn unusable(database: &Database) -> String {
+    let mut is_reported = false;
+    loop {
+        let status = database.first.status();
+        if status.state == State::Outdated {
+            return OUTDATED.to_owned();
+        }
+        if let Some(damage) = database.state.kv.damage() {
+            if !std::mem::replace(&mut is_reported, true) {
+                tracing::error!("{damage}; {REPAIR}");
+            }
+            // Until the others can replace this node, its vote and its undamaged data are needed.
+            let voters = || status.replicas.iter().filter(|it| it.1.is_voter);
+            let others = voters().filter(|(id, it)| **id != status.replica && it.is_reachable);
+            if 2 * others.count() > voters().count() {
+                return damage.to_string();
+            }
+        }
         sleep(LOOK).await;
     }
 }
 
-/// Runs the node until `stop` completes, or until its directory proves to be an old copy. Returns true in the second case. The
-/// node then has to begin with an empty directory.
+/// Runs the node until `stop` completes, or until it has to begin with an empty directory. Returns the reason in the second case.
 async fn run(
     options: &Options,
     directory: &NodeDirectory,
     listeners: Listeners,
     stop: impl Future<Output = ()>,
-) -> Result<bool, Failure> {
+) -> Result<Option<String>, Failure> {
     let metrics = Arc::new(Metrics::new());
     metrics::receive(&metrics);
     let state = Data::open(&directory.path("state.redb"))?;
     let disk = Disk::open(options.id, &options.data, options.reserve_bytes)?;
     let first = RegionMachine::new(Arc::clone(&state), RegionId::FIRST);
     let host = options.host(directory, Some(listeners.peers.into_std()?))?;
-    let group = host.open(OnDisk(first))?;
+    let group = host.open(OnDisk(first));
+    let group = group.map_err(|error| {
+        state
+            .kv
+            .damage()
+            .map_or_else(|| Failure::from(error), Failure::from)
+    })?;
     let database = Database::new(options, state, Arc::clone(&disk), group, &metrics);
     let api = Api {
         database: Arc::clone(&database),
@@ -124,16 +157,16 @@ async fn run(
     tracing::info!(
         id = options.id, clients = %options.listen, peers = options.listen_peers()?, "serving"
     );
-    let is_outdated = tokio::select! {
-        () = stop => false,
-        () = outdated(&database) => true,
+    let reason = tokio::select! {
+        () = stop => None,
+        reason = unusable(&database) => Some(reason),
     };
     tracing::info!("stopping, and transferring the leadership to other nodes");
     drop(timeout(STOP, database.stop()).await);
     for task in running {
         task.abort();
     }
-    Ok(is_outdated)
+    Ok(reason)
 }
 
 /// The sockets on which a node listens.

@@ -152,7 +152,13 @@ async fn a_compare_and_swap_that_finds_a_long_value() {
 #[tokio::test]
 async fn oversized_requests() {
     let node = Node::start().await;
+    // The client reads only after it has sent everything.
+    assert_eq!(node.send("POST /rpc", &vec![b' '; 40 << 20]).await.0, 413);
     let body = vec![b' '; (8 << 20) + 1];
+    let expects = node
+        .send_with("POST /rpc", "host: a\r\nexpect: 100-continue", &body)
+        .await;
+    assert_eq!(expects.0, 413);
     let (status, answer) = node.send("POST /rpc", &body).await;
     assert_eq!(status, 413);
     let answer = serde_json::from_slice(&answer).unwrap();
@@ -547,44 +553,4 @@ async fn an_identity_that_is_garbage() {
         br#"{"version": "1"}"#,
     ];
     with_identities(garbage, "is this a node's directory?").await;
-}
-
-/// The first calls need little work, and the HTTP library reads the rest.
-#[tokio::test]
-async fn requests_of_all_kinds_on_one_connection() {
-    let node = Node::start().await;
-    let mut stream = TcpStream::connect(&node.processes.nodes[0].client)
-        .await
-        .unwrap();
-    let call =
-        |id: u64| format!(r#"{{"jsonrpc":"2.0","id":{id},"method":"get","params":{{"key":"a"}}}}"#);
-    let plain = |id: u64| {
-        let body = call(id);
-        let length = body.len();
-        format!("POST /rpc HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n{body}")
-    };
-    let chunked = {
-        let body = call(4);
-        let length = body.len();
-        format!(
-            "POST /rpc HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n{length:x}\r\n{body}\r\n0\r\n\r\n"
-        )
-    };
-    // One in two pieces, and then several at once.
-    let first = plain(1);
-    let (start, rest) = first.split_at(first.len() - 5);
-    stream.write_all(start.as_bytes()).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    let rest = [rest, &plain(2), &plain(3), &chunked, &plain(5)].concat();
-    stream.write_all(rest.as_bytes()).await.unwrap();
-    let mut answers = String::new();
-    while answers.matches("\"result\"").count() < 5 {
-        let mut bytes = [0; 4096];
-        let read = stream.read(&mut bytes).await.unwrap();
-        assert_ne!(read, 0, "{answers}");
-        answers += std::str::from_utf8(&bytes[..read]).unwrap();
-    }
-    let ids = answers.split("\"id\":").skip(1).map(|it| &it[..1]);
-    assert_eq!(ids.collect::<String>(), "12345");
-    assert_eq!(answers.matches("HTTP/1.1 200 OK\r\n").count(), 5);
 }

@@ -9,6 +9,8 @@ mod common {
 mod bad_input;
 mod check;
 mod cli;
+mod connections;
+mod damage;
 mod dashboard;
 mod full_disk;
 mod limits;

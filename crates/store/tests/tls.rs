@@ -44,7 +44,8 @@ impl Pem {
 
     fn sign(&self, issuer: &CertifiedIssuer<'_, KeyPair>, host: &str) {
         let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new(vec![host.to_owned()]).unwrap();
+        let params =
+            CertificateParams::new(vec![host.to_owned(), "db.example".to_owned()]).unwrap();
         let cert = params.signed_by(&key, issuer).unwrap();
         std::fs::write(&self.cert, cert.pem()).unwrap();
         std::fs::write(&self.key, key.serialize_pem()).unwrap();
@@ -159,7 +160,31 @@ async fn clients_without_a_certificate_are_refused_if_one_is_asked_for() {
     let address = cluster.nodes[0].client.clone();
     let own = pem.client_with_certificate();
     call_with(&address, Some(own)).await.unwrap();
-    assert!(call_with(&address, Some(pem.client())).await.is_err());
+    for _ in 0..20 {
+        let error = call_with(&address, Some(pem.client())).await.unwrap_err();
+        assert!(error.to_string().contains("`--tls-cert`"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_dashboard_works_under_the_names_in_the_certificate() {
+    let dir = TempDir::new().unwrap();
+    let pem = Pem::write(dir.path(), "nodes", "127.0.0.1");
+    let mut cluster = cluster(&dir, 1, &pem, &[]);
+    cluster.start_all().await.unwrap();
+    let address = &cluster.nodes[0].client;
+    for (name, status) in [
+        ("DB.example:7001", "HTTP/1.1 200"),
+        ("other.example:7001", "HTTP/1.1 403"),
+    ] {
+        let stream = TcpStream::connect(address).await.unwrap();
+        let (mut stream, mut answer) =
+            (pem.client().secure(address, stream).await.unwrap(), [0; 12]);
+        let request = format!("GET / HTTP/1.1\r\nhost: {name}\r\norigin: https://{name}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        stream.read_exact(&mut answer).await.unwrap();
+        assert_eq!(answer, status.as_bytes());
+    }
 }
 
 /// Two nodes cannot begin, because the first one has other files. The second one reports the reason.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CONNECTION, CONTENT_TYPE};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -50,7 +50,7 @@ pub struct Api<D> {
     /// The metrics of the node.
     pub metrics: Arc<Metrics>,
     /// The name or the address under which clients know this node. For a request from a web page, the host in the URL must be
-    /// this name, `localhost`, or any IP address. The node refuses all other requests from web pages.
+    /// this name, a name in the certificate, `localhost`, or any IP address. The node refuses all other requests from web pages.
     pub host: Arc<str>,
 }
 
@@ -157,10 +157,6 @@ fn first_byte(json: &[u8]) -> Option<u8> {
 }
 
 impl<D: Database> Api<D> {
-    pub(crate) fn own_host(&self) -> Arc<str> {
-        Arc::clone(&self.host)
-    }
-
     /// Answers one call or a batch of calls. Returns `None` if the client wants no answer.
     pub(crate) async fn answer(&self, body: &[u8]) -> Option<Vec<u8>> {
         match first_byte(body) {
@@ -184,7 +180,7 @@ impl<D: Database> Api<D> {
         let answer = refused(format!(
             "the request is too large; it can have at most {MAX_BODY_BYTES} bytes"
         ));
-        let headers = [(CONTENT_TYPE, "application/json")];
+        let headers = [(CONTENT_TYPE, "application/json"), (CONNECTION, "close")];
         respond(StatusCode::PAYLOAD_TOO_LARGE, &headers, encode(&answer))
     }
 

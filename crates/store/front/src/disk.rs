@@ -25,9 +25,12 @@ const LITTLE: u64 = 8;
 /// If the disk cannot be read.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let space = statvfs(path)?;
-    Ok(space
-        .blocks_available()
-        .saturating_mul(space.fragment_size()))
+    Ok(product(space.blocks_available(), space.fragment_size()))
+}
+
+/// The sizes of these numbers depend on the platform.
+fn product(blocks: impl Into<u64>, block_bytes: impl Into<u64>) -> u64 {
+    blocks.into().saturating_mul(block_bytes.into())
 }
 
 /// The free space on a disk.

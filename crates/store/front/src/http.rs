@@ -4,31 +4,33 @@
 //! answers come from `api`.
 
 use std::convert::Infallible;
+use std::io;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, join, split};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_io_timeout::TimeoutStream;
-use tokio_rustls::TlsAcceptor;
 
 use crate::Database;
 use crate::api::Api;
-use crate::tls::{Socket, Stream};
+use crate::tls::{Socket, TlsAcceptor};
 
-mod calls;
+#[cfg(test)]
+mod tests;
 
 /// The maximum size of a request's body, in bytes.
 pub(crate) const MAX_BODY_BYTES: usize = 8 << 20;
@@ -38,11 +40,19 @@ const IDLE: Duration = Duration::from_secs(300);
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// The time limit for receiving the body of a request.
 const BODY: Duration = Duration::from_secs(60);
+/// After its last answer, a connection stays open until the client has sent nothing for this time.
+const LINGER: Duration = Duration::from_secs(2);
+/// The maximum number of refused connections that stay open until their clients have read the answer.
+const MAX_REFUSALS: usize = 64;
 /// The number of open files that a node needs for other purposes than connections of clients. These are the files of the log,
 /// and the connections to other nodes.
 const OTHER_FILES: u64 = 256;
 /// The maximum number of connections, even if the system allows more open files.
 const MAX_CONNECTIONS: u64 = 60_000;
+
+const TOO_MANY: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 50\r\n\r\n\
+                          too many connections; close the unused connections";
 
 type Served = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
@@ -83,8 +93,9 @@ pub async fn serve<D: Database>(
     api: Arc<Api<D>>,
 ) -> Infallible {
     let free = Arc::new(Semaphore::new(max_connections()));
+    let refusals = Arc::new(Semaphore::new(MAX_REFUSALS));
     loop {
-        let stream = match listener.accept().await {
+        let mut stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections from clients; the node tries again");
@@ -92,73 +103,95 @@ pub async fn serve<D: Database>(
                 continue;
             }
         };
-        let Ok(permit) = Arc::clone(&free).try_acquire_owned() else {
-            tokio::spawn(refuse(stream));
+        let permit = Arc::clone(&free).try_acquire_owned();
+        let api = permit.is_ok().then(|| Arc::clone(&api));
+        let Ok(permit) = permit.or_else(|_| Arc::clone(&refusals).try_acquire_owned()) else {
+            // A plain client still finds the answer, unless it has sent its request already.
+            drop(
+                stream
+                    .into_std()
+                    .and_then(|mut it| io::Write::write(&mut it, TOO_MANY)),
+            );
             continue;
         };
-        let (tls, api) = (tls.clone(), Arc::clone(&api));
+        let tls = tls.clone();
         tokio::spawn(async move {
-            if let Err(error) = serve_one(stream, tls, &api).await {
+            if let Err(error) = serve_one(&mut stream, tls.as_ref(), api.as_deref()).await {
                 tracing::debug!(%error, "a connection from a client has failed");
             }
+            drop(timeout(BODY, linger(stream)).await);
             drop(permit);
         });
     }
 }
 
-/// Informs a client that there are too many other connections, and closes its connection.
-async fn refuse(mut stream: TcpStream) {
-    let answer =
-        b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 50\r\n\r\n\
-                   too many connections; close the unused connections";
-    drop(timeout(HANDSHAKE, stream.write_all(answer)).await);
+/// Reads what a client still sends. If the connection were closed with unread data, the client would lose the last answer.
+async fn linger(mut stream: TcpStream) -> io::Result<()> {
+    drop(stream.shutdown().await);
+    let mut buffer = vec![0; 16 << 10];
+    while timeout(LINGER, stream.read(&mut buffer)).await?? > 0 {}
+    Ok(())
 }
 
+/// Serves a connection. Without `api`, answers that there are too many connections.
 async fn serve_one<D: Database>(
-    stream: TcpStream,
-    tls: Option<TlsAcceptor>,
-    api: &Arc<Api<D>>,
+    stream: &mut TcpStream,
+    tls: Option<&TlsAcceptor>,
+    api: Option<&Api<D>>,
 ) -> Served {
     stream.set_nodelay(true)?;
     match tls {
-        None => serve_requests(stream, api).await,
-        Some(tls) => {
-            let stream: Stream = Box::new(timeout(HANDSHAKE, tls.accept(stream)).await??);
-            serve_requests(stream, api).await
+        None => serve_requests(stream, tls, api).await,
+        Some(it) => {
+            serve_requests(
+                timeout(HANDSHAKE, it.acceptor.accept(stream)).await??,
+                tls,
+                api,
+            )
+            .await
         }
     }
 }
 
-async fn serve_requests<D: Database>(mut stream: impl Socket, api: &Arc<Api<D>>) -> Served {
-    let Some(received) = calls::answer_calls(&mut stream, api).await? else {
-        return Ok(());
+async fn serve_requests<D: Database>(
+    mut stream: impl Socket,
+    tls: Option<&TlsAcceptor>,
+    api: Option<&Api<D>>,
+) -> Served {
+    let Some(api) = api else {
+        // Some clients reject an answer that arrives before their request.
+        drop(timeout(LINGER / 4, stream.read_u8()).await);
+        timeout(HANDSHAKE, stream.write_all(TOO_MANY)).await??;
+        return Ok(timeout(HANDSHAKE, stream.shutdown()).await??);
     };
     // A client that stops reading must not keep the answer in memory.
-    let mut stream = Box::pin(TimeoutStream::new(stream));
+    let mut stream = pin!(TimeoutStream::new(stream));
     stream.as_mut().set_write_timeout_pinned(Some(IDLE));
-    let (read, write) = split(stream);
-    let stream = join(received.chain(read), write);
-    let name = api.own_host();
-    let service = service_fn(move |request| {
-        let (api, name) = (Arc::clone(api), Arc::clone(&name));
-        async move { Ok::<_, Infallible>(answer(&api, &name, request).await) }
-    });
+    let service = service_fn(async |request| Ok::<_, Infallible>(answer(api, tls, request).await));
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE);
+    // Otherwise a client that disconnects would cancel its call in the middle.
+    http.half_close(true);
     Ok(http.serve_connection(TokioIo::new(stream), service).await?)
 }
 
 async fn answer<D: Database>(
-    api: &Arc<Api<D>>,
-    own_host: &str,
+    api: &Api<D>,
+    tls: Option<&TlsAcceptor>,
     request: Request<Incoming>,
 ) -> Response {
-    if !is_of_this_site(request.headers(), own_host) {
-        let text = "this request comes from a page of another web site; open the dashboard with the IP address of this node\n";
+    let is_own =
+        |name: &str| name.eq_ignore_ascii_case(&api.host) || tls.is_some_and(|it| it.is_for(name));
+    if !is_of_this_site(request.headers(), is_own) {
+        let text = "this request comes from a page of another web site; open the dashboard with the IP address of this node, or a name in its certificate\n";
         return respond(StatusCode::FORBIDDEN, &[], text);
     }
     let path = request.uri().path();
     match (path, request.method()) {
+        // Reading the body would ask a client with `Expect` to send it.
+        ("/rpc", &Method::POST) if request.body().size_hint().lower() > MAX_BODY_BYTES as u64 => {
+            api.refuse_too_large()
+        }
         ("/rpc", &Method::POST) => {
             let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect();
             match timeout(BODY, body).await {
@@ -174,10 +207,10 @@ async fn answer<D: Database>(
         }
         (_, &Method::GET | &Method::HEAD) => match api.page(path, request.uri().query()).await {
             Some(page) => page,
-            None if path == "/rpc" => method_not_allowed(),
+            None if path == "/rpc" => method_not_allowed(path),
             None => not_found(),
         },
-        (path, _) if api.has_page(path) => method_not_allowed(),
+        (path, _) if api.has_page(path) => method_not_allowed(path),
         _ => not_found(),
     }
 }
@@ -186,8 +219,13 @@ fn not_found() -> Response {
     respond(StatusCode::NOT_FOUND, &[], "")
 }
 
-fn method_not_allowed() -> Response {
-    respond(StatusCode::METHOD_NOT_ALLOWED, &[], "")
+fn method_not_allowed(path: &str) -> Response {
+    let allowed = if path == "/rpc" { "POST" } else { "GET, HEAD" };
+    respond(
+        StatusCode::METHOD_NOT_ALLOWED,
+        &[(header::ALLOW, allowed)],
+        "",
+    )
 }
 
 /// Returns false if the request comes from a web page of another site. Such a page can reach this node through the browser of an
@@ -195,8 +233,8 @@ fn method_not_allowed() -> Response {
 ///
 /// The origin of the page must be the same as the host in the request. This check alone is not enough, because another site can
 /// make its own domain name point to this machine (DNS rebinding). The origin and the host are then the same. So the host must
-/// also be an IP address, `localhost`, or the configured name of this node.
-fn is_of_this_site(headers: &HeaderMap, own_host: &str) -> bool {
+/// also be an IP address, `localhost`, or a name of this node.
+fn is_of_this_site(headers: &HeaderMap, is_own: impl Fn(&str) -> bool) -> bool {
     let Some(origin) = headers.get(header::ORIGIN) else {
         return true;
     };
@@ -206,9 +244,8 @@ fn is_of_this_site(headers: &HeaderMap, own_host: &str) -> bool {
         return false;
     };
     let name = host_of(host);
-    let is_known = name.parse::<IpAddr>().is_ok()
-        || name.eq_ignore_ascii_case("localhost")
-        || name.eq_ignore_ascii_case(own_host);
+    let is_known =
+        name.parse::<IpAddr>().is_ok() || name.eq_ignore_ascii_case("localhost") || is_own(name);
     origin.eq_ignore_ascii_case(host) && is_known
 }
 
@@ -219,50 +256,4 @@ pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').filter(|(_, port)| is_port(port));
     let host = host.map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
-}
-
-#[cfg(test)]
-mod tests {
-    use hyper::header::{HOST, HeaderMap, HeaderValue, ORIGIN};
-
-    use super::{host_of, is_of_this_site};
-
-    #[test]
-    fn pages_of_other_sites_are_refused() {
-        let is_allowed = |origin: Option<&'static str>, host: &'static str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(HOST, HeaderValue::from_static(host));
-            if let Some(origin) = origin {
-                headers.insert(ORIGIN, HeaderValue::from_static(origin));
-            }
-            is_of_this_site(&headers, "db1.example")
-        };
-        assert!(is_allowed(None, "a"));
-        assert!(is_allowed(Some("http://127.0.0.1:7001"), "127.0.0.1:7001"));
-        assert!(is_allowed(Some("http://[::1]:7001"), "[::1]:7001"));
-        assert!(is_allowed(Some("https://localhost"), "localhost"));
-        assert!(is_allowed(
-            Some("http://DB1.example:7001"),
-            "db1.example:7001"
-        ));
-        assert!(!is_allowed(Some("http://other.example"), "127.0.0.1:7001"));
-        assert!(!is_allowed(Some("null"), "127.0.0.1:7001"));
-        // The name of the other site leads to this machine.
-        assert!(!is_allowed(
-            Some("http://other.example:7001"),
-            "other.example:7001"
-        ));
-    }
-
-    #[test]
-    fn hosts_are_found_in_addresses() {
-        for (address, host) in [
-            ("127.0.0.1:7001", "127.0.0.1"),
-            ("[::1]:7001", "::1"),
-            ("[::1]", "::1"),
-            ("a.example", "a.example"),
-        ] {
-            assert_eq!(host_of(address), host);
-        }
-    }
 }

@@ -4,9 +4,41 @@
 
 use std::io::IsTerminal as _;
 
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer};
+
+/// The levels of the log, unless `RUST_LOG` sets others.
+const LEVELS: [(&str, &str); 3] = [
+    ("almadia_store", "info"),
+    ("almadia_host", "info"),
+    ("opentelemetry", "warn"),
+];
+
+/// Adds the default levels for the targets that the operator has not set.
+fn directives(wanted: &str) -> String {
+    let wanted: Vec<&str> = wanted
+        .split(',')
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+        .collect();
+    let is_set = |target: &str| {
+        let covers = |it: &&str| {
+            it.parse::<LevelFilter>().is_ok()
+                || target.starts_with(it.split('=').next().unwrap_or(it))
+        };
+        wanted.iter().any(covers)
+    };
+    let defaults = LEVELS
+        .iter()
+        .filter(|it| !is_set(it.0))
+        .map(|(target, level)| format!("{target}={level}"));
+    defaults
+        .chain(wanted.iter().map(ToString::to_string))
+        .collect::<Vec<_>>()
+        .join(",")
+}
 
 /// The format of the log.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -42,9 +74,7 @@ impl Telemetry {
     ///
     /// If the log or the traces cannot be started.
     pub fn start(&self) -> Result<Running, Box<dyn std::error::Error>> {
-        let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| {
-            "almadia_store=info,almadia_host=info,almadia_store_1=info,opentelemetry=warn".into()
-        });
+        let filter = EnvFilter::new(directives(&std::env::var("RUST_LOG").unwrap_or_default()));
         let log = tracing_subscriber::fmt::layer()
             .with_ansi(std::io::stderr().is_terminal())
             .with_writer(std::io::stderr);
@@ -106,6 +136,30 @@ impl Drop for Running {
             && let Err(error) = traces.shutdown()
         {
             tracing::warn!(%error, "cannot send some of the traces");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_level_for_one_target_keeps_the_other_messages() {
+        for (wanted, all) in [
+            (
+                "",
+                "almadia_store=info,almadia_host=info,opentelemetry=warn",
+            ),
+            (
+                "almadia_host=debug",
+                "almadia_store=info,opentelemetry=warn,almadia_host=debug",
+            ),
+            (
+                "almadia=error, hyper",
+                "opentelemetry=warn,almadia=error,hyper",
+            ),
+            ("off", "off"),
+        ] {
+            assert_eq!(super::directives(wanted), all);
         }
     }
 }

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-pub use tokio_rustls::TlsAcceptor;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, ClientConfig, DEFAULT_VERSIONS, RootCertStore, ServerConfig};
 
 use crate::http::host_of;
@@ -128,6 +128,23 @@ pub fn unfit(path: &Path, error: rustls::Error) -> TlsError {
     }
 }
 
+/// The TLS settings of a node, which encrypt the connections of its clients.
+#[derive(Clone)]
+pub struct TlsAcceptor {
+    pub(crate) acceptor: tokio_rustls::TlsAcceptor,
+    certificate: Arc<CertificateDer<'static>>,
+}
+
+impl TlsAcceptor {
+    /// Returns whether the certificate of the node is valid for this host.
+    pub(crate) fn is_for(&self, host: &str) -> bool {
+        let both = ParsedCertificate::try_from(&*self.certificate)
+            .ok()
+            .zip(ServerName::try_from(host).ok());
+        both.is_some_and(|(certificate, name)| verify_server_name(&certificate, &name).is_ok())
+    }
+}
+
 /// Returns an acceptor, which encrypts the connections that clients make to a node.
 ///
 /// # Errors
@@ -143,10 +160,15 @@ pub fn acceptor(files: &Files) -> Result<TlsAcceptor, TlsError> {
     } else {
         config.with_no_client_auth()
     };
-    let config = config.with_single_cert(read_certificates(&files.cert)?, read_key(&files.key)?);
+    let chain = read_certificates(&files.cert)?;
+    let certificate = Arc::new(chain[0].clone());
+    let config = config.with_single_cert(chain, read_key(&files.key)?);
     let mut config = config.map_err(|error| unfit(&files.cert, error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(TlsAcceptor::from(Arc::new(config)))
+    Ok(TlsAcceptor {
+        acceptor: Arc::new(config).into(),
+        certificate,
+    })
 }
 
 /// The TLS settings of a client, which encrypt its connections.

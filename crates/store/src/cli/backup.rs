@@ -4,14 +4,14 @@
 //! cluster with it.
 
 use std::fs::File;
-use std::io::{self, BufReader, Write as _};
+use std::io::{self, BufReader, Seek as _, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
 use almadia_host::snapshots::Checked;
 use serde_json::json;
 
-use super::files::replace;
+use super::output::replace;
 use super::{Nodes, decode};
 use crate::Failure;
 use crate::state::State;
@@ -23,20 +23,23 @@ const PART: Duration = Duration::from_secs(30);
 pub(super) async fn back_up(nodes: Nodes, file: &Path) -> Result<(), Failure> {
     let mut nodes = nodes.again(PART);
     let backup = nodes.call("cluster.backup", &json!({})).await?["backup"].clone();
-    let checked = replace(file, async |path| {
-        let written = write(&mut nodes, &backup, path).await;
+    let checked = replace(file, async |file| {
+        let written = write(&mut nodes, &backup, file).await;
         // The node forgets the backup later anyway.
         let end = json!({ "backup": backup });
         drop(nodes.call("cluster.end_backup", &end).await);
-        Ok((written?, check(path)?))
+        Ok((written?, check(file.try_clone()?)?))
     });
     let (bytes, regions) = checked.await?;
     eprintln!("{bytes} bytes from {regions} regions written and checked");
     Ok(())
 }
 
-async fn write(nodes: &mut Nodes, backup: &serde_json::Value, path: &Path) -> Result<u64, Failure> {
-    let mut file = File::create(path)?;
+async fn write(
+    nodes: &mut Nodes,
+    backup: &serde_json::Value,
+    file: &mut File,
+) -> Result<u64, Failure> {
     let mut hasher = crc32fast::Hasher::new();
     let mut bytes = 0;
     for part in 1.. {
@@ -54,14 +57,16 @@ async fn write(nodes: &mut Nodes, backup: &serde_json::Value, path: &Path) -> Re
         }
     }
     file.write_all(&hasher.finalize().to_le_bytes())?;
-    file.sync_all()?;
     Ok(bytes)
 }
 
 /// Opens a backup, and returns a reader for its content. At the end of the content, the reader compares the checksum, and returns
 /// an error if the file is damaged.
 pub(crate) fn open_backup(path: &Path) -> io::Result<Checked<BufReader<File>>> {
-    let file = File::open(path)?;
+    content_of(File::open(path)?)
+}
+
+fn content_of(file: File) -> io::Result<Checked<BufReader<File>>> {
     let bytes = file.metadata()?.len();
     let content = bytes.checked_sub(Checked::<File>::CHECKSUM_BYTES);
     let content = content.ok_or_else(|| io::Error::other("this file is too short for a backup"))?;
@@ -69,6 +74,7 @@ pub(crate) fn open_backup(path: &Path) -> io::Result<Checked<BufReader<File>>> {
 }
 
 /// Reads the whole backup to check it. Returns the number of regions in it.
-fn check(path: &Path) -> io::Result<usize> {
-    State::count_regions(&mut open_backup(path)?)
+fn check(mut file: File) -> io::Result<usize> {
+    file.rewind()?;
+    State::count_regions(&mut content_of(file)?)
 }

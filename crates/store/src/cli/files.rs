@@ -2,13 +2,12 @@
 //!
 //! Owns the copying between the cluster and a file, and the reports about its progress. The formats are in `cli/formats.rs`.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use almadia_host::log::sync_name;
 use base64::Engine as _;
 use clap::Args;
 use parking_lot::Mutex;
@@ -16,8 +15,9 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::formats::{Format, Reader, Row, Writer};
-use super::{BASE64, Nodes, PATIENCE, decode};
+use super::formats::{Format, Row, Writer, rows};
+use super::output::{about, is_stream, replace};
+use super::{BASE64, Nodes, PATIENCE, decode, is_done, page_of};
 use crate::Failure;
 
 /// The number of keys that an export reads with each request.
@@ -32,7 +32,7 @@ const REPORT: Duration = Duration::from_secs(2);
 pub(super) struct Transfer {
     /// The file. `-` stands for the standard input or output.
     file: PathBuf,
-    /// `jsonl` for JSON Lines, or `csv`. Default: the format that belongs to the file extension.
+    /// `jsonl` for JSON Lines, `csv` or `tsv`. Default: the format that belongs to the file extension.
     #[arg(long, value_enum)]
     format: Option<Format>,
 }
@@ -81,41 +81,15 @@ pub(super) async fn export(mut nodes: Nodes, transfer: Transfer) -> Result<(), F
     if transfer.is_standard() {
         return write_all(&mut nodes, format, &mut io::stdout().lock()).await;
     }
-    replace(&transfer.file, async |path| {
-        let mut file = BufWriter::new(File::create(path)?);
-        write_all(&mut nodes, format, &mut file).await?;
-        Ok(file.into_inner().map_err(io::Error::other)?.sync_all()?)
-    })
-    .await
-}
-
-/// Creates a file, or replaces an existing one. `write` writes a new file with a temporary name. This file gets its final name
-/// only if `write` has succeeded. So an error does not damage an existing file.
-pub(super) async fn replace<T>(
-    file: &Path,
-    write: impl AsyncFnOnce(&Path) -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    let mut incomplete = file.as_os_str().to_owned();
-    incomplete.push(".incomplete");
-    let named = async {
-        let output = write(incomplete.as_ref()).await?;
-        fs::rename(&incomplete, file)?;
-        sync_name(file)?;
-        Ok(output)
-    };
-    named.await.map_err(|error: Failure| {
-        // The other error is more useful.
-        drop(fs::remove_file(&incomplete));
-        match error.downcast() {
-            Ok(error) => about(file, &error),
-            Err(error) => error,
+    let mut write =
+        async |file: &mut File| write_all(&mut nodes, format, &mut BufWriter::new(file)).await;
+    match is_stream(&transfer.file) {
+        true => {
+            write(&mut File::create(&transfer.file).map_err(|error| about(&transfer.file, &error))?)
+                .await
         }
-    })
-}
-
-/// Returns the error message for a file that cannot be read or written.
-fn about(file: &Path, error: &io::Error) -> Failure {
-    format!("{}: {error}", file.display()).into()
+        false => replace(&transfer.file, write).await,
+    }
 }
 
 async fn write_all(nodes: &mut Nodes, format: Format, out: &mut dyn Write) -> Result<(), Failure> {
@@ -124,13 +98,13 @@ async fn write_all(nodes: &mut Nodes, format: Format, out: &mut dyn Write) -> Re
     let mut start = json!("");
     while !start.is_null() {
         let params = json!({ "start": start, "limit": PAGE, "encoding": "base64" });
-        let mut page = nodes.call("scan", &params).await?;
-        let pairs = page["pairs"].as_array().map_or(&[][..], Vec::as_slice);
+        let page = nodes.call("scan", &params).await?;
+        let (pairs, next) = page_of(&page)?;
         for pair in pairs {
             writer.write(&decode(&pair["key"])?, &decode(&pair["value"])?)?;
         }
         progress.add(pairs.len());
-        start = page["next"].take();
+        start = next.clone();
     }
     writer.end()?;
     eprintln!("{} keys written", progress.rows);
@@ -161,7 +135,7 @@ pub(super) async fn import(nodes: Nodes, transfer: Transfer) -> Result<(), Failu
         });
     }
     writers.spawn_blocking(move || {
-        for row in Reader::rows(format, input)? {
+        for row in rows(format, input)? {
             let row: Row = row?;
             // If a key occurs twice, the last value has to win. So one writer receives both rows.
             let writer = crc32fast::hash(&row.key) as usize % WRITERS;
@@ -183,7 +157,7 @@ async fn put(nodes: &mut Nodes, row: &Row) -> Result<(), Failure> {
         "value": BASE64.encode(&row.value),
         "encoding": "base64",
     });
-    let written = nodes.call("put", &params).await;
+    let written = nodes.call("put", &params).await.and_then(|it| is_done(&it));
     written.map_err(|error| format!("line {}: {error}", row.line))?;
     Ok(())
 }

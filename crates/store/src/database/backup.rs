@@ -167,7 +167,14 @@ impl Database {
             }
         };
         let read = tokio::task::spawn_blocking(read).await;
-        read.map_err(std::io::Error::other)?
+        let read = read
+            .map_err(|error| std::io::Error::other(error).into())
+            .and_then(|it| it);
+        if matches!(read, Err(ServiceError::State(_))) {
+            // Another attempt would continue in the middle of the part.
+            self.end_backup(id);
+        }
+        read
     }
 
     /// Drops a backup, because it is complete or no longer needed.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Database;
 use super::requests::{PATIENCE, no_leader};
 use crate::command::{Command, Outcome};
-use crate::kv::CLOSED;
+use crate::kv::{CLOSED, REPAIR};
 use crate::region::RegionId;
 
 /// The maximum time for which a request to add a node waits until this node has all data. After this time, the request fails with
@@ -192,8 +192,10 @@ impl Database {
         if is_hanging {
             problems.push("the disk of this node does not finish a write".to_owned());
         }
-        let is_closed = self.state.is_closed();
-        problems.extend(is_closed.then(|| CLOSED.to_owned()));
+        problems.extend(self.state.is_closed().then(|| CLOSED.to_owned()));
+        let damage = self.state.kv.damage();
+        problems.extend(damage.iter().map(|it| format!("{it}; {REPAIR}")));
+        let is_closed = self.state.is_closed() || damage.is_some();
         let full = self.disk.why_full();
         problems.extend(full.clone());
         let has_gap = self.has_gap();

@@ -242,7 +242,15 @@ impl Database {
                         Ok(Ok(Err(error))) if error.kind() == io::ErrorKind::ResourceBusy => {
                             error.to_string()
                         }
-                        Ok(Ok(Err(error))) => return Err(error.into()),
+                        Ok(Ok(Err(error))) => {
+                            // Another node can answer.
+                            let damage = self
+                                .state
+                                .kv
+                                .damage()
+                                .map(|it| ServiceError::Unavailable(it.to_string()));
+                            return Err(damage.unwrap_or_else(|| error.into()));
+                        }
                         Ok(Err(error)) => return Err(ServiceError::Unavailable(error.to_string())),
                         Err(_) if self.state.is_closed() => CLOSED.to_owned(),
                         Err(_) => no_leader(&route),

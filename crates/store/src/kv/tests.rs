@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{CACHE_BYTES, Filling, Kv, Layers, Records, SPARE_BYTES, stored_bytes};
+use super::{
+    CACHE_BYTES, CheckedFile, Filling, Health, Kv, Layers, Records, SPARE_BYTES, stored_bytes,
+};
 
 fn all(layers: &Layers, from: &str, to: &str) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
@@ -193,4 +195,102 @@ fn only_a_checkpoint_is_durable() {
     drop((kv, view));
     let kv = Kv::open(&path).unwrap();
     assert_eq!(all(&kv.read(), "", "z"), first);
+}
+
+/// Fills a map with records in several levels of pages, and returns them.
+fn filled(path: &std::path::Path) -> BTreeMap<String, String> {
+    let kv = Kv::open(path).unwrap();
+    for round in 0..3 {
+        let mut layers = kv.write();
+        (round..300).step_by(round + 1).for_each(|key| {
+            layers.set(
+                format!("{key:03}").as_bytes(),
+                Some(vec![b'a' + round as u8; 100]),
+            )
+        });
+        layers.commit();
+        drop(layers);
+        kv.checkpoint().unwrap();
+    }
+    all(&kv.read(), "", "9")
+}
+
+/// Changes one byte in each used page in turn. Without the checksums, the file is like one of an earlier release.
+#[test]
+fn damage_is_never_returned() {
+    let directory = tempfile::tempdir().unwrap();
+    let [path, sums] = ["kv", "kv.sums"].map(|it| directory.path().join(it));
+    let content = filled(&path);
+    let [data, checksums] = [&path, &sums].map(|it| std::fs::read(it).unwrap());
+    let used = data
+        .chunks(4096)
+        .enumerate()
+        .filter(|it| it.1.iter().any(|&byte| byte != 0));
+    let mut found = [0, 0];
+    for (at, has_sums) in used.flat_map(|(page, _)| {
+        [
+            (page * 4096 + page * 37 % 300, false),
+            (page * 4096 + page * 37 % 300, true),
+        ]
+    }) {
+        let mut damaged = data.clone();
+        damaged[at] ^= 4;
+        std::fs::write(&path, damaged).unwrap();
+        std::fs::write(&sums, if has_sums { &checksums[..] } else { &[] }).unwrap();
+        let read = Kv::open(&path).and_then(|kv| {
+            for (key, value) in &content {
+                assert_eq!(
+                    kv.read().get(key.as_bytes())?,
+                    Some(value.clone().into_bytes()),
+                    "byte {at}"
+                );
+            }
+            Ok(())
+        });
+        if let Err(error) = read {
+            assert!(
+                error.to_string().contains("kv is damaged"),
+                "byte {at}: {error}"
+            );
+            found[usize::from(has_sums)] += 1;
+        }
+    }
+    assert!(found.iter().all(|&count| count > 8), "{found:?}");
+}
+
+/// Another program, such as an earlier release, changes the database but not the checksums.
+#[test]
+fn outdated_checksums_are_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let [path, sums] = ["kv", "kv.sums"].map(|it| directory.path().join(it));
+    drop(Kv::open(&path).unwrap());
+    let old = std::fs::read(&sums).unwrap();
+    let content = filled(&path);
+    std::fs::write(&sums, old).unwrap();
+    let needs_check = || {
+        CheckedFile::open(&Health::new(&path))
+            .unwrap()
+            .needs_check()
+    };
+    assert!(needs_check());
+    let kv = Kv::open(&path).unwrap();
+    assert_eq!(all(&kv.read(), "", "9"), content);
+    // This is what a crash leaves.
+    assert!(!needs_check());
+    kv.checkpoint().unwrap();
+    assert!(!needs_check());
+    drop(kv);
+    assert!(!needs_check());
+    // The check has also computed the checksums of the pages that were not written since.
+    let mut data = std::fs::read(&path).unwrap();
+    data.iter_mut()
+        .skip(4096)
+        .filter(|it| **it == b'c')
+        .for_each(|it| *it = b'd');
+    std::fs::write(&path, data).unwrap();
+    assert!(
+        Kv::open(&path)
+            .and_then(|it| it.read().get(b"299"))
+            .is_err()
+    );
 }

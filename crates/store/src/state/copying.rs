@@ -14,7 +14,7 @@ use super::{
     decode, key_of, region_of,
 };
 use crate::kv::{Filling, Layers, Records};
-use crate::region::{Region, RegionId};
+use crate::region::{Region, RegionId, gaps};
 
 /// A copy is created in pieces of about this size, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
@@ -203,12 +203,19 @@ fn overlaps(regions: &BTreeMap<RegionId, Region>, id: RegionId, region: &Region)
 }
 
 impl State {
-    /// Reads a copy to its end, and returns the number of regions in it. Stores nothing.
+    /// Reads a backup to its end, and returns the number of its regions. Stores nothing. Fails if some keys belong to no region.
     pub(crate) fn count_regions(from: &mut dyn Read) -> io::Result<usize> {
-        let mut count = 0;
-        while let Some((key, _)) = read_pair(from)? {
-            count += usize::from(key.first() == Some(&REGION));
+        let mut regions = BTreeMap::new();
+        while let Some((key, value)) = read_pair(from)? {
+            if key.first() == Some(&REGION) {
+                regions.insert(region_of(&key), decode(&value)?);
+            }
         }
-        Ok(count)
+        match !regions.is_empty() && gaps(&regions).is_empty() {
+            true => Ok(regions.len()),
+            false => Err(io::Error::other(
+                "the backup lacks regions; start a new backup",
+            )),
+        }
     }
 }
