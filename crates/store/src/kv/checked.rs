@@ -239,13 +239,12 @@ impl StorageBackend for CheckedFile {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let health = &self.0.health;
-        self.0
-            .data
-            .read_exact_at(out, offset)
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => health.report("the file is too short".to_owned()),
-                _ => error,
-            })?;
+        self.0.data.read_exact_at(out, offset).map_err(|error| {
+            match error.kind() == io::ErrorKind::UnexpectedEof {
+                true => health.report("the file is too short".to_owned()),
+                false => error,
+            }
+        })?;
         let (found, mut sums) = (pages(offset, out), self.0.sums.lock());
         for (page, sum) in found.into_iter().filter(|it| it.1 != 0) {
             match sums.pages.get(page) {

@@ -311,7 +311,11 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             return;
         };
         // A replica that has just restored a snapshot can miss a comparison.
-        let is_confirmed = (0..3).any(|_| self.verify_now(at, group).is_confirmed());
+        let is_confirmed = (0..3).any(|_| self.verify_now(at, group).is_confirmed()) || {
+            // The group also heals while two followers have yet to replace a dead connection.
+            self.pass(5 * SECOND);
+            self.verify_now(at, group).is_confirmed()
+        };
         assert!(
             is_confirmed,
             "`verify` does not compare all members\n{}",

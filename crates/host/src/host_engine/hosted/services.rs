@@ -35,7 +35,11 @@ pub(in crate::host_engine) struct Verifying {
 impl Hosted {
     /// Returns the checks if the state machine is a service.
     pub(in crate::host_engine) fn service(&self) -> Option<&Checks> {
-        self.is_service.then(|| self.checks.as_deref())?
+        if self.is_service {
+            self.checks.as_deref()
+        } else {
+            None
+        }
     }
 
     /// Stops applying entries until the host is started again, and ends all writes and reads.
