@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 use thiserror::Error;
 
-/// The last byte is the version of the format.
-const MAGIC: [u8; 8] = *b"almsums\x01";
+const VERSION: u8 = 1;
+const MAGIC: [u8; 8] = [b'a', b'l', b'm', b's', b'u', b'm', b's', VERSION];
 const PAGE_BYTES: usize = 4096;
 /// The number of checksums that are written together.
 const BLOCK: usize = PAGE_BYTES / 4;
