@@ -117,7 +117,7 @@ fn verify_finds_a_state_that_no_reply_shows_in_any_group() {
         (vec!["b".into()], vec!["c".into()])
     );
     wait_for(&bad, is_paused);
-    assert_eq!(hosts[2].write_blocking("x"), Ok(1));
+    assert_eq!(hosts[2].write_blocking("x"), Ok(2));
 }
 
 #[derive(Serialize, Deserialize)]
