@@ -146,8 +146,8 @@ pub(super) struct Reply<E: Edition> {
     more: E::Fields,
 }
 
-/// A key can be forgotten after this time. Clocks jump by less.
-pub(super) const KEY_TIME: Duration = Duration::from_secs(24 * 3600);
+/// A key can be forgotten after this time. The time of a group jumps by less, even after a clock that is a day late has held it back.
+pub(super) const KEY_TIME: Duration = Duration::from_secs(48 * 3600);
 
 impl<E: Edition> Service for Ledger<E> {
     type Command = Command<E>;

@@ -21,7 +21,7 @@ pub(super) const IN_PARTS: &[Fault] = &[
     ("members-unknown", "hosts that have joined are not recorded", "parts/state.rs", "«Arc::make_mut(&mut self.members).changed(change);»", Skip),
     ("deletion-forgotten", "a snapshot lacks the deleted groups", "parts/state.rs", "«self.extras = extras;»", Skip),
     ("write-lost", "a write that was lost is not sent again", "parts/writes.rs", "«now - self.since >= self.patience» {", Never),
-    ("other-origin", "the result of another host's write counts for a write of this one", "parts/writes.rs", "if «id.origin == self.origin» =>", Always),
+    ("other-origin", "the result of another host's write counts for a write of this one", "host_engine/shared.rs", "if «write.id.origin == origin» {", Always),
     ("oldest-write", "a write says that all before it are finished", "parts/writes.rs", "encode(id, «self.oldest»);", Use("number")),
     ("requests-wait", "the creation of a group waits behind writes that have no room", "parts/group/requests.rs", "if «*room == 0» { self.writes", Never),
     ("early-read", "a read does not wait until the state machine is up to date", "parts/reads.rs", "self.waiting.entry(«index»)", Use("LogIndex(0)")),
