@@ -102,8 +102,8 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
         "cluster.backup" => Ok(json!({ "backup": database.begin_backup().await? })),
         "cluster.backup_part" => {
             let BackupPart { backup, part } = params(text)?;
-            let data = database.backup_part(backup, part).await?;
-            Ok(json!({ "data": BASE64.encode(data) }))
+            let (data, checksum) = database.backup_part(backup, part).await?;
+            Ok(json!({ "data": BASE64.encode(data), "checksum": checksum }))
         }
         _ => {
             let BackupPart { backup, .. } = params(text)?;

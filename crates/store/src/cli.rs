@@ -4,7 +4,7 @@
 //! one is asked.
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -209,8 +209,10 @@ impl Cli {
             }
             Command::Health => health(nodes).await,
             Command::Member(member) => change_members(nodes, member).await,
-            Command::Backup { file } => until(stop, backup::back_up(nodes, &file)).await,
-            Command::Export(transfer) => until(stop, files::export(nodes, transfer)).await,
+            Command::Backup { file } => until(stop, &file, backup::back_up(nodes, &file)).await,
+            Command::Export(transfer) => {
+                until(stop, &transfer.file.clone(), files::export(nodes, transfer)).await
+            }
             Command::Import(transfer) => files::import(nodes, transfer).await,
         }
     }
@@ -219,8 +221,13 @@ impl Cli {
 /// Runs work that has to remove its temporary file if the user interrupts it.
 async fn until(
     stop: impl Future<Output = ()>,
+    file: &Path,
     work: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
+    if output::is_stream(file) {
+        // A pipe can block the work, so signals have to end the process.
+        return work.await;
+    }
     tokio::select! {
         result = work => result,
         () = stop => Err("interrupted".into()),
@@ -327,6 +334,9 @@ async fn health(mut nodes: Nodes) -> Result<(), Failure> {
     if !problems.is_empty() {
         return Err(problems.join("; ").into());
     }
+    if health["ready"] != true {
+        return Err("the node is not ready".into());
+    }
     let free = health["disk_free_bytes"].as_u64().unwrap_or_default();
     print(&[format!("ok, {} MiB of disk space are free", free >> 20)])
 }
@@ -335,8 +345,8 @@ async fn change_members(nodes: Nodes, member: Member) -> Result<(), Failure> {
     let mut nodes = nodes.again(LONG);
     let (method, params) = match member {
         Member::List => {
-            let mut members = nodes.call("cluster.members", &json!({})).await?;
-            let members = serde_json::from_value(members["members"].take());
+            let members = nodes.call("cluster.members", &json!({})).await?;
+            let members = serde_json::from_value(field(&members, "members")?.clone());
             return print(&table::members(&members.map_err(|error| unknown(&error))?));
         }
         Member::Add { id, peer } => ("cluster.add_node", json!({ "node": id, "peer": peer })),
@@ -355,7 +365,10 @@ async fn change_members(nodes: Nodes, member: Member) -> Result<(), Failure> {
         }
     };
     eprintln!("this can take a long time, because the cluster may have to copy all data");
-    field(&nodes.call(method, &params).await?, "regions").map(drop)
+    let regions = nodes.call(method, &params).await?["regions"].as_u64();
+    regions
+        .map(drop)
+        .ok_or_else(|| unknown(&"the change is not confirmed"))
 }
 
 /// The connections to the given nodes. Each request first goes to one node. If this node does not answer, or answers with an

@@ -49,7 +49,7 @@ pub(crate) const CLOSED: &str =
     "the disk of this node has failed, and the node is opening its database again";
 
 /// The advice for a damaged file.
-pub(crate) const REPAIR: &str = "the node gets a new copy as soon as a majority of other nodes runs; if there are none, restore a backup";
+pub(crate) const REPAIR: &str = "the node gets a new copy as soon as a majority of other nodes runs; without one, use `recover` on an undamaged node, or restore a backup";
 
 /// The new value of a key. `None` if the key was removed.
 type Change = Option<Vec<u8>>;
@@ -137,10 +137,7 @@ fn open_file(path: &Path, health: &Health) -> io::Result<Result<Database, Databa
     settings
         .set_cache_size(CACHE_BYTES)
         .set_check_integrity_on_open(needs_check);
-    let opened = catch_unwind(AssertUnwindSafe(|| {
-        settings.create_with_backend(file.clone())
-    }));
-    match opened.map_err(|_| health.report("the database cannot read it".to_owned()))? {
+    match settings.create_with_backend(file.clone()) {
         Err(DatabaseError::Storage(StorageError::Corrupted(reason))) => Err(health.report(reason)),
         Err(DatabaseError::Storage(StorageError::Io(error)))
             if error.kind() == io::ErrorKind::InvalidData && health.damage().is_none() =>
@@ -148,18 +145,23 @@ fn open_file(path: &Path, health: &Health) -> io::Result<Result<Database, Databa
             Err(health.report(error.to_string()))
         }
         Ok(database) if needs_check => {
-            file.trust()?;
             if free_bytes(path)? > SPARE_BYTES {
                 // This stores which pages are free. Otherwise redb would read the whole file again after a crash.
                 begin_write(&database)?.commit().map_err(failed)?;
             }
-            Ok(Ok(database))
+            file.trust().map(|()| Ok(database))
         }
         opened => Ok(opened),
     }
 }
 
 fn open(path: &Path, health: &Health) -> io::Result<(Database, Base)> {
+    // redb panics at some damage of its header.
+    let opened = catch_unwind(AssertUnwindSafe(|| open_table(path, health)));
+    opened.unwrap_or_else(|_| Err(health.report("the database cannot read it".to_owned())))
+}
+
+fn open_table(path: &Path, health: &Health) -> io::Result<(Database, Base)> {
     let database = match open_file(path, health)? {
         Err(DatabaseError::UpgradeRequired(_)) => {
             crate::upgrade::convert_file(path)?;

@@ -5,9 +5,9 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use almadia_host::{OnDisk, OpenError, State};
+use almadia_host::{OnDisk, OpenError, State, Status};
 use almadia_store_front::api::Api;
 use almadia_store_front::disk::Disk;
 use almadia_store_front::http;
@@ -29,9 +29,13 @@ use crate::{Failure, upgrade};
 const LOOK: Duration = Duration::from_millis(500);
 const OUTDATED: &str = "the directory was an old copy, which the other nodes reject";
 /// The names of the files and folders that contain the data of a node.
-pub(crate) const DATA: [&str; 2] = ["state.redb", "host"];
+pub(crate) const DATA: [&str; 3] = ["state.redb", "state.sums", "host"];
 /// The time limit for a stopping node to transfer leadership to other nodes and to write its data.
 const STOP: Duration = Duration::from_secs(5);
+/// The same limit for a node that gives up its data.
+const LEAVE: Duration = Duration::from_secs(1);
+/// The time in which a node begins to leave, stops, and becomes unreachable for the others.
+const TURN_SECONDS: u64 = 6;
 
 /// The reason why a node has stopped serving.
 #[derive(PartialEq)]
@@ -97,6 +101,21 @@ fn is_damage(error: &Failure) -> bool {
     inner.unwrap_or(&**error).is::<Damaged>()
 }
 
+/// Returns whether a damaged node may give up its data. Until the others can replace it, its vote and its undamaged data are needed.
+///
+/// Several nodes can be damaged, so they take turns by their clocks. Each of them then sees whether the previous one has left.
+fn may_leave(status: &Status, seconds: u64) -> bool {
+    let voters: Vec<_> = status.replicas.iter().filter(|it| it.1.is_voter).collect();
+    let others = voters
+        .iter()
+        .filter(|(id, it)| **id != status.replica && it.is_reachable);
+    let turn = voters.iter().position(|it| *it.0 == status.replica);
+    let is_turn = turn.is_none_or(|at| {
+        seconds % (TURN_SECONDS * voters.len() as u64) == TURN_SECONDS * at as u64
+    });
+    2 * others.count() > voters.len() && status.pending_changes.is_empty() && is_turn
+}
+
 /// Waits until the directory has to be replaced, and returns the reason.
 async fn unusable(database: &Database) -> String {
     let mut is_reported = false;
@@ -109,10 +128,7 @@ async fn unusable(database: &Database) -> String {
             if !std::mem::replace(&mut is_reported, true) {
                 tracing::error!("{damage}; {REPAIR}");
             }
-            // Until the others can replace this node, its vote and its undamaged data are needed.
-            let voters = || status.replicas.iter().filter(|it| it.1.is_voter);
-            let others = voters().filter(|(id, it)| **id != status.replica && it.is_reachable);
-            if 2 * others.count() > voters().count() {
+            if may_leave(&status, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()) {
                 return damage.to_string();
             }
         }
@@ -162,7 +178,7 @@ async fn run(
         reason = unusable(&database) => Some(reason),
     };
     tracing::info!("stopping, and transferring the leadership to other nodes");
-    drop(timeout(STOP, database.stop()).await);
+    drop(timeout(if reason.is_some() { LEAVE } else { STOP }, database.stop()).await);
     for task in running {
         task.abort();
     }
@@ -208,5 +224,46 @@ async fn listen(address: &str, is_open: bool) -> Result<TcpListener, Failure> {
         )
         .into()),
         _ => Ok(TcpListener::bind(&*found).await.map_err(failed)?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use almadia_host::Host;
+
+    use super::*;
+
+    #[test]
+    fn damaged_nodes_leave_one_at_a_time() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = Data::open(&directory.path().join("state.redb")).unwrap();
+        let host = Host::builder(directory.path().join("host"))
+            .open(OnDisk(RegionMachine::new(state, RegionId::FIRST)))
+            .unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
+        let mut status = runtime
+            .block_on(host.wait_for_status(|it| it.replicas.values().any(|it| it.is_voter)))
+            .unwrap();
+        status.pending_changes.clear();
+        assert!(
+            (0..100).all(|second| !may_leave(&status, second)),
+            "it has the only copy"
+        );
+        let voter = status.replicas[&status.replica].clone();
+        status.replicas = [1, 2, 3].map(|id| (id, voter.clone())).into();
+        let mut turns = |replica| {
+            status.replica = replica;
+            (0..20)
+                .filter(|&second| may_leave(&status, second))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!([1, 2, 3].map(&mut turns), [vec![0, 18], vec![6], vec![12]]);
+        status.replicas.get_mut(&1).unwrap().is_reachable = false;
+        assert!(
+            (0..100).all(|second| !may_leave(&status, second)),
+            "another node has left"
+        );
     }
 }

@@ -82,6 +82,26 @@ async fn a_node_gets_a_new_copy_even_if_its_program_was_replaced() {
 }
 
 #[tokio::test]
+async fn a_node_without_data_answers_no_stale_read() {
+    let directory = TempDir::new().unwrap();
+    let cluster = Processes::local(directory.path(), 3, None, Vec::new()).unwrap();
+    let mut cluster = cluster.with_program(Path::new(PROGRAM));
+    cluster.start(0).unwrap();
+    let (mut client, deadline) = (cluster.client(0, PATIENCE), Instant::now() + PATIENCE);
+    loop {
+        let read = client
+            .call("get", json!({ "key": "a", "consistency": "stale" }))
+            .await;
+        let error = read.unwrap_err().to_string();
+        if error.contains("has not received") {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{error}");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
 async fn a_single_node_reports_the_damage_and_keeps_its_other_data() {
     let directory = TempDir::new().unwrap();
     let mut cluster = damaged(directory.path(), 1, Path::new(PROGRAM)).await;

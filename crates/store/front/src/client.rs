@@ -175,6 +175,9 @@ fn reason_of(error: &(dyn std::error::Error + 'static)) -> String {
             "it accepts only clients with a certificate; use `--tls-cert` and `--tls-key`"
                 .to_owned()
         }
+        text if text.contains("InvalidContentType") => {
+            "the node does not use TLS; remove `--tls-ca`".to_owned()
+        }
         text => text,
     }
 }

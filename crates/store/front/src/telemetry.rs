@@ -4,7 +4,7 @@
 
 use std::io::IsTerminal as _;
 
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{Directive, LevelFilter};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer};
@@ -28,7 +28,10 @@ fn directives(wanted: &str) -> String {
             it.parse::<LevelFilter>().is_ok()
                 || target.starts_with(it.split('=').next().unwrap_or(it))
         };
-        wanted.iter().any(covers)
+        wanted
+            .iter()
+            .filter(|it| it.parse::<Directive>().is_ok())
+            .any(covers)
     };
     let defaults = LEVELS
         .iter()

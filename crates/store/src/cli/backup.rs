@@ -45,11 +45,19 @@ async fn write(
     for part in 1.. {
         // Only the node on which the backup has begun knows it.
         let params = json!({ "backup": backup, "part": part });
-        let data = decode(&nodes.call("cluster.backup_part", &params).await?["data"])?;
+        let result = nodes.call("cluster.backup_part", &params).await?;
+        let data = decode(&result["data"])?;
+        hasher.update(&data);
+        // Earlier releases send no checksum.
+        if result
+            .get("checksum")
+            .is_some_and(|it| *it != hasher.clone().finalize())
+        {
+            return Err(format!("part {part} of the backup was changed on its way; check the gateway, and start a new backup").into());
+        }
         if data.is_empty() {
             break;
         }
-        hasher.update(&data);
         file.write_all(&data)?;
         bytes += data.len() as u64;
         if part % 64 == 0 {

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::formats::{Format, Row, Writer, rows};
-use super::output::{about, is_stream, replace};
+use super::output::{about, is_stream, open_stream, replace};
 use super::{BASE64, Nodes, PATIENCE, decode, is_done, page_of};
 use crate::Failure;
 
@@ -31,7 +31,7 @@ const REPORT: Duration = Duration::from_secs(2);
 #[derive(Args, Debug)]
 pub(super) struct Transfer {
     /// The file. `-` stands for the standard input or output.
-    file: PathBuf,
+    pub(super) file: PathBuf,
     /// `jsonl` for JSON Lines, `csv` or `tsv`. Default: the format that belongs to the file extension.
     #[arg(long, value_enum)]
     format: Option<Format>,
@@ -78,16 +78,11 @@ impl Progress {
 /// Writes all keys and their values into a file.
 pub(super) async fn export(mut nodes: Nodes, transfer: Transfer) -> Result<(), Failure> {
     let format = transfer.format()?;
-    if transfer.is_standard() {
-        return write_all(&mut nodes, format, &mut io::stdout().lock()).await;
-    }
+
     let mut write =
         async |file: &mut File| write_all(&mut nodes, format, &mut BufWriter::new(file)).await;
     match is_stream(&transfer.file) {
-        true => {
-            write(&mut File::create(&transfer.file).map_err(|error| about(&transfer.file, &error))?)
-                .await
-        }
+        true => write(&mut open_stream(&transfer.file)?).await,
         false => replace(&transfer.file, write).await,
     }
 }
@@ -104,6 +99,12 @@ async fn write_all(nodes: &mut Nodes, format: Format, out: &mut dyn Write) -> Re
             writer.write(&decode(&pair["key"])?, &decode(&pair["value"])?)?;
         }
         progress.add(pairs.len());
+        if !next.is_null() && decode(next)? <= decode(&start)? {
+            return Err(
+                "the node has sent the same keys again; check whether a gateway caches its answers"
+                    .into(),
+            );
+        }
         start = next.clone();
     }
     writer.end()?;

@@ -4,6 +4,7 @@
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Seek as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
@@ -20,9 +21,38 @@ pub(super) fn about(file: &Path, error: &io::Error) -> Failure {
     format!("{}: {error}", file.display()).into()
 }
 
-/// Returns whether a path names a pipe or a device, which must not be replaced.
+/// Returns a path, and the targets of the symbolic links at its end. Unlike `canonicalize`, this also finds a file that does not exist yet.
+fn chain(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
+    std::iter::successors(std::path::absolute(path).ok(), follow).take(MAX_LINKS)
+}
+
+/// Returns the number of the open file of this process that a path names, such as `/dev/stdout`.
+fn descriptor(path: &Path) -> Option<u32> {
+    let is_open_file = |it: &PathBuf| it.starts_with("/dev/fd") || it.starts_with("/proc/self/fd");
+    let named = || {
+        chain(path)
+            .find(is_open_file)?
+            .file_name()?
+            .to_str()?
+            .parse()
+            .ok()
+    };
+    (path == Path::new("-")).then_some(1).or_else(named)
+}
+
+/// Returns whether a path names a pipe, a device or an open file, which must not be replaced.
 pub(super) fn is_stream(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|it| !it.is_file())
+    descriptor(path).is_some() || fs::metadata(path).is_ok_and(|it| !it.is_file())
+}
+
+pub(super) fn open_stream(path: &Path) -> Result<File, Failure> {
+    let opened = match descriptor(path) {
+        Some(1) => io::stdout().as_fd().try_clone_to_owned().map(File::from),
+        Some(2) => io::stderr().as_fd().try_clone_to_owned().map(File::from),
+        _ => File::options().append(true).open(path),
+    };
+    opened.map_err(|error| about(path, &error))
 }
 
 /// Creates a file, or replaces an existing one. `write` fills a temporary file, so its error does not damage an existing file.
@@ -31,10 +61,21 @@ pub(super) async fn replace<T>(
     write: impl AsyncFnOnce(&mut File) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let replaced = async {
-        let output = Output::open(path)?;
-        let mut incomplete = output.incomplete()?;
+        if is_stream(path) {
+            let (mut stream, mut content) = (open_stream(path)?, tempfile::tempfile()?);
+            let result = write(&mut content).await?;
+            content.rewind()?;
+            io::copy(&mut content, &mut stream)?;
+            return Ok(result);
+        }
+        let old = match fs::metadata(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            old => Some(old?),
+        };
+        let target = chain(path).last().unwrap_or_default();
+        let mut incomplete = temporary(&target, old.is_some())?;
         let result = write(incomplete.as_file_mut()).await?;
-        output.complete(incomplete)?;
+        complete(incomplete, &target, old)?;
         Ok(result)
     };
     replaced
@@ -45,63 +86,33 @@ pub(super) async fn replace<T>(
         })
 }
 
-enum Output {
-    Stream(File),
-    /// The path without symbolic links at its end, and the file that is there.
-    File(PathBuf, Option<Metadata>),
+fn temporary(target: &Path, exists: bool) -> io::Result<NamedTempFile> {
+    let folder = target.parent().unwrap_or(target);
+    fs::metadata(folder)?;
+    // The umask applies to a new file. An old one may be secret, so its successor begins as a private file.
+    let mode = Permissions::from_mode(if exists { 0o600 } else { 0o666 });
+    let mut builder = tempfile::Builder::new();
+    let created = builder
+        .suffix(".incomplete")
+        .permissions(mode)
+        .tempfile_in(folder);
+    // The error would name the temporary file.
+    created.map_err(|error| error.kind().into())
 }
 
-impl Output {
-    fn open(path: &Path) -> io::Result<Self> {
-        if is_stream(path) {
-            return File::create(path).map(Self::Stream);
+fn complete(mut incomplete: NamedTempFile, target: &Path, old: Option<Metadata>) -> io::Result<()> {
+    incomplete.rewind()?;
+    incomplete.as_file().sync_all()?;
+    if let Some(old) = old {
+        if old.nlink() > 1
+            || fchown(incomplete.as_file(), Some(old.uid()), Some(old.gid())).is_err()
+        {
+            return overwrite(target, incomplete);
         }
-        let old = match fs::metadata(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            old => Some(old?),
-        };
-        // Unlike `canonicalize`, this also follows a link to a file that does not exist yet.
-        let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
-        let chain = std::iter::successors(Some(std::path::absolute(path)?), follow);
-        Ok(Self::File(
-            chain.take(MAX_LINKS).last().unwrap_or_default(),
-            old,
-        ))
+        incomplete.as_file().set_permissions(old.permissions())?;
     }
-
-    fn incomplete(&self) -> io::Result<NamedTempFile> {
-        let Self::File(path, old) = self else {
-            return NamedTempFile::new();
-        };
-        // The umask applies to a new file. An old one may be secret, so its successor begins as a private file.
-        let mode = Permissions::from_mode(if old.is_some() { 0o600 } else { 0o666 });
-        let mut builder = tempfile::Builder::new();
-        let created = builder
-            .suffix(".incomplete")
-            .permissions(mode)
-            .tempfile_in(path.parent().unwrap_or(path));
-        // The error would name the temporary file.
-        created.map_err(|error| error.kind().into())
-    }
-
-    fn complete(self, mut incomplete: NamedTempFile) -> io::Result<()> {
-        incomplete.rewind()?;
-        let (path, old) = match self {
-            Self::Stream(mut stream) => return io::copy(&mut incomplete, &mut stream).map(drop),
-            Self::File(path, old) => (path, old),
-        };
-        incomplete.as_file().sync_all()?;
-        if let Some(old) = old {
-            if old.nlink() > 1
-                || fchown(incomplete.as_file(), Some(old.uid()), Some(old.gid())).is_err()
-            {
-                return overwrite(&path, incomplete);
-            }
-            incomplete.as_file().set_permissions(old.permissions())?;
-        }
-        incomplete.persist(&path)?;
-        sync_name(&path)
-    }
+    incomplete.persist(target)?;
+    sync_name(target)
 }
 
 /// Copies the content into a file whose other names or whose owner a new file would lose.
@@ -153,6 +164,13 @@ mod tests {
         assert!(replace(&file, fail).await.is_err());
         assert_eq!(read(&file), "both");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 3);
+    }
+
+    #[test]
+    fn the_standard_output_is_never_replaced() {
+        for path in ["-", "/dev/stdout", "/dev/fd/1"] {
+            assert_eq!(descriptor(Path::new(path)), Some(1), "{path}");
+        }
     }
 
     #[tokio::test]

@@ -34,6 +34,8 @@ struct Backup {
     content: Export,
     /// The number and the data of the last part that was read. This part can be requested again.
     last: (u64, Vec<u8>),
+    /// The CRC-32 of all parts up to the last one.
+    checksum: crc32fast::Hasher,
     used: Instant,
 }
 
@@ -83,7 +85,10 @@ impl Database {
     /// Fails if a region has no leader, or if there are already too many backups.
     pub(crate) async fn begin_backup(&self) -> Result<u64, ServiceError> {
         if self.backups.count() >= MAX_BACKUPS {
-            let reason = "other backups are running".to_owned();
+            let reason = format!(
+                "other backups are running; abandoned ones end after {} seconds",
+                IDLE.as_secs()
+            );
             return Err(ServiceError::Unavailable(reason));
         }
         let id = rand::random::<u64>() >> 11;
@@ -92,7 +97,7 @@ impl Database {
         let elapsed = start.elapsed();
         // This also happens after an error, to release the regions that were held. If it fails, `release_old_holds` does it.
         drop(write_to_all(&self.routes(), &Command::Release(id)).await);
-        let content = content?;
+        let content = content.map_err(|error| self.name_damage(error))?;
         if elapsed > MAX_HOLD {
             let reason = "the node could not pause all regions at the same time".to_owned();
             return Err(ServiceError::Unavailable(reason));
@@ -100,6 +105,7 @@ impl Database {
         let backup = Backup {
             content,
             last: (0, Vec::new()),
+            checksum: crc32fast::Hasher::new(),
             used: Instant::now(),
         };
         self.backups
@@ -138,9 +144,13 @@ impl Database {
     }
 
     /// Returns the part of a backup with this number. The first part has the number 1, and the parts must be read in order. After
-    /// the last part, this returns empty parts.
+    /// the last part, this returns empty parts. Also returns the CRC-32 of all parts up to this one.
     /// Fails if there is no such backup, or if this part is neither the next one nor the one that was read last.
-    pub(crate) async fn backup_part(&self, id: u64, part: u64) -> Result<Vec<u8>, ServiceError> {
+    pub(crate) async fn backup_part(
+        &self,
+        id: u64,
+        part: u64,
+    ) -> Result<(Vec<u8>, u32), ServiceError> {
         let backup = self.backups.0.lock().get(&id).cloned();
         let gone = || {
             invalid(
@@ -153,16 +163,18 @@ impl Database {
             let Backup {
                 content,
                 last: (number, data),
+                checksum,
                 used,
             } = &mut *backup;
             *used = Instant::now();
             if part == *number + 1 {
                 data.clear();
                 content.take(PART_BYTES).read_to_end(data)?;
+                checksum.update(data);
                 *number = part;
             }
             match part == *number && part > 0 {
-                true => Ok(data.clone()),
+                true => Ok((data.clone(), checksum.clone().finalize())),
                 false => Err(invalid("read the parts of a backup in order")),
             }
         };
@@ -174,7 +186,17 @@ impl Database {
             // Another attempt would continue in the middle of the part.
             self.end_backup(id);
         }
-        read
+        read.map_err(|error| self.name_damage(error))
+    }
+
+    /// After damage, the database only reports that an earlier read has failed.
+    fn name_damage(&self, error: ServiceError) -> ServiceError {
+        let damage = self
+            .state
+            .kv
+            .damage()
+            .filter(|_| matches!(error, ServiceError::State(_)));
+        damage.map_or(error, |it| std::io::Error::other(it).into())
     }
 
     /// Drops a backup, because it is complete or no longer needed.

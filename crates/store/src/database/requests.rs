@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use almadia_host::{Bytes, WriteError};
+use almadia_host::{Bytes, DiskStateMachine as _, WriteError};
 use almadia_store_front::api::RpcError;
 use almadia_store_front::keys::{Consistency, Pair, ServiceError, check_writes, invalid};
 use almadia_store_front::metrics::Region;
@@ -20,7 +20,7 @@ use super::{Database, Route};
 use crate::api;
 use crate::command::{Command, Outcome, Reply, Session, Write};
 use crate::kv::CLOSED;
-use crate::region::KeyRange;
+use crate::region::{KeyRange, RegionId};
 use crate::state::RegionMachine;
 
 /// The time limit for a request. After this time, the client receives an error.
@@ -223,7 +223,11 @@ impl Database {
                 Some(route) => {
                     tracing::Span::current().record("region", route.id.0);
                     let read = |machine: &almadia_host::OnDisk<RegionMachine>| {
-                        let region = machine.region()?;
+                        // A new node begins with an empty first region, which is not the data of its cluster.
+                        let is_new = consistency == Consistency::Stale
+                            && route.id == RegionId::FIRST
+                            && machine.0.position()?.is_none();
+                        let region = machine.region()?.filter(|_| !is_new);
                         let region = region.filter(|region| region.range.contains(key));
                         let result = region.map(|region| read(machine, &region.range));
                         result.transpose()
@@ -238,7 +242,9 @@ impl Database {
                     };
                     match result {
                         Ok(Ok(Ok(Some(result)))) => return Ok(result),
-                        Ok(Ok(Ok(None))) => "the region was split".to_owned(),
+                        Ok(Ok(Ok(None))) => {
+                            "the region was split, or this node has not received it yet".to_owned()
+                        }
                         Ok(Ok(Err(error))) if error.kind() == io::ErrorKind::ResourceBusy => {
                             error.to_string()
                         }

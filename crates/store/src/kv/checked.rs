@@ -3,8 +3,9 @@
 //! redb does not verify what it reads. A checksum for each value would miss damage of keys and of the tree, so this module checks the pages
 //! below redb. The checksums are in a second file, so the database keeps its format.
 //!
-//! That file begins with [`MAGIC`] and the checksums of two headers of the database: before and after its latest change. The checksums of
-//! the pages follow from the offset 4096. All are CRC-32 in little-endian order, and 0 means unknown.
+//! That file begins with [`MAGIC`], the checksums of two headers of the database, and the checksum of its own list. The two headers are
+//! those before and after the latest change. The list of the pages follows from the offset 4096. All checksums are CRC-32 in
+//! little-endian order, and 0 means unknown.
 //!
 //! redb changes no page to which a durable header refers. So the checksums only have to be durable before each new header. If the database
 //! has neither of the two headers, another program has changed it. redb then has to check the whole file, and this module learns the
@@ -140,15 +141,18 @@ fn load(path: &Path, header: u32) -> Option<(File, Vec<u32>)> {
             .map(u32::from_le_bytes)
             .collect()
     };
-    let headers = numbers(bytes.strip_prefix(&MAGIC)?.get(..8)?);
-    let pages = numbers(bytes.get(PAGE_BYTES..).unwrap_or_default());
-    headers.contains(&header).then_some((file, pages))
+    let headers = numbers(bytes.strip_prefix(&MAGIC)?.get(..12)?);
+    let list = bytes.get(PAGE_BYTES..).unwrap_or_default();
+    (headers[..2].contains(&header) && headers[2] == sum_of(list)).then(|| (file, numbers(list)))
 }
 
 impl CheckedFile {
     /// Opens a database file, or creates it.
     pub(super) fn open(health: &Health) -> io::Result<Self> {
         let data = open(&health.path)?;
+        if data.metadata()?.len() == 0 && sums_path(&health.path).exists() {
+            return Err(health.report("the file is empty or missing".to_owned()));
+        }
         let (stored, pages) = load(&sums_path(&health.path), sum_of(&first_page(&data)?)).unzip();
         Ok(Self(Arc::new(Files {
             data,
@@ -195,23 +199,24 @@ impl Files {
     fn write_sums(&self, valid: Option<File>, path: &Path, headers: [u32; 2]) -> io::Result<File> {
         let bytes =
             |sums: &[u32]| -> Vec<u8> { sums.iter().flat_map(|it| it.to_le_bytes()).collect() };
-        let blocks: Vec<(usize, Vec<u8>)> = {
+        let (list, changed) = {
             let mut sums = self.sums.lock();
-            let changed = std::mem::take(&mut sums.changed);
-            let blocks = sums.pages.chunks(BLOCK).enumerate();
-            let blocks = blocks.filter(|(at, _)| valid.is_none() || changed.contains(at));
-            blocks.map(|(at, block)| (at, bytes(block))).collect()
+            (bytes(&sums.pages), std::mem::take(&mut sums.changed))
         };
         let is_new = valid.is_none();
         let file = valid.map_or_else(|| File::create(path), Ok)?;
-        for (at, block) in blocks {
-            file.write_all_at(&block, ((1 + at) * PAGE_BYTES) as u64)?;
+        for (at, block) in list
+            .chunks(PAGE_BYTES)
+            .enumerate()
+            .filter(|it| is_new || changed.contains(&it.0))
+        {
+            file.write_all_at(block, ((1 + at) * PAGE_BYTES) as u64)?;
         }
-        if is_new {
-            // The first of the two headers is already that of the database.
-            file.sync_data()?;
-        }
-        file.write_all_at(&[&MAGIC[..], &bytes(&headers)].concat(), 0)?;
+        let [before, after] = headers;
+        file.write_all_at(
+            &[&MAGIC[..], &bytes(&[before, after, sum_of(&list)])].concat(),
+            0,
+        )?;
         file.sync_data()?;
         Ok(file)
     }

@@ -294,3 +294,42 @@ fn outdated_checksums_are_replaced() {
             .is_err()
     );
 }
+
+#[test]
+fn damaged_checksums_hide_no_damage_and_cause_none() {
+    let directory = tempfile::tempdir().unwrap();
+    let [path, sums] = ["kv", "kv.sums"].map(|it| directory.path().join(it));
+    let content = filled(&path);
+    let [data, checksums] = [&path, &sums].map(|it| std::fs::read(it).unwrap());
+    let read = |data: &[u8], checksums: &[u8]| {
+        std::fs::write(&path, data).unwrap();
+        std::fs::write(&sums, checksums).unwrap();
+        Kv::open(&path).map(|kv| all(&kv.read(), "", "9"))
+    };
+    let changed: Vec<u8> = checksums
+        .iter()
+        .enumerate()
+        .map(|(at, it)| it ^ u8::from(at >= 4096))
+        .collect();
+    assert_eq!(read(&data, &changed).unwrap(), content);
+    let damaged: Vec<u8> = data
+        .iter()
+        .enumerate()
+        .map(|(at, &it)| it + u8::from(at >= 4096 && it == b'c'))
+        .collect();
+    assert!(read(&damaged, &checksums[..4096]).is_err());
+    assert!(read(&[], &checksums).is_err());
+    for at in [9, 64, 192] {
+        let mut header = data.clone();
+        header[at] ^= 1;
+        // redb can return to its previous transaction. The log of the host then repeats the later changes, or reports the gap.
+        let result = read(&header, &checksums).map_err(|it| it.to_string());
+        assert!(
+            result.as_ref().map_or_else(
+                |it| it.contains("is damaged"),
+                |it| it.len() == content.len()
+            ),
+            "{at}: {result:?}"
+        );
+    }
+}

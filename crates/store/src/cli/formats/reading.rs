@@ -105,8 +105,8 @@ fn next_object(text: &mut Text) -> Result<Option<Row>, Failure> {
 /// The form of a CSV file.
 struct Table {
     delimiter: char,
-    /// Whether the first line has a space after each delimiter.
-    has_spaces: bool,
+    /// Whether the first line has a space after each delimiter, and before each.
+    padding: [bool; 2],
     /// The names in the first line, without empty ones at its end.
     names: Vec<String>,
     /// The number of fields in the first line.
@@ -152,21 +152,29 @@ impl Table {
                 named => delimiter = named,
             }
         };
-        let most = || {
-            [',', ';', '\t']
-                .into_iter()
-                .max_by_key(|&it| head.0.matches(it).count())
+        let has_names = |&delimiter: &char| {
+            let names: Vec<_> = head
+                .0
+                .split(delimiter)
+                .map(|it| name_of(it.trim().trim_matches('"')))
+                .collect();
+            names.contains(&Some(0)) && names.contains(&Some(1))
         };
-        let (delimiter, line) = (delimiter.or_else(most).unwrap_or(','), text.line);
-        let has_spaces = head
-            .0
-            .split(delimiter)
-            .skip(1)
-            .all(|it| it.starts_with(' '));
-        let fields = text.record(head, delimiter, false)?;
+        let delimiter = delimiter
+            .or_else(|| [',', ';', '\t'].into_iter().find(has_names))
+            .unwrap_or(',');
+        let padding = [
+            head.0
+                .split(delimiter)
+                .skip(1)
+                .all(|it| it.starts_with(' ')),
+            head.0.rsplit(delimiter).skip(1).all(|it| it.ends_with(' ')),
+        ];
+        let line = text.line;
+        let fields = text.record(head, delimiter, [false; 2])?;
         let mut table = Self {
             delimiter,
-            has_spaces,
+            padding,
             names: Vec::new(),
             width: 0,
             columns: [None; 3],
@@ -190,30 +198,42 @@ impl Table {
         }
     }
 
-    /// Returns whether a row repeats the first line, in any order. This happens if files were joined.
+    /// Returns whether a row is another header. This happens if files were joined. An export with the key `key` has an empty third field.
     fn is_header(&self, fields: &[String]) -> bool {
-        let sorted = |mut names: Vec<String>| {
-            names.sort_unstable();
-            names
-        };
-        fields.iter().any(|it| name_of(it) == Some(1))
-            && sorted(normalized(fields)) == sorted(self.names.clone())
+        if !fields.iter().any(|it| name_of(it) == Some(1)) {
+            return false;
+        }
+        let names = normalized(fields);
+        let is_known = |name: &String| self.names.contains(name) || name_of(name).is_some();
+        let has_both = NAMES[..2]
+            .iter()
+            .all(|it| names.iter().any(|name| name == it));
+        has_both
+            && names.iter().all(is_known)
+            && (names.len() == self.names.len() || fields.len() != self.width)
     }
 
     fn next_row(&mut self, text: &mut Text) -> Result<Option<Row>, Failure> {
         while let Some(first) = text.next_line()? {
             let line = text.line;
-            let fields = text.record(first, self.delimiter, self.has_spaces)?;
+            let fields = text.record(first, self.delimiter, self.padding)?;
             let is_blank = |field: &String| field.trim().is_empty();
             if fields.iter().all(is_blank) {
                 continue;
             }
             if self.is_header(&fields) {
+                let before = self.columns;
                 self.name_columns(&fields)
                     .map_err(|reason| error_at(line, reason))?;
+                if before[..2] != self.columns[..2] {
+                    return Err(error_at(
+                        line,
+                        "this looks like a header with another order; import the files one by one",
+                    ));
+                }
                 continue;
             }
-            if !fields.iter().skip(self.width).all(is_blank) {
+            if !fields.iter().skip(self.names.len()).all(is_blank) {
                 let reason = "the line has more columns than the first line; put texts that contain the delimiter in quotes";
                 return Err(error_at(line, reason));
             }

@@ -49,7 +49,9 @@ fn files_are_read_as_people_save_them() {
         "key,value\na,1\nä b,\"zwei, drei\"\n",
         "Key;VALUE ;;\na;1;;\n;;;\nä b;zwei, drei;;\n",
         "key, value\na, 1\nä b, \"zwei, drei\" \n",
-        "key,value\na,1\n\u{feff}Value,Key\n \"zwei, drei\",ä b\n",
+        "key,value\na,1\n\u{feff}Key,Value\nä b, \"zwei, drei\"\n",
+        "key,value,encoding\na,1,\nkey,value\nä b,\"zwei, drei\"\n",
+        "key ; value ; \"a, b, c, d\"\na ; 1\nä b ; zwei, drei ; x\n",
         "\"key\",\"value\",\"Encoding\"\na,1,UTF-8\n\u{feff}\"key\",\"value\",\"Encoding\"\nä b,\"zwei, drei\",\n",
         "sep=\t\nvalue\tkey\n1\ta\nzwei, drei\tä b\n",
     ] {
@@ -84,6 +86,16 @@ fn errors_name_the_line() {
             "line 1: duplicate field `key`",
         ),
         (Format::Jsonl, br#"["a", "1"]"#, "line 1: invalid type"),
+        (
+            Format::Csv,
+            b"key,value\nvalue,key\n",
+            "line 2: this looks like a header",
+        ),
+        (
+            Format::Csv,
+            b"key,value,\nprice,1,50\n",
+            "line 2: the line has more columns",
+        ),
         (Format::Csv, b"a,1\n", "line 1: the first line must contain"),
         (
             Format::Csv,

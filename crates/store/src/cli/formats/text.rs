@@ -100,13 +100,13 @@ impl Text {
         }
     }
 
-    /// Returns the fields of the record that begins with the last line. A quoted text can continue in further lines. With `skips_spaces`,
-    /// spaces at the beginning of a field do not belong to it. Spaces around a quoted text never do.
+    /// Returns the fields of the record that begins with the last line. A quoted text can continue in further lines. `padding` says whether
+    /// spaces at the beginning and at the end of a field are skipped. Spaces around a quoted text always are.
     pub(super) fn record(
         &mut self,
         (mut line, mut end): Line,
         delimiter: char,
-        skips_spaces: bool,
+        padding: [bool; 2],
     ) -> Result<Vec<String>, Failure> {
         let (mut fields, mut at, mut bytes) = (Vec::new(), 0, line.len());
         let spaces = |text: &str| {
@@ -154,11 +154,11 @@ impl Text {
                     return Err(error_at(first, reason));
                 }
             } else {
-                let start = if skips_spaces { start } else { at };
+                let start = if padding[0] { start } else { at };
                 at = line[start..]
                     .find(delimiter)
                     .map_or(line.len(), |it| start + it);
-                field.push_str(&line[start..at]);
+                field.push_str(line[start..at].trim_end_matches(|it| it == ' ' && padding[1]));
             }
             fields.push(field);
             if at == line.len() {
