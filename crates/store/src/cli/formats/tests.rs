@@ -62,83 +62,69 @@ fn files_are_read_as_people_save_them() {
 }
 
 #[test]
-fn errors_name_the_line() {
-    for (format, text, reason) in [
-        (Format::Csv, &b""[..], "line 1: the file is empty"),
+fn errors_in_tables_name_the_line() {
+    for (text, reason) in [
+        (&b""[..], "line 1: the file is empty"),
         (
-            Format::Csv,
             b"key,value\na,\"one\nb,2\nc,\"three\"\n",
             "line 2: more text follows a quoted text that ends in line 4",
         ),
+        (b"key,value,Value\n", "line 1: two columns have the name"),
         (
-            Format::Csv,
-            b"key,value,Value\n",
-            "line 1: two columns have the name",
-        ),
-        (
-            Format::Csv,
             b"k\0e\0y\0,\0v\0a\0l\0u\0e\0\n\0a\0,\0\0\xd8",
             "line 2: the text is not valid UTF-16",
         ),
         (
-            Format::Jsonl,
-            br#"{"key": "a", "KEY": "b", "value": ""}"#,
-            "line 1: duplicate field `key`",
-        ),
-        (Format::Jsonl, br#"["a", "1"]"#, "line 1: invalid type"),
-        (
-            Format::Csv,
             b"key,value\nvalue,key\n",
             "line 2: this looks like a header",
         ),
         (
-            Format::Csv,
             b"key,value,\nprice,1,50\n",
             "line 2: the line has more columns",
         ),
-        (Format::Csv, b"a,1\n", "line 1: the first line must contain"),
+        (b"a,1\n", "line 1: the first line must contain"),
         (
-            Format::Csv,
             b"key,value\na,1\nb,\xe4\n",
             "line 3: the text is not valid UTF-8",
         ),
+        (b"key,value,encoding\na,1,hex\n", "line 2: unknown encoding"),
         (
-            Format::Csv,
-            b"key,value,encoding\na,1,hex\n",
-            "line 2: unknown encoding",
-        ),
-        (
-            Format::Csv,
             b"key,value\na,\"1\n\"\nb,\"2\nc,3\n",
             "line 4: a quoted text has no end",
         ),
         (
-            Format::Csv,
             b"key,value\na,\"1 \"\" 2\"\nb\n",
             "line 3: the line has fewer columns",
         ),
         (
-            Format::Csv,
             b"key,value\r\n\r\na,\"1\r\n2\"\r\n\r\nb\r\n",
             "line 6: the line has fewer columns",
         ),
+        (b"key,value\ra,1\r\rb", "line 4: the line has fewer columns"),
         (
-            Format::Csv,
-            b"key,value\ra,1\r\rb",
-            "line 4: the line has fewer columns",
-        ),
-        (
-            Format::Csv,
             b"key,value\na,Hello, world\n",
             "line 2: the line has more columns",
         ),
+    ] {
+        let error = read(Format::Csv, text).unwrap_err().to_string();
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn errors_in_json_name_the_line() {
+    for (text, reason) in [
         (
-            Format::Jsonl,
+            &br#"{"key": "a", "KEY": "b", "value": ""}"#[..],
+            "line 1: duplicate field `key`",
+        ),
+        (br#"["a", "1"]"#, "line 1: invalid type"),
+        (
             b"\n{\"key\": \"a\"}\n",
             "line 2: missing field `value`; a line must be",
         ),
     ] {
-        let error = read(format, text).unwrap_err().to_string();
+        let error = read(Format::Jsonl, text).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
     }
 }
