@@ -227,9 +227,9 @@ pub fn check_services(seed: u64) -> Totals {
         8 => {
             let course = [
                 Course::Random,
-                Course::OfServices(7),
+                Course::OfServices(10),
                 Course::Random,
-                Course::OfServices(8),
+                Course::OfServices(11),
             ][number / 2 % 4];
             return run_chain(
                 seed,
@@ -239,8 +239,8 @@ pub fn check_services(seed: u64) -> Totals {
             );
         }
         _ => (
-            ((number % 7 == 6).then_some(first), declared),
-            Course::OfServices(number % 7),
+            ((number % 10 == 6).then_some(first), declared),
+            Course::OfServices(number % 10),
         ),
     };
     run_programs(seed, programs, repetition, course)

@@ -1,7 +1,7 @@
 //! The handles: what users call.
 //!
 //! `builder` collects the settings, and starts the engine and its runtime. `founding` and `recovery` add the other ways to start.
-//! `replicated`, `service`, `waiting`, `members` and `groups` pass calls to the engine, and wait for their results.
+//! `replicated`, `service`, `writing`, `waiting`, `members` and `groups` pass calls to the engine, and wait for their results.
 //! They decide nothing.
 
 mod backup;
@@ -15,6 +15,7 @@ mod replicated;
 mod service;
 mod stopwatch;
 mod waiting;
+mod writing;
 
 use std::fmt;
 use std::sync::Arc;

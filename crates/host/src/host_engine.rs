@@ -37,7 +37,7 @@ mod storage;
 mod wire;
 mod writer;
 
-pub(crate) use self::callers::Caller;
+pub(crate) use self::callers::{Caller, QUEUE_BYTES, WRITE_BYTES};
 pub use self::event::{Call, Done, Effect, Event, Job, JobContext, Process, Queue};
 pub(crate) use self::event::{OpenRequest, Opened, Request, Target};
 pub use self::host::Engine;
@@ -59,4 +59,4 @@ pub use crate::files::AnyFiles;
 pub use crate::machine::{Agenda, Evidence, IsSame, Rules, Stamp};
 pub use crate::parts::formation;
 pub use crate::parts::replica::Replica;
-pub use crate::service::{Key, decode_reply, encode_call};
+pub use crate::service::{Key, REPEATED, decode_reply, encode_call};

@@ -19,7 +19,7 @@ use almadia::LogIndex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::envelope::{Key, decode_reply, encode_call};
+pub use self::envelope::{Key, REPEATED, decode_reply, encode_call};
 pub use self::served::Served;
 
 /// A replicated service with typed commands. The host encodes commands, replies and snapshots with serde.

@@ -119,13 +119,15 @@ fn a_snapshot_that_later_commands_change_is_found() {
 #[test]
 fn typed_services_keep_their_promises() {
     let mut totals = Totals::default();
-    // Every tenth seed has one of seven fixed courses.
-    for seed in (0..20).chain((29..70).step_by(10)) {
+    // Every tenth seed has one of ten fixed courses.
+    for seed in (0..20).chain((29..100).step_by(10)) {
         println!("seed {seed}");
         totals.add(check_services(seed));
     }
     let counts = [
         totals.retries,
+        totals.forgotten_keys,
+        totals.stuck_timers,
         totals.timers,
         totals.wrong_clocks,
         totals.programs_changed,

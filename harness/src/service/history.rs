@@ -141,6 +141,10 @@ impl Order {
         self.applied.len() as u64
     }
 
+    pub(super) fn result(&self, number: u64) -> Option<Bytes> {
+        Some(self.applied[*self.positions.get(&number)?].1.clone())
+    }
+
     pub(super) fn contains(&self, number: u64) -> bool {
         self.positions.contains_key(&number)
     }

@@ -19,6 +19,8 @@ pub(super) enum Skew {
     State,
     /// The program knows only half of the commands.
     Old,
+    /// The command of a timer does not remove it. All hosts have this fault, so they stay equal.
+    StuckTimer,
 }
 
 thread_local! {
@@ -142,12 +144,13 @@ enum Action {
 pub(super) struct Reply<E: Edition> {
     sum: u64,
     recent: Set,
+    padding: String,
     #[serde(flatten)]
     more: E::Fields,
 }
 
-/// A key can be forgotten after this time. The time of a group jumps by less, even after a clock that is a day late has held it back.
-pub(super) const KEY_TIME: Duration = Duration::from_secs(48 * 3600);
+/// The reply to [`Action::List`] has more bytes than this.
+pub(super) const LIST_BYTES: usize = 1000;
 
 impl<E: Edition> Service for Ledger<E> {
     type Command = Command<E>;
@@ -181,16 +184,20 @@ impl<E: Edition> Service for Ledger<E> {
         let mut reply = Reply::<E> {
             sum: 0,
             recent: Set::default(),
+            padding: String::new(),
             more: E::Fields::default(),
         };
         match action {
             Action::Add(amount) => self.sum = self.sum.wrapping_mul(31).wrapping_add(amount),
-            Action::List => reply.recent = self.recent.clone(),
+            Action::List => {
+                (reply.recent, reply.padding) = (self.recent.clone(), ".".repeat(LIST_BYTES))
+            }
             Action::Set(delay) => drop(
                 self.alarms
                     .insert((context.time + Duration::from_millis(delay), id)),
             ),
             Action::Cancel(other) => self.alarms.retain(|it| it.1 != other),
+            Action::Ring if SKEW.get() == Skew::StuckTimer => {}
             Action::Ring => {
                 let alarm = self
                     .alarms

@@ -107,7 +107,7 @@ impl Breakdown {
     fn enter(&self) -> bool {
         SKEW.set(*self.skew.lock().expect("it never panics"));
         MACHINE.set(self.machine);
-        SKEW.get() == Skew::None
+        matches!(SKEW.get(), Skew::None | Skew::StuckTimer)
     }
 
     fn check_disk(&self, has_disk: bool) -> io::Result<()> {
@@ -231,7 +231,7 @@ impl<const DISK: bool> Machine for Observed<DISK> {
     }
 
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
-        if let Some(Stamp { time, version }) = stamp {
+        if let Some(Stamp { time, version, .. }) = stamp {
             let mut facts = self.history.lock();
             facts.latest_time = facts.latest_time.max(time);
             facts.lowest_version = Some(facts.lowest_version.map_or(version, |it| it.min(version)));

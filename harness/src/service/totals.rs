@@ -121,6 +121,10 @@ totals! {
     ;
     /// The number of calls that were repeated with their keys.
     retries: "calls repeated with a key",
+    /// The number of keys that had to be forgotten, because of their age or for lack of memory.
+    forgotten_keys: "forgotten keys",
+    /// The number of timers that were made to stay due, and were reported.
+    stuck_timers: "reported timers",
     /// The number of commands that leaders have added by themselves.
     timers: "timers and rises of the version",
     /// The number of times that the clock of one host was set to a wrong time.

@@ -229,7 +229,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             is_stormy: false,
             is_patient: false,
             next_look: 0,
-            services: Services::default(),
+            services: Services::new(seed),
             last_verification: None,
             events: Vec::new(),
             totals,

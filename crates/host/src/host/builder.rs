@@ -164,8 +164,7 @@ impl HostBuilder {
 
     /// Sets how long a group keeps the key of a [`call_once`](Replicated::call_once) of this host. Default: 10 minutes.
     ///
-    /// This counts in the time of the group, which a late clock can hold back while another host is down. So choose a time that is much
-    /// longer than the errors of your clocks.
+    /// The monotonic clock of the leader measures this time, so a wrong wall clock has no effect. A change of the leader can prolong it.
     pub const fn keep_keys(mut self, time: Duration) -> Self {
         self.settings.key_limits.0 = time;
         self

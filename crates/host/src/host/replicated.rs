@@ -1,7 +1,6 @@
 //! The handle of a replicated service.
 //!
-//! Owns the waiting of callers. A write waits until there is memory for it, and then for its result. A read waits until the state
-//! machine is recent enough.
+//! A read waits until the state machine is recent enough. `writing` contains the way of a write.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -17,20 +16,13 @@ use tokio::sync::Semaphore;
 
 use super::stopwatch::Stopwatch;
 use super::{Host, backup};
-use crate::error::{MAX_WRITE_BYTES, ReadError, WriteError};
+use crate::error::{ReadError, WriteError};
 use crate::host_engine::{
-    AnyReplica, Caller, Engine, Mailbox, Request, SharedReplica, Started, Target,
+    AnyReplica, Engine, Mailbox, QUEUE_BYTES, Request, SharedReplica, Started, Target,
 };
-use crate::machine::{Machine, Output};
-use crate::parts::requests::MAX_UNFINISHED;
+use crate::machine::Machine;
 use crate::runtime::{block_on, with_large_stack};
 use crate::status::{State, Status, Verification};
-
-/// The memory that the host counts for an unfinished write in addition to its command, in bytes. So the number of unfinished
-/// writes is limited, even if the commands are empty.
-const WRITE_BYTES: usize = 1024;
-/// The maximum memory for all unfinished writes of a group on this host, in bytes. Further writes have to wait.
-const QUEUE_BYTES: usize = MAX_UNFINISHED as usize * WRITE_BYTES;
 
 /// A handle of a replicated state machine. All clones of the handle use the same state machine. The host stops when its last
 /// handle is dropped, or at [`shutdown`](Self::shutdown).
@@ -38,7 +30,7 @@ pub struct Replicated<M> {
     pub(super) host: Arc<Host>,
     pub(super) target: Target,
     /// The memory that is left for unfinished writes of this group, in bytes.
-    room: Arc<Semaphore>,
+    pub(super) room: Arc<Semaphore>,
     status: Arc<Mutex<Status>>,
     pub(super) replica: Arc<SharedReplica<M>>,
     pub(super) timeout: Option<Duration>,
@@ -117,27 +109,6 @@ impl<M: Machine> Replicated<M> {
         self.write_bytes(command.into(), true).await
     }
 
-    /// `may_wait` says whether the call waits for memory.
-    pub(super) async fn write_bytes(
-        &self,
-        command: Bytes,
-        may_wait: bool,
-    ) -> Result<M::Output, WriteError> {
-        let stopwatch = Stopwatch::start(histogram!("almadia_write_seconds"));
-        let result = self
-            .in_time(pin!(self.send(command, may_wait)), WriteError::TimedOut)
-            .await;
-        // Constant labels need no allocation.
-        stopwatch.stop(match &result {
-            Ok(_) => counter!("almadia_writes", "outcome" => "ok"),
-            Err(error) if error.may_be_applied() => {
-                counter!("almadia_writes", "outcome" => "unknown")
-            }
-            Err(_) => counter!("almadia_writes", "outcome" => "refused"),
-        });
-        result
-    }
-
     /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if too many other writes are unfinished. Otherwise, the call
     /// waits for a leader and for the result, as `write` does.
     ///
@@ -157,37 +128,6 @@ impl<M: Machine> Replicated<M> {
     /// The same errors as [`write`](Self::write).
     pub fn write_blocking(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         block_on(self.write(command))
-    }
-
-    async fn send(&self, command: Bytes, may_wait: bool) -> Result<M::Output, WriteError> {
-        let bytes = room(&command)?;
-        let permit = match Arc::clone(&self.room).try_acquire_many_owned(bytes) {
-            // Thousands of writes can be unfinished, so their futures should be small.
-            Err(_) if may_wait => Box::pin(Arc::clone(&self.room).acquire_many_owned(bytes))
-                .await
-                .ok(),
-            permit => permit.ok(),
-        };
-        let permit = permit.ok_or(WriteError::Busy)?;
-        let write = |result| {
-            Request::Write(
-                self.target,
-                command,
-                Caller {
-                    result,
-                    _permit: permit,
-                },
-            )
-        };
-        let result = self
-            .host
-            .ask(write)
-            .await
-            .unwrap_or(Err(WriteError::Stopped))?;
-        result
-            .as_ref()
-            .and_then(M::Output::from_bytes)
-            .ok_or(WriteError::ResultLost)
     }
 
     /// Calls `read` with the state machine, and returns the result. The state contains every command whose write had returned on
@@ -338,13 +278,5 @@ impl<M: Machine> Replicated<M> {
             group.updated = group.updated.max(self.host.published.first.lock().updated);
         }
         group.with_host(self.host.published.host.lock().clone())
-    }
-}
-
-/// Returns the memory that has to be reserved for the write of this command, in bytes.
-fn room(command: &Bytes) -> Result<u32, WriteError> {
-    match command.len() {
-        bytes @ 0..=MAX_WRITE_BYTES => Ok((WRITE_BYTES + bytes) as u32),
-        bytes => Err(WriteError::TooLarge(bytes)),
     }
 }

@@ -25,9 +25,9 @@ impl Stopwatch {
         Self(is_recorded.get().then(|| (Instant::now(), durations)))
     }
 
-    pub(super) fn stop(self, outcomes: Counter) {
+    pub(super) fn stop(&self, outcomes: Counter) {
         outcomes.increment(1);
-        if let Some((start, durations)) = self.0 {
+        if let Some((start, durations)) = &self.0 {
             durations.record(start.elapsed());
         }
     }

@@ -11,7 +11,13 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::error::WriteError;
 use crate::parts::replica::Applied;
-use crate::parts::requests::Origin;
+use crate::parts::requests::{MAX_UNFINISHED, Origin};
+
+/// The memory that the host counts for an unfinished write in addition to its command, in bytes. So the number of unfinished
+/// writes is limited, even if the commands are empty.
+pub(crate) const WRITE_BYTES: usize = 1024;
+/// The maximum memory for all unfinished writes of a group on this host, in bytes. Further writes have to wait.
+pub(crate) const QUEUE_BYTES: usize = MAX_UNFINISHED as usize * WRITE_BYTES;
 
 /// A caller that waits for the result of a request.
 #[derive(Debug)]

@@ -472,7 +472,11 @@ impl Checks {
                 None => {}
             }
         }
-        Some(Stamp { time, version })
+        Some(Stamp {
+            time,
+            version,
+            passed: 0,
+        })
     }
 
     /// Returns the command that a leader with this stamp has to append: a timer that is due, or the rise of the version.

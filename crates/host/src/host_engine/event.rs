@@ -39,7 +39,7 @@ pub trait Process: Send {
     fn is_finished(&self) -> bool;
 }
 
-/// An input of the engine.
+/// An input of the engine. Each write is an event, so large contents have boxes.
 pub enum Event {
     /// A report of the network.
     Net(NetEvent),
@@ -93,8 +93,8 @@ pub struct Done(pub(super) Outcome);
 
 pub(super) enum Outcome {
     /// A job of the log has ended after this time.
-    Log(LogReport, Duration),
-    Machine(ReplicaKey, MachineReport),
+    Log(Box<LogReport>, Duration),
+    Machine(ReplicaKey, Box<MachineReport>),
     Link(Box<LinkResult>),
     Opened(
         ReplicaKey,

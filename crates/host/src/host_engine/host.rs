@@ -194,7 +194,7 @@ impl Engine {
         job(queue, move |context| {
             let start = context.now();
             if let Some(report) = writer.run(log_job) {
-                context.send(Outcome::Log(report, context.now() - start).into());
+                context.send(Outcome::Log(Box::new(report), context.now() - start).into());
             }
         })
     }
@@ -235,7 +235,7 @@ impl Engine {
         match outcome {
             Outcome::Log(report, took) => {
                 let was_full = self.storage.state.is_disk_full;
-                let consequence = self.storage.finished(report, took);
+                let consequence = self.storage.finished(*report, took);
                 let is_full = self.storage.state.is_disk_full;
                 if is_full != was_full {
                     self.groups
@@ -249,7 +249,7 @@ impl Engine {
                     Consequence::Nothing => {}
                 }
             }
-            Outcome::Machine(key, report) => self.machine_reported(key, report),
+            Outcome::Machine(key, report) => self.machine_reported(key, *report),
             Outcome::Link(result) => self.links.finished(*result),
             Outcome::Opened(key, opened) => self.opened(key, *opened),
             Outcome::Judged(key, judgement) => self.judged(key, judgement),

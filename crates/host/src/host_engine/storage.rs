@@ -162,7 +162,7 @@ impl Storage {
             self.unwritten_bytes += bytes;
             self.unwritten
                 .push_back((bytes, mem::take(&mut self.reports)));
-            self.writer.add(mem::take(&mut self.batch));
+            self.writer.add(self.batch.take());
             if self.write_failure.is_none() {
                 self.jobs.push(if is_quick {
                     LogJob::WriteQuickly

@@ -85,6 +85,14 @@ impl Batch {
         self.bytes.clear();
     }
 
+    /// Removes and returns all changes. The next ones probably have a similar size, so there is memory for them.
+    pub(crate) fn take(&mut self) -> Self {
+        let next = Vec::with_capacity(self.bytes.len().min(1 << 20).next_power_of_two());
+        Self {
+            bytes: std::mem::replace(&mut self.bytes, next),
+        }
+    }
+
     /// Adds all changes of another batch after the changes of this batch.
     pub fn append_batch(&mut self, other: &Self) {
         self.bytes.extend_from_slice(&other.bytes);

@@ -11,11 +11,15 @@ pub struct Stamp {
     pub time: u64,
     /// The version that all members have.
     pub version: u32,
+    /// The milliseconds that the monotonic clock of the leader has counted since its last stamp, or since its election. The sum of all
+    /// stamps measures the age of keys, because a wall clock can stand still and then jump.
+    pub passed: u64,
 }
 
 impl Stamp {
     pub(crate) fn encode(self) -> Bytes {
-        [&self.time.to_le_bytes()[..], &self.version.to_le_bytes()]
+        let (time, passed) = (self.time.to_le_bytes(), self.passed.to_le_bytes());
+        [&time[..], &self.version.to_le_bytes(), &passed]
             .concat()
             .into()
     }
@@ -25,7 +29,12 @@ impl Stamp {
             context.try_get_u64_le().ok()?,
             context.try_get_u32_le().ok()?,
         );
-        Some(Self { time, version })
+        let passed = context.try_get_u64_le().unwrap_or(0);
+        Some(Self {
+            time,
+            version,
+            passed,
+        })
     }
 }
 

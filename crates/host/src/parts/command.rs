@@ -58,7 +58,10 @@ pub(super) struct Decoded {
 }
 
 pub(super) enum Content {
-    Request(Request),
+    /// [`written_data`] returns its data.
+    Write,
+    ChangeNames(NamesChange),
+    CreateGroup(GroupId),
     DeleteGroup(GroupId),
     Verify,
 }
@@ -66,6 +69,11 @@ pub(super) enum Content {
 /// Returns whether these bytes are the command of a user's write. Only such commands wait when the log or the disk is full.
 pub(crate) fn is_write(command: &[u8]) -> bool {
     command.first() == Some(&WRITE)
+}
+
+/// Returns the part of a valid write that the state machine receives.
+pub(super) fn written_data(command: &[u8]) -> &[u8] {
+    &command[HEADER_BYTES..]
 }
 
 pub(crate) fn is_verify(command: &[u8]) -> bool {
@@ -141,26 +149,30 @@ impl LogCommand {
     /// Decodes the data of a log entry. Returns `None` if [`Request`] has no variant for the entry, for example because a later
     /// release has written it.
     #[must_use]
-    pub fn decode(bytes: Bytes) -> Option<Self> {
+    pub fn decode(mut bytes: Bytes) -> Option<Self> {
         let Decoded {
             id,
             oldest,
             content,
-        } = Decoded::of(bytes)?;
-        match content {
-            Content::Request(request) => Some(Self {
-                id,
-                oldest,
-                request,
-            }),
-            Content::DeleteGroup(_) | Content::Verify => None,
-        }
+        } = Decoded::of(&bytes)?;
+        let request = match content {
+            Content::Write => Request::Write(bytes.split_off(HEADER_BYTES)),
+            Content::ChangeNames(change) => Request::ChangeNames(change),
+            Content::CreateGroup(group) => Request::CreateGroup(group),
+            Content::DeleteGroup(_) | Content::Verify => return None,
+        };
+        Some(Self {
+            id,
+            oldest,
+            request,
+        })
     }
 }
 
 impl Decoded {
     /// Decodes the data of a log entry. Returns `None` if this release does not know the format.
-    pub(super) fn of(mut bytes: Bytes) -> Option<Self> {
+    #[inline]
+    pub(super) fn of(mut bytes: &[u8]) -> Option<Self> {
         let kind = bytes.try_get_u8().ok()?;
         let replica = bytes.try_get_u64_le().ok()?;
         let start = bytes.try_get_u32_le().ok()?;
@@ -168,13 +180,11 @@ impl Decoded {
         let unfinished = bytes.try_get_u32_le().ok()?;
         let mut group = || bytes.try_get_u64_le().ok().map(GroupId);
         let content = match kind {
-            CREATE_GROUP => Content::Request(Request::CreateGroup(group()?)),
+            CREATE_GROUP => Content::CreateGroup(group()?),
             DELETE_GROUP => Content::DeleteGroup(group()?),
             VERIFY => Content::Verify,
-            WRITE => Content::Request(Request::Write(bytes)),
-            CHANGE_NAMES => {
-                Content::Request(Request::ChangeNames(serde_json::from_slice(&bytes).ok()?))
-            }
+            WRITE => Content::Write,
+            CHANGE_NAMES => Content::ChangeNames(serde_json::from_slice(bytes).ok()?),
             _ => return None,
         };
         Some(Self {

@@ -3,6 +3,7 @@
 //! Makes sure that each write is applied only once, and that stored data belongs to this group. This code does not access the
 //! Raft node.
 
+mod beginning;
 mod error;
 
 use std::collections::BTreeSet;
@@ -16,8 +17,7 @@ use bytes::Bytes;
 pub use self::error::ReplicaError;
 pub(crate) use self::error::is_permanent;
 use self::error::is_unknown;
-use super::command::{Content, Decoded, Request};
-use super::formation::Plan;
+use super::command::{Content, Decoded, written_data};
 use super::items::Items;
 use super::members::Members;
 use super::pipeline::Task;
@@ -48,6 +48,8 @@ pub struct Replica<M> {
     /// Requests whose outcomes were not reported yet. `state` already includes their log entries, but `machine` may still have to
     /// apply their commands.
     pending: Vec<Pending>,
+    /// The entries that contain the commands of the pending requests.
+    runs: Vec<Entries>,
     /// The cluster and the group of this replica. Without an owner, the replica accepts all data.
     owner: Option<Owner>,
     /// The clusters from which this one was recovered. Their data is accepted too.
@@ -73,8 +75,8 @@ struct Pending {
 
 #[derive(Debug)]
 enum Outcome {
-    /// The state machine still has to apply this command.
-    Apply(LogIndex, Bytes),
+    /// The state machine still has to apply the command with this index.
+    Apply(LogIndex),
     /// An earlier log entry contains the same request, which is still pending. The state machine applies the request only once,
     /// and both entries get the same result.
     Repeated,
@@ -88,6 +90,7 @@ impl<M: Machine> Replica<M> {
             machine,
             state: State::default(),
             pending: Vec::new(),
+            runs: Vec::new(),
             owner: None,
             former_clusters: Vec::new(),
             stored: LogId::ZERO,
@@ -216,7 +219,7 @@ impl<M: Machine> Replica<M> {
     /// Returns the indexes of the first and of the last command that the state machine is applying.
     pub(crate) fn pending_commands(&self) -> Option<(LogIndex, LogIndex)> {
         let mut indexes = self.pending.iter().filter_map(|it| match it.outcome {
-            Outcome::Apply(index, _) => Some(index),
+            Outcome::Apply(index) => Some(index),
             Outcome::Repeated | Outcome::Known(_) => None,
         });
         let first = indexes.next()?;
@@ -279,6 +282,7 @@ impl<M: Machine> Replica<M> {
         runs: &[Entries],
         report: impl FnMut(Applied),
     ) -> Result<(), ReplicaError> {
+        self.runs.extend_from_slice(runs);
         let mut entries = runs.iter().flatten();
         let mut known = entries.try_for_each(|entry| self.take(entry));
         if let Err(ReplicaError::NeedsUpgrade(reason)) = known {
@@ -297,11 +301,12 @@ impl<M: Machine> Replica<M> {
         match &entry.payload {
             Payload::Data(data) if data.is_empty() => {}
             Payload::Data(data) => {
-                let command = Decoded::of(data.clone());
-                let command = command.ok_or(ReplicaError::UnknownCommand(entry.id))?;
-                if let Content::Request(Request::Write(data)) = &command.content {
+                let command = Decoded::of(data).ok_or(ReplicaError::UnknownCommand(entry.id))?;
+                if let Content::Write = command.content {
                     let (index, stamp) = (entry.id.index, Stamp::decode(&entry.context));
-                    let prepared = self.machine.prepare(&Command::new(index, data), stamp);
+                    let prepared = self
+                        .machine
+                        .prepare(&Command::new(index, written_data(data)), stamp);
                     prepared.map_err(|reason| {
                         ReplicaError::NeedsUpgrade(format!(
                             "the command with index {}: {reason}",
@@ -326,16 +331,15 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Changes the wanted members or the list of groups, and returns the result. For a write, only returns the command, because
-    /// the state machine has to apply it.
+    /// Changes the wanted members or the list of groups, and returns the result. A write is left to the state machine.
     fn request(&mut self, id: RequestId, index: LogIndex, content: Content) -> Outcome {
         let result = match content {
-            Content::Request(Request::Write(data)) => return Outcome::Apply(index, data),
-            Content::Request(Request::ChangeNames(change)) => {
+            Content::Write => return Outcome::Apply(index),
+            Content::ChangeNames(change) => {
                 let members = Arc::make_mut(&mut self.state.members);
                 members.change_names(change).into_bytes()
             }
-            Content::Request(Request::CreateGroup(group)) => self.state.create_group(group),
+            Content::CreateGroup(group) => self.state.create_group(group),
             Content::DeleteGroup(group) => self.state.delete_group(group).into_bytes(),
             Content::Verify => {
                 self.verified = Some(index);
@@ -357,15 +361,21 @@ impl<M: Machine> Replica<M> {
             machine,
             state,
             pending,
+            runs,
             stored,
             results: recorded,
             ..
         } = self;
         let mut commands = Vec::with_capacity(pending.len());
         let mut ids = Vec::with_capacity(pending.len());
+        let mut entries = runs.iter().flatten();
         for Pending { id, outcome } in &*pending {
-            if let Outcome::Apply(index, data) = outcome {
-                commands.push(Command::new(*index, data));
+            if let Outcome::Apply(index) = *outcome {
+                let entry = entries.find(|it| it.id.index == index);
+                let Some(Payload::Data(data)) = entry.map(|it| &it.payload) else {
+                    unreachable!("a pending command has an entry");
+                };
+                commands.push(Command::new(index, written_data(data)));
                 ids.push(*id);
             }
         }
@@ -391,6 +401,7 @@ impl<M: Machine> Replica<M> {
                 recorded.extend(commands.iter().map(|it| it.index.0), &results);
             }
         }
+        runs.clear();
         let mut results = results.into_iter();
         for Pending { id, outcome } in pending.drain(..) {
             let result = match outcome {
@@ -502,63 +513,7 @@ impl<M: Machine> Replica<M> {
         self.stored = state.last_applied;
         self.state = state;
         self.pending.clear();
-        Ok(())
-    }
-
-    /// Prepares the data from a backup for a new cluster. Removes the members and the list of groups of the old cluster. Keeps
-    /// the state machine and the results of writes.
-    pub fn forget_cluster(&mut self) {
-        self.state.members = Arc::default();
-        self.state.groups.clear();
-        self.state.extras.deleted.clear();
-    }
-
-    /// Makes this state the first state of a new cluster, whose first members are in `plan`.
-    pub fn continue_in(&mut self, plan: &Plan) {
-        let members = Arc::make_mut(&mut self.state.members);
-        members.known.extend(plan.members.clone());
-        let names = plan.members.values().map(|member| member.name.clone());
-        members.wanted.extend(names);
-        let replicas = plan.conf_state();
-        for voters in self.state.groups.values_mut() {
-            voters.clone_from(&replicas.voters);
-        }
-        self.continue_with(replicas);
-    }
-
-    /// Returns whether the group has to begin with the state that its state machine already contains. Call this only while the
-    /// log of the group is empty.
-    ///
-    /// The result depends on the position that the state machine has stored on its own disk:
-    ///
-    /// * No position: the result is `has_state`. The caller sets `has_state` to true if the state machine already contains the
-    ///   first state of the group.
-    /// * The first position of the group: the result is true. The host crashed after it stored this position, but before it wrote
-    ///   the log. So it has to repeat both steps.
-    /// * Any other position: the result is false.
-    ///
-    /// # Errors
-    ///
-    /// If the position cannot be read.
-    pub fn begins(&self, has_state: bool) -> Result<bool, ReplicaError> {
-        let Some(position) = self.machine.stored_position()? else {
-            return Ok(has_state);
-        };
-        let position = Snapshot::decode(position).map_err(|_| ReplicaError::UnknownSnapshot)?;
-        Ok(position.last_included == self.last_applied())
-    }
-
-    /// Makes a state machine with its own disk store its first position. The group then begins with the state that the state
-    /// machine already contains. Does nothing for a state machine in memory.
-    ///
-    /// # Errors
-    ///
-    /// If the state machine cannot store its position.
-    pub(super) fn begin(&mut self) -> Result<(), ReplicaError> {
-        if M::HAS_DISK {
-            self.store_position()?;
-            self.machine.make_durable().map_err(ReplicaError::Disk)?;
-        }
+        self.runs.clear();
         Ok(())
     }
 
@@ -576,27 +531,9 @@ impl<M: Machine> Replica<M> {
         self.stored = self.state.last_applied;
         Ok(())
     }
-
-    /// Replaces the wanted members and the names of the replicas.
-    pub fn set_members(&mut self, members: Members) {
-        self.state.members = Arc::new(members);
-    }
-
-    /// Changes the members of the Raft group to `replicas`, and increases the log position of this state by one.
-    ///
-    /// The increase matters for a state machine with its own disk, because this disk may still contain the old members. Suppose
-    /// that the caller stores this state in a snapshot. At the next start, the host compares the position of the snapshot with
-    /// the position on that disk. It restores the snapshot, and with it the new members, only if the snapshot has the higher
-    /// position.
-    pub fn continue_with(&mut self, replicas: ConfState) {
-        self.state.replicas = replicas;
-        let LogId { term, index } = self.state.last_applied;
-        // No entry has the term 0.
-        self.state.last_applied = LogId::new(term.0.max(1), index.0 + 1);
-    }
 }
 
-/// Decodes the result of [`Request::CreateGroup`], which contains the first voters of the group.
+/// Decodes the result of [`Request::CreateGroup`](super::command::Request::CreateGroup), which contains the first voters of the group.
 #[must_use]
 pub fn first_voters(result: &[u8]) -> ConfState {
     let ids = result.chunks_exact(8);

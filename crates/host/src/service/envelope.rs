@@ -23,7 +23,7 @@ const REFUSED: u8 = 2;
 const BAD_REPLY: u8 = 3;
 /// An earlier call had the same key. Its result follows, if that was kept. Replicas do not compare it again, because another version of
 /// the program may have encoded it.
-pub(super) const REPEATED: u8 = 4;
+pub const REPEATED: u8 = 4;
 /// The result of a stamp, and of a timer that is no longer due.
 pub(super) const NOTHING: &[u8] = &[5];
 

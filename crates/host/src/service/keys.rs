@@ -16,7 +16,7 @@ const KEY_BYTES: u64 = 200;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Kept {
     name: Bytes,
-    /// The time at which the key expires, in milliseconds.
+    /// The sum of [`Stamp::passed`](crate::machine::Stamp::passed) at which the key expires.
     until: u64,
     result: Option<Bytes>,
 }

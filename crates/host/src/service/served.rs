@@ -25,7 +25,7 @@ use crate::machine::{Agenda, Command, Evidence, Machine, Rules, Stamp, apply_eac
 /// [`restore`](crate::HostBuilder::restore). A closure that reads the state can use the wrapper like the service itself.
 pub struct Served<S: Service> {
     state: S,
-    /// The time and the version after all prepared entries.
+    /// The time and the version after all prepared entries, and the sum of the times that have passed.
     stamp: Stamp,
     keys: Keys,
     replies: Replies,
@@ -48,6 +48,8 @@ struct Header {
     writer: u32,
     version: u32,
     time: u64,
+    #[serde(default)]
+    passed: u64,
     keys: Vec<Kept>,
 }
 
@@ -60,6 +62,7 @@ impl<S: Service> Served<S> {
             stamp: Stamp {
                 time: 0,
                 version: 1,
+                passed: 0,
             },
             keys: Keys::default(),
             replies: Replies::default(),
@@ -97,7 +100,7 @@ impl<S: Service> Served<S> {
         let (_, stamp, action) = prepared
             .find(|it| it.0 == index)
             .expect("the host prepares each command");
-        self.keys.expire(stamp.time);
+        self.keys.expire(stamp.passed);
         let (key, command) = match action {
             Action::Nothing => (None, None),
             Action::Refuse(needs) => return envelope::encode_refusal(needs),
@@ -120,7 +123,7 @@ impl<S: Service> Served<S> {
         let context = Context::new(index, time_of(stamp.time), stamp.version);
         let result = self.replies.encode(&self.state.apply(command, &context));
         if let Some(key) = key {
-            self.keys.add(key, result.clone(), stamp.time);
+            self.keys.add(key, result.clone(), stamp.passed);
         }
         result
     }
@@ -175,6 +178,7 @@ impl<S: Service> Machine for Served<S> {
         let stamp = stamp.map_or(self.stamp, |it| Stamp {
             time: it.time.max(self.stamp.time),
             version: it.version.max(self.stamp.version),
+            passed: self.stamp.passed.saturating_add(it.passed),
         });
         Self::check_version(stamp.version)?;
         let action = match Envelope::open(command.data) {
@@ -224,6 +228,7 @@ impl<S: Service> Machine for Served<S> {
             writer: S::VERSION,
             version: self.stamp.version,
             time: self.stamp.time,
+            passed: self.stamp.passed,
             keys: self.keys.list(),
         };
         let state = self.state.clone();
@@ -248,12 +253,17 @@ impl<S: Service> Machine for Served<S> {
             writer,
             version,
             time,
+            passed,
             keys,
         } = format::decode(header).map_err(unknown)?;
         Self::check_version(version).map_err(unknown)?;
         let state = Self::decode(writer, state).map_err(unknown)?;
         *self = Self {
-            stamp: Stamp { time, version },
+            stamp: Stamp {
+                time,
+                version,
+                passed,
+            },
             keys: Keys::of(keys),
             ..Self::new(state)
         };

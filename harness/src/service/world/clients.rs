@@ -226,17 +226,27 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     pub(super) fn write(&mut self, at: usize, group: u64, padding: u64) {
-        let Some(handle) = self.handle(at, group).cloned() else {
+        if self.handle(at, group).is_none() {
             return;
-        };
-        let (number, seen) = (self.next_number(), self.history.lock().group(group).seen);
+        }
+        let number = self.next_number();
         let command = match self.service.programs {
             Some(_) => self.typed_command(at, group, number),
             None => Some((self.service.command)(&mut self.dice).into()),
         };
-        let Some(command) = command.map(|it| encode(number, &it, padding as usize)) else {
-            return;
-        };
+        if let Some(command) = command {
+            self.send_write(
+                at,
+                group,
+                number,
+                encode(number, &command, padding as usize),
+            );
+        }
+    }
+
+    pub(super) fn send_write(&mut self, at: usize, group: u64, number: u64, command: Vec<u8>) {
+        let handle = self.handle(at, group).expect("the group is open").clone();
+        let seen = self.history.lock().group(group).seen;
         self.largest_command = self.largest_command.max(command.len() as u64);
         self.call(at, ("write", group), async move {
             Outcome::Write {

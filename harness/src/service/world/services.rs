@@ -1,18 +1,18 @@
 //! The parts of a run that concern services: typed calls and their keys, clocks, upgrades, and the comparison of replicas.
 
+mod keys;
 mod promises;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
-use almadia_host::host_engine::{Key, WallClock};
+use almadia_host::host_engine::{Agenda, REPEATED, WallClock};
 use almadia_host::{OpenError, Problem, ReplicaError, Status, Verification, WriteError};
 use bytes::Bytes;
 
 use super::clients::Outcome;
 use super::{FIRST, World, name};
 use crate::service::history::ADVICE;
-use crate::service::ledger::KEY_TIME;
 use crate::service::network::{MACHINES, MILLISECOND, SECOND, Time};
 use crate::service::typed::Program;
 
@@ -32,8 +32,19 @@ pub(super) struct Services {
     pinned: Option<usize>,
     /// The last calls with keys: their group, their bytes and their description.
     keyed: Vec<(u64, Bytes, String)>,
+    /// Whether keys have little time and memory. A repeated key then comes with a new command, which may be applied.
+    forgets_keys: bool,
     /// The machine whose replica the world has made diverge.
     skewed: Option<usize>,
+}
+
+impl Services {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            forgets_keys: seed % 7 == 5,
+            ..Self::default()
+        }
+    }
 }
 
 impl<'a, const DISK: bool> World<'a, DISK> {
@@ -77,42 +88,10 @@ impl<'a, const DISK: bool> World<'a, DISK> {
         self.services.keyed.clear();
     }
 
-    /// Returns the command of a typed call, which can repeat an earlier one with its key.
-    pub(super) fn typed_command(&mut self, at: usize, group: u64, number: u64) -> Option<Bytes> {
-        let program = self.program(at)?;
-        let earlier = self
-            .services
-            .keyed
-            .get(self.dice.position(20))
-            .filter(|it| it.0 == group);
-        let (bytes, text) = if let Some((_, bytes, text)) = earlier.cloned() {
-            self.totals.retries += 1;
-            (bytes, format!("{text}, again with its key"))
-        } else {
-            let key = self.dice.chance(300).then(|| Key {
-                name: number.to_string().into(),
-                keep_milliseconds: KEY_TIME.as_millis() as u64,
-                max_bytes: u64::MAX,
-            });
-            let handle = self.handle(at, group)?.clone();
-            let state =
-                |it: &super::Observed<DISK>| program.call(it.state(), &mut self.dice, key.as_ref());
-            let (bytes, text) = handle.read_stale(state).ok()?;
-            if key.is_some() {
-                self.services.keyed.truncate(4);
-                self.services
-                    .keyed
-                    .insert(0, (group, bytes.clone(), text.clone()));
-            }
-            (bytes, text)
-        };
-        self.history.lock().texts.insert(number, text);
-        Some(bytes)
-    }
-
     /// Checks that a caller can decode its reply. During an upgrade, the other program may have encoded it for an earlier call with the key.
     pub(super) fn check_reply(&self, number: u64, result: &[u8]) {
-        let Some((old, new)) = self.service.programs else {
+        let is_dropped = self.services.forgets_keys && result == [REPEATED];
+        let Some((old, new)) = self.service.programs.filter(|_| !is_dropped) else {
             return;
         };
         if let Some(error) = new
@@ -282,6 +261,11 @@ impl<'a, const DISK: bool> World<'a, DISK> {
         );
     }
 
+    fn agenda(&self, at: usize, group: u64) -> Option<Agenda> {
+        let handle = self.handle(at, group)?;
+        handle.read_stale(almadia_host::Machine::agenda).ok()
+    }
+
     /// Returns what keeps a service on a host from being healed.
     pub(super) fn illness_of_service(
         &self,
@@ -294,10 +278,11 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             .iter()
             .map(|&it| Some(self.program(it)?.version()))
             .min()??;
-        let timer = self
-            .handle(at, group)?
-            .read_stale(|it| almadia_host::Machine::agenda(it).timer)
-            .ok()?;
+        let Agenda { stamp, timer } = self.agenda(at, group)?;
+        assert!(
+            stamp.passed <= self.now / MILLISECOND * 1020 / 1000 + 1,
+            "keys age faster than the fastest clock runs"
+        );
         if timer.is_some_and(|it| it.0 < self.true_time() - MAX_OFFSET) {
             return Some("a timer stays due. Its command must remove or postpone it".to_owned());
         }

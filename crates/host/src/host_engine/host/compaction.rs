@@ -382,7 +382,10 @@ impl Engine {
                 },
             );
             return self.run(Queue::Background, move || {
-                Some(Outcome::Machine(applier.key, applier.save(purpose)))
+                Some(Outcome::Machine(
+                    applier.key,
+                    Box::new(applier.save(purpose)),
+                ))
             });
         }
     }
@@ -395,7 +398,7 @@ impl Engine {
             .map(|it| Arc::clone(&it.applier))
         {
             self.run(Queue::Background, move || {
-                Some(Outcome::Machine(key, applier.write(copy)))
+                Some(Outcome::Machine(key, Box::new(applier.write(copy))))
             });
         }
     }

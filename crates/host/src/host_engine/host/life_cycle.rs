@@ -226,7 +226,10 @@ impl Engine {
         let applier = Arc::clone(&ended.applier);
         self.run(Queue::Apply(id.0), move || {
             applier.replica.release();
-            Some(Outcome::Machine(applier.key, MachineReport::Released))
+            Some(Outcome::Machine(
+                applier.key,
+                Box::new(MachineReport::Released),
+            ))
         });
     }
 

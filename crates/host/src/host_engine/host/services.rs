@@ -65,7 +65,7 @@ pub(super) fn stamp(hosted: &mut Hosted, settings: &Settings, now: Instant) {
     if let Some(command) = stamp.and_then(|it| checks.duty(it)).cloned() {
         hosted.do_duty(command);
     }
-    hosted.group.set_stamp(stamp);
+    hosted.group.set_stamp(stamp, now);
 }
 
 impl Engine {

@@ -108,14 +108,12 @@ impl Engine {
             shown_hosts: self.shown_hosts,
             running: self.cluster.hosts.running().collect(),
         };
-        if self.groups.len() > 1 && !self.are_hosts_well()
-            || conditions != self.timetable.conditions
-        {
-            self.end_sleep();
-        }
         if conditions != self.timetable.conditions {
             self.timetable.conditions = conditions;
+            self.timetable.sleeps_from = self.ticks + ALERT_TICKS;
             self.wake_groups();
+        } else if self.groups.len() > 1 && !self.are_hosts_well() {
+            self.end_sleep();
         }
         let mut due = self
             .timetable

@@ -3,8 +3,9 @@
 //! Decides to which node a write is sent, and which commands the leader appends while its log has little room.
 
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
-use almadia::{RawNode, RoleKind};
+use almadia::{RawNode, RoleKind, Term};
 use bytes::Bytes;
 
 use super::Group;
@@ -33,6 +34,8 @@ pub(super) struct Stamping {
     /// Whether writes wait, because the stamp is not known.
     waits: bool,
     next: Option<Stamp>,
+    /// The term of this leader, and the moment up to which its appended stamps have counted the time.
+    counted: Option<(Term, Instant)>,
 }
 
 impl Stamping {
@@ -41,17 +44,28 @@ impl Stamping {
         let stamp = self.next.filter(|_| is_write(command));
         let context = stamp.map(Stamp::encode).unwrap_or_default();
         let is_appended = node.propose(context, command.clone()).is_ok();
-        self.next.take_if(|_| is_appended && stamp.is_some());
+        let used = self.next.take_if(|_| is_appended && stamp.is_some());
+        if let Some((stamp, (_, counted))) = used.zip(self.counted.as_mut()) {
+            *counted += Duration::from_millis(stamp.passed);
+        }
         is_appended
     }
 }
 
 impl<F: Files> Group<F> {
     /// Sets the stamp for the writes that the next call of [`work_within`](Self::work_within) appends. With `None`, they wait.
-    pub(crate) const fn set_stamp(&mut self, stamp: Option<Stamp>) {
+    pub(crate) fn set_stamp(&mut self, stamp: Option<Stamp>, now: Instant) {
+        let term = self.node.current_term();
+        // Other leaders have counted the time before this election.
+        let counted = self.stamping.counted.filter(|it| it.0 == term);
+        let counted = counted.or(stamp.map(|_| (term, now)));
+        let passed = counted.map_or(0, |it| {
+            now.saturating_duration_since(it.1).as_millis() as u64
+        });
         self.stamping = Stamping {
             waits: stamp.is_none(),
-            next: stamp,
+            next: stamp.map(|it| Stamp { passed, ..it }),
+            counted,
         };
     }
 
@@ -142,7 +156,7 @@ impl<F: Files> Group<F> {
         // A command of a later release would stop every replica.
         for command in commands
             .into_iter()
-            .take_while(|it| Decoded::of(it.clone()).is_some())
+            .take_while(|it| Decoded::of(it).is_some())
         {
             if !is_write(&command) {
                 drop(self.node.propose("", command));

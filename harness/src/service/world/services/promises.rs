@@ -3,13 +3,12 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::host_engine;
-use almadia_host::{Machine, OpenError, Problem, ReplicaError, State};
+use almadia_host::{OpenError, Problem, ReplicaError, State};
 
 use super::super::{FIRST, World};
 use super::MAX_OFFSET;
 use crate::service::ledger::Skew;
 use crate::service::network::SECOND;
-use crate::service::observed::Observed;
 
 impl<const DISK: bool> World<'_, DISK> {
     /// Runs the course with this number. The cluster has three members, and begins with the old program if there is one.
@@ -24,7 +23,10 @@ impl<const DISK: bool> World<'_, DISK> {
             3 => self.late_clock_does_not_stop_the_time(),
             4 => self.first_command_has_the_version_of_the_programs(),
             5 => self.replicas_that_all_differ_continue(),
-            7 => self.idle_state_machine_reports_divergence(),
+            7 => self.keys_are_kept_for_their_time(),
+            8 => self.keys_stay_within_their_memory(),
+            9 => self.stuck_timer_is_reported(),
+            10 => self.idle_state_machine_reports_divergence(),
             _ => self.unknown_command_pauses_state_machine(),
         }
     }
@@ -241,9 +243,7 @@ impl<const DISK: bool> World<'_, DISK> {
         self.services.errors[leader].store(-3_600_000, Relaxed);
         self.pass(6 * SECOND);
         self.write_for(leader, 5);
-        let time = self
-            .handle(leader, FIRST)
-            .and_then(|it| it.read_stale(|it| Observed::agenda(it).stamp.time).ok());
+        let time = self.agenda(leader, FIRST).map(|it| it.stamp.time);
         assert!(
             time.is_some_and(|it| it + MAX_OFFSET > self.true_time()),
             "a late clock stops the time"
@@ -253,6 +253,35 @@ impl<const DISK: bool> World<'_, DISK> {
             "a wrong clock is not reported"
         );
         self.totals.wrong_clocks += 1;
+    }
+
+    fn stuck_timer_is_reported(&mut self) {
+        let leader = self.calm();
+        let timer = |world: &Self| Some(world.agenda(leader, FIRST)?.timer?.0);
+        while timer(self).is_none_or(|it| it < self.true_time() + 10_000) {
+            self.write_for(leader, 1);
+            self.pass(SECOND / 5);
+        }
+        (0..3).for_each(|at| self.skew(at, Skew::StuckTimer));
+        let (duties, since) = (self.history.lock().duties, self.now);
+        self.jump(60 * SECOND);
+        self.wait_until(
+            "a timer that stays due is not reported",
+            15 * SECOND,
+            |it| {
+                let commands = it.history.lock().duties - duties;
+                assert!(
+                    commands <= 2 + (it.now - since) * 21 / SECOND,
+                    "a timer floods the log"
+                );
+                (0..3).all(|at| it.reports(at, |it| matches!(it, Problem::Timer { .. })))
+            },
+        );
+        self.totals.stuck_timers += 1;
+        self.write((leader + 1) % 3, FIRST, 0);
+        self.wait_until("a timer keeps calls waiting", SECOND, |it| {
+            !it.is_calling("write")
+        });
     }
 
     fn first_command_has_the_version_of_the_programs(&mut self) {
