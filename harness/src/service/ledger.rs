@@ -214,14 +214,7 @@ impl<E: Edition> Service for Ledger<E> {
             }
         }
         if action != Action::Ring {
-            assert!(
-                self.applied.insert(id, context.time).is_none(),
-                "a call with a key was applied twice"
-            );
-            if self.applied.len() > 200 {
-                let oldest = self.applied.iter().min_by_key(|it| it.1).map(|it| *it.0);
-                oldest.map(|id| self.applied.remove(&id));
-            }
+            self.remember(id, context.time);
         }
         if let Some((total, &mut bonus)) = self.more.bonus().zip(more.bonus()).filter(|_| is_new) {
             (*total, self.sum) = (total.wrapping_add(bonus), self.sum.wrapping_add(bonus));
@@ -265,6 +258,17 @@ impl<E: Edition> Service for Ledger<E> {
 }
 
 impl<E: Edition> Ledger<E> {
+    fn remember(&mut self, id: u64, time: SystemTime) {
+        assert!(
+            self.applied.insert(id, time).is_none(),
+            "a call with a key was applied twice"
+        );
+        if self.applied.len() > 200 {
+            let oldest = self.applied.iter().min_by_key(|it| it.1).map(|it| *it.0);
+            oldest.map(|id| self.applied.remove(&id));
+        }
+    }
+
     pub(super) fn command(&self, dice: &mut Dice) -> Command<E> {
         let mut more = E::Fields::default();
         let is_new = more.bonus().map(|it| *it = dice.below(3)).is_some();
