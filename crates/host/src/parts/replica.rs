@@ -48,7 +48,7 @@ pub struct Replica<M> {
     /// Requests whose outcomes were not reported yet. `state` already includes their log entries, but `machine` may still have to
     /// apply their commands.
     pending: Vec<Pending>,
-    /// The entries that contain the commands of the pending requests.
+    /// The entries of the requests that are still pending after an error.
     runs: Vec<Entries>,
     /// The cluster and the group of this replica. Without an owner, the replica accepts all data.
     owner: Option<Owner>,
@@ -84,6 +84,14 @@ enum Outcome {
 }
 
 impl<M: Machine> Replica<M> {
+    /// The number of entries for one call of the state machine. A transaction on a disk has a fixed cost, so it gets all entries. A
+    /// service gets few, because the allocator is much faster if only a few decoded commands exist at a time.
+    const PART_ENTRIES: usize = match (M::HAS_DISK, M::IS_TYPED) {
+        (true, _) => usize::MAX,
+        (false, false) => 128,
+        (false, true) => 6,
+    };
+
     /// Creates the state of a group that has not applied any entries yet.
     pub fn new(machine: M) -> Self {
         Self {
@@ -280,17 +288,31 @@ impl<M: Machine> Replica<M> {
     pub fn apply(
         &mut self,
         runs: &[Entries],
-        report: impl FnMut(Applied),
+        mut report: impl FnMut(Applied),
     ) -> Result<(), ReplicaError> {
-        self.runs.extend_from_slice(runs);
-        let mut entries = runs.iter().flatten();
-        let mut known = entries.try_for_each(|entry| self.take(entry));
-        if let Err(ReplicaError::NeedsUpgrade(reason)) = known {
-            // The disk can fail first. The call that completes the earlier commands then has to return this error.
-            (self.unknown, known) = (Some(reason), Ok(()));
+        let (mut rest, earlier) = (runs.iter().flatten(), std::mem::take(&mut self.runs));
+        loop {
+            let (part, mut count) = (rest.clone(), 0);
+            let mut known = rest
+                .by_ref()
+                .take(Self::PART_ENTRIES)
+                .try_for_each(|entry| {
+                    count += 1;
+                    self.take(entry)
+                });
+            if let Err(ReplicaError::NeedsUpgrade(reason)) = known {
+                // The disk can fail first. The call that completes the earlier commands then has to return this error.
+                (self.unknown, known) = (Some(reason), Ok(()));
+            }
+            let completed = self.complete_from(earlier.iter().flatten().chain(part), &mut report);
+            if !self.pending.is_empty() {
+                self.runs = [&earlier, runs].concat();
+            }
+            completed.and(known)?;
+            if count < Self::PART_ENTRIES {
+                return Ok(());
+            }
         }
-        self.complete(report)?;
-        known
     }
 
     /// Processes an entry, except for the part that needs the state machine. [`complete`](Self::complete) does that part.
@@ -356,34 +378,47 @@ impl<M: Machine> Replica<M> {
     ///
     /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. The requests then remain pending.
     /// [`ReplicaError::Results`] if the state machine returns a wrong number of results.
-    pub fn complete(&mut self, mut report: impl FnMut(Applied)) -> Result<(), ReplicaError> {
+    pub fn complete(&mut self, report: impl FnMut(Applied)) -> Result<(), ReplicaError> {
+        let runs = std::mem::take(&mut self.runs);
+        let completed = self.complete_from(runs.iter().flatten(), report);
+        if !self.pending.is_empty() {
+            self.runs = runs;
+        }
+        completed
+    }
+
+    /// `entries` includes those of all pending requests.
+    fn complete_from<'a>(
+        &mut self,
+        mut entries: impl Iterator<Item = &'a Entry>,
+        mut report: impl FnMut(Applied),
+    ) -> Result<(), ReplicaError> {
         let Self {
             machine,
             state,
             pending,
-            runs,
             stored,
             results: recorded,
             ..
         } = self;
         let mut commands = Vec::with_capacity(pending.len());
-        let mut ids = Vec::with_capacity(pending.len());
-        let mut entries = runs.iter().flatten();
-        for Pending { id, outcome } in &*pending {
-            if let Outcome::Apply(index) = *outcome {
+        for request in &*pending {
+            if let Outcome::Apply(index) = request.outcome {
                 let entry = entries.find(|it| it.id.index == index);
                 let Some(Payload::Data(data)) = entry.map(|it| &it.payload) else {
                     unreachable!("a pending command has an entry");
                 };
                 commands.push(Command::new(index, written_data(data)));
-                ids.push(*id);
             }
         }
-        let mut results = Vec::with_capacity(ids.len());
+        let mut results = Vec::new();
         if !commands.is_empty() {
             let finish = |outputs: Vec<M::Output>| {
-                results.extend(outputs.into_iter().map(Output::into_bytes));
-                for (&id, result) in ids.iter().zip(&results) {
+                results = outputs.into_iter().map(Output::into_bytes).collect();
+                let applied = pending
+                    .iter()
+                    .filter(|it| matches!(it.outcome, Outcome::Apply(_)));
+                for (&Pending { id, .. }, result) in applied.zip(&results) {
                     state.requests.applied(id, result.clone());
                 }
                 match M::HAS_DISK {
@@ -393,15 +428,14 @@ impl<M: Machine> Replica<M> {
             };
             let applied = machine.apply_all(&commands, finish);
             applied.map_err(ReplicaError::Disk)?;
-            if results.len() != ids.len() {
-                return Err(ReplicaError::Results(ids.len(), results.len()));
+            if results.len() != commands.len() {
+                return Err(ReplicaError::Results(commands.len(), results.len()));
             }
             *stored = state.last_applied;
             if let Some(recorded) = recorded {
                 recorded.extend(commands.iter().map(|it| it.index.0), &results);
             }
         }
-        runs.clear();
         let mut results = results.into_iter();
         for Pending { id, outcome } in pending.drain(..) {
             let result = match outcome {

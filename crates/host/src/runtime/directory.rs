@@ -17,6 +17,10 @@ use crate::files::{File, Files};
 /// If the file system cannot reserve space for a file, the file is filled with zeros in pieces of this size, in bytes.
 const ZEROS_BYTES: u64 = 1 << 20;
 
+/// Linux can cache a large write in pages of the same size. Each later small write into such a page, and its fsync, then takes time for
+/// the whole page. So no write has more than this number of bytes.
+const PIECE_BYTES: usize = 64 << 10;
+
 /// Returns whether this error means that the file system does not have the operation. POSIX specifies `EINVAL` for this.
 fn is_unsupported(error: &io::Error) -> bool {
     let unsupported = [Errno::INVAL, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS];
@@ -170,7 +174,10 @@ impl File for fs::File {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.write_all_at(bytes, offset)
+        let mut pieces = bytes
+            .chunks(PIECE_BYTES)
+            .zip((offset..).step_by(PIECE_BYTES));
+        pieces.try_for_each(|(piece, offset)| self.write_all_at(piece, offset))
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {

@@ -30,6 +30,16 @@ pub(super) const NOTHING: &[u8] = &[5];
 /// The size of the memory that small replies share.
 const BLOCK_BYTES: usize = 512;
 
+/// The results for all replies of one byte, such as `()`, `true` and small numbers. Their clones cost nothing.
+static TINY_REPLIES: [[u8; 2]; 256] = {
+    let (mut all, mut byte) = ([[REPLY, 0]; 256], 0);
+    while byte < all.len() {
+        all[byte][1] = byte as u8;
+        byte += 1;
+    }
+    all
+};
+
 /// The key of a call, and the limits of its host. All replicas use these limits, so they keep the same keys.
 #[derive(Clone, Debug)]
 pub struct Key {
@@ -144,6 +154,9 @@ impl Replies {
         self.encoded.push(REPLY);
         let encoded = format::encode(reply, &mut self.encoded);
         let length = self.encoded.len();
+        if let (Ok(()), &[REPLY, byte]) = (&encoded, &self.encoded[..]) {
+            return Bytes::from_static(&TINY_REPLIES[usize::from(byte)]);
+        }
         if encoded.is_ok() && length <= BLOCK_BYTES / 8 {
             if self.block.capacity() < length {
                 self.block = BytesMut::with_capacity(BLOCK_BYTES);
