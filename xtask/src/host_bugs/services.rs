@@ -12,7 +12,7 @@ pub(super) const IN_SERVICES: &[Fault] = &[
     ("service-snapshot-time", "a snapshot lacks the time", "service/served.rs", "time: «self.stamp.time», passed", Use("0")),
     ("service-snapshot-version", "a snapshot lacks the version", "service/served.rs", "version: «self.stamp.version», time", Use("1")),
     ("service-snapshot-keys", "a snapshot lacks the keys", "service/served.rs", "keys: «self.keys.list()»,", Use("Vec::new()")),
-    ("service-key-forgotten", "the key of a call is not kept", "service/served.rs", "«self.keys.add(key, result.clone(), stamp.passed);»", Skip),
+    ("service-key-forgotten", "the key of a call is not kept", "service/served.rs", "«self.keys.add(*key, result.clone(), stamp.passed);»", Skip),
     ("service-key-expires", "a key expires at once", "service/keys.rs", "until: «now.saturating_add(key.keep_milliseconds)»,", Use("now")),
     ("service-key-stays", "a key never expires", "service/served.rs", "«self.keys.expire(stamp.passed);»", Skip),
     ("service-key-wall-clock", "keys age by the wall clock", "service/served.rs", "passed: «self.stamp.passed.saturating_add(it.passed)»,", Use("it.time.max(self.stamp.time)")),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::builder::HostBuilder;
 use super::replicated::Replicated;
-use crate::error::{CallError, OpenError};
+use crate::error::{CallError, OpenError, WriteError};
 use crate::runtime::block_on;
 use crate::service::{Key, Served, Service, decode_reply, encode_call};
 
@@ -36,7 +36,7 @@ impl<S: Service> ServiceHandle<S> {
     ///
     /// [`CallError::may_be_applied`] returns whether the command may have had an effect.
     pub async fn call(&self, command: S::Command) -> Result<S::Reply, CallError> {
-        self.call_with(command, None).await
+        decode_reply::<S>(&self.begin_call(command, None)?.await?)
     }
 
     /// Like [`call`](Self::call), but applies only the first command with this key. Later calls with the key return the first reply, on
@@ -58,7 +58,7 @@ impl<S: Service> ServiceHandle<S> {
             keep_milliseconds: time.as_millis().try_into().unwrap_or(u64::MAX),
             max_bytes,
         };
-        self.call_with(command, Some(key)).await
+        decode_reply::<S>(&self.begin_call(command, Some(key))?.await?)
     }
 
     /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.
@@ -70,13 +70,12 @@ impl<S: Service> ServiceHandle<S> {
         block_on(self.call(command))
     }
 
-    async fn call_with(
+    fn begin_call(
         &self,
         command: S::Command,
         key: Option<Key>,
-    ) -> Result<S::Reply, CallError> {
+    ) -> Result<impl Future<Output = Result<Bytes, WriteError>>, CallError> {
         let bytes = encode_call::<S>(&command, key.as_ref())?;
-        drop(command);
-        decode_reply::<S>(&self.write_bytes(bytes, true).await?)
+        Ok(self.write_bytes(bytes, true))
     }
 }

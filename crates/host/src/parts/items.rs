@@ -19,6 +19,13 @@ impl Items {
         }
     }
 
+    pub(crate) fn reserve(&mut self, count: usize) {
+        self.hashes.reserve(count);
+        if let Some(contents) = &mut self.contents {
+            contents.reserve(count);
+        }
+    }
+
     pub(crate) fn extend(&mut self, indexes: impl Iterator<Item = u64>, contents: &[Bytes]) {
         let hashes = indexes
             .zip(contents)

@@ -290,6 +290,9 @@ impl<M: Machine> Replica<M> {
         runs: &[Entries],
         mut report: impl FnMut(Applied),
     ) -> Result<(), ReplicaError> {
+        if let Some(results) = &mut self.results {
+            results.reserve(runs.iter().map(Entries::len).sum());
+        }
         let (mut rest, earlier) = (runs.iter().flatten(), std::mem::take(&mut self.runs));
         loop {
             let (part, mut count) = (rest.clone(), 0);

@@ -4,6 +4,8 @@
 //! each). A call with a key continues with the two limits of the keys (8 bytes each), the size of the key (4 bytes), and the key.
 //! A result begins with its kind (1 byte).
 
+use std::cell::Cell;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::Serialize;
 
@@ -27,8 +29,14 @@ pub const REPEATED: u8 = 4;
 /// The result of a stamp, and of a timer that is no longer due.
 pub(super) const NOTHING: &[u8] = &[5];
 
-/// The size of the memory that small replies share.
-const BLOCK_BYTES: usize = 512;
+/// The sizes of the memory that small replies share, and small commands. A reply can be kept for long, but the engine copies a command
+/// at once.
+const REPLY_BLOCK_BYTES: usize = 512;
+const COMMAND_BLOCK_BYTES: usize = 8 << 10;
+
+thread_local! {
+    static COMMANDS: Cell<Encoder> = Cell::default();
+}
 
 /// The results for all replies of one byte, such as `()`, `true` and small numbers. Their clones cost nothing.
 static TINY_REPLIES: [[u8; 2]; 256] = {
@@ -52,7 +60,7 @@ pub struct Key {
 }
 
 pub(super) enum Kind {
-    Call(Option<Key>),
+    Call(Option<Box<Key>>),
     Timer,
 }
 
@@ -77,11 +85,11 @@ impl<'a> Envelope<'a> {
                 let name;
                 (name, bytes) = bytes.split_at_checked(length)?;
                 let name = Bytes::copy_from_slice(name);
-                Kind::Call(Some(Key {
+                Kind::Call(Some(Box::new(Key {
                     name,
                     keep_milliseconds,
                     max_bytes,
-                }))
+                })))
             }
             _ => return None,
         };
@@ -126,52 +134,61 @@ fn seal<S: Service>(
     command: &S::Command,
     more: impl FnOnce(&mut Vec<u8>),
 ) -> Result<Bytes, CallError> {
-    let mut out = Vec::with_capacity(256);
+    // A thread that is ending has no encoder any more.
+    let mut encoder = COMMANDS.try_with(Cell::take).unwrap_or_default();
+    let out = &mut encoder.encoded;
     out.put_u8(kind);
     out.put_u32_le(S::VERSION);
     out.put_u32_le(S::needs_version(command));
-    more(&mut out);
+    more(out);
     let start = out.len();
-    format::encode(command, &mut out).map_err(CallError::Command)?;
+    format::encode(command, out).map_err(CallError::Command)?;
     if out.len() > MAX_WRITE_BYTES {
         return Err(WriteError::TooLarge(out.len()).into());
     }
     // In the log, such a command would pause every host.
     format::decode_all::<S::Command>(&out[start..]).map_err(CallError::Command)?;
-    Ok(out.into())
+    let bytes = encoder.take(COMMAND_BLOCK_BYTES);
+    let _ = COMMANDS.try_with(|it| it.set(encoder));
+    Ok(bytes)
 }
 
-/// Encodes replies. Small ones share a block of memory, because an allocation would cost more than their encoding.
+/// Memory for encoding. Small values share a block, because an allocation would cost more than their encoding.
 #[derive(Default)]
-pub(super) struct Replies {
+pub(super) struct Encoder {
     encoded: Vec<u8>,
     block: BytesMut,
 }
 
-impl Replies {
-    pub(super) fn encode(&mut self, reply: &impl Serialize) -> Bytes {
-        self.encoded.clear();
-        self.encoded.push(REPLY);
-        let encoded = format::encode(reply, &mut self.encoded);
+impl Encoder {
+    /// Removes and returns the encoded bytes.
+    fn take(&mut self, block_bytes: usize) -> Bytes {
         let length = self.encoded.len();
-        if let (Ok(()), &[REPLY, byte]) = (&encoded, &self.encoded[..]) {
-            return Bytes::from_static(&TINY_REPLIES[usize::from(byte)]);
+        if length > block_bytes / 8 {
+            return std::mem::take(&mut self.encoded).into();
         }
-        if encoded.is_ok() && length <= BLOCK_BYTES / 8 {
-            if self.block.capacity() < length {
-                self.block = BytesMut::with_capacity(BLOCK_BYTES);
+        if self.block.capacity() < length {
+            self.block = BytesMut::with_capacity(block_bytes);
+        }
+        self.block.extend_from_slice(&self.encoded);
+        self.encoded.clear();
+        self.block.split().freeze()
+    }
+
+    pub(super) fn encode_reply(&mut self, reply: &impl Serialize) -> Bytes {
+        self.encoded.push(REPLY);
+        let reason = match (format::encode(reply, &mut self.encoded), &self.encoded[..]) {
+            (Ok(()), &[_, byte]) => {
+                self.encoded.clear();
+                return Bytes::from_static(&TINY_REPLIES[usize::from(byte)]);
             }
-            self.block.extend_from_slice(&self.encoded);
-            return self.block.split().freeze();
-        }
-        let out = std::mem::take(&mut self.encoded);
-        let reason = match encoded {
-            Ok(()) if length <= MAX_WRITE_BYTES => return out.into(),
-            Ok(()) => format!(
+            (Ok(()), all) if all.len() <= MAX_WRITE_BYTES => return self.take(REPLY_BLOCK_BYTES),
+            (Ok(()), _) => format!(
                 "it has more than {MAX_WRITE_BYTES} bytes. Return less, and use `read` for the rest"
             ),
-            Err(reason) => reason,
+            (Err(reason), _) => reason,
         };
+        self.encoded = Vec::new();
         [&[BAD_REPLY], reason.as_bytes()].concat().into()
     }
 }

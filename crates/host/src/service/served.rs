@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::envelope::{self, Envelope, Kind, NOTHING, REPLY, Replies, STAMP};
+use super::envelope::{self, Encoder, Envelope, Kind, NOTHING, REPLY, STAMP};
 use super::keys::{Kept, Keys};
 use super::{Context, Service, format, milliseconds_of, time_of};
 use crate::machine::{Agenda, Command, Evidence, Machine, Rules, Stamp, apply_each};
@@ -28,7 +28,7 @@ pub struct Served<S: Service> {
     /// The time and the version after all prepared entries, and the sum of the times that have passed.
     stamp: Stamp,
     keys: Keys,
-    replies: Replies,
+    replies: Encoder,
     /// The decoded commands. This is never locked: the type only makes the commands `Sync`.
     prepared: Mutex<VecDeque<Prepared<S::Command>>>,
 }
@@ -65,7 +65,7 @@ impl<S: Service> Served<S> {
                 passed: 0,
             },
             keys: Keys::default(),
-            replies: Replies::default(),
+            replies: Encoder::default(),
             prepared: Mutex::default(),
         }
     }
@@ -121,9 +121,11 @@ impl<S: Service> Served<S> {
             return Bytes::from_static(NOTHING);
         };
         let context = Context::new(index, time_of(stamp.time), stamp.version);
-        let result = self.replies.encode(&self.state.apply(command, &context));
+        let result = self
+            .replies
+            .encode_reply(&self.state.apply(command, &context));
         if let Some(key) = key {
-            self.keys.add(key, result.clone(), stamp.passed);
+            self.keys.add(*key, result.clone(), stamp.passed);
         }
         result
     }

@@ -138,10 +138,12 @@ impl Stream {
                 sum = sum.wrapping_add(hash);
                 Item { index, sum }
             }));
-        for content in items.contents.into_iter().flatten() {
-            self.bytes += CONTENT_BYTES + content.len();
-            self.contents.push_back(content);
-        }
+        let contents = items.contents.unwrap_or_default();
+        self.bytes += contents
+            .iter()
+            .map(|it| CONTENT_BYTES + it.len())
+            .sum::<usize>();
+        self.contents.extend(contents);
         match self.arrivals.back_mut().filter(|it| it.0 == tick) {
             Some(arrival) => arrival.1 = last,
             None => self.arrivals.push_back((tick, last)),
