@@ -13,6 +13,9 @@ use crate::problem::{Obstacle, Problem};
 
 /// The status of a host, and of one group on it.
 ///
+/// When a call returns, `term`, `leader` and `is_leader` are at least as recent as its result. The other fields can be as old as
+/// [`updated`](Self::updated).
+///
 /// `Display` writes a few lines for people, and `Serialize` writes all fields. Both show names in place of the ids of replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

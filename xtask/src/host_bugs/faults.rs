@@ -115,6 +115,7 @@ pub(super) const IN_ENGINE: &[Fault] = &[
     ("cancelled-success", "a cancelled addition reports success", "host_engine/host/members.rs", "return Some(«Err(WriteError::Cancelled)»);", Use("Ok(())")),
     ("early-success", "a change reports success before the groups have completed it", "host_engine/host/members.rs", "«incomplete.push(id.0);»", Skip),
     ("other-name", "a directory is used under another name", "host_engine/host/members.rs", "if «name == old» {", Always),
+    ("status-late", "the status shows a new leader only at the next tick", "host_engine/host/routing.rs", "if «!hosted.shows_leader()» {", Never),
     ("second-cluster", "a backup starts a second cluster", "host_engine/start.rs", "find(|(_, it)| «it.identity.has_started»)", Never),
     ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", "host_engine/inquiry.rs", "«log.write(&batch) .map_err(|error| FetchError::Other(error.into()))?;»", Skip),
     ("groups-unrecovered", "further groups keep their old members after a recovery", "host_engine/start.rs", "«write_to_recover(&mut batch, group, true);»", Skip),

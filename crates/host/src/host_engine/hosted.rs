@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use almadia::{LogId, LogIndex, NoLeader, NodeId, RoleKind};
+use almadia::{LogId, LogIndex, NoLeader, NodeId, RoleKind, Term};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
@@ -92,8 +92,10 @@ pub(super) struct Hosted {
     pub(super) diverged: Option<(u64, u64)>,
     pub(super) verifying: Vec<Verifying>,
     pub(super) status: Arc<Mutex<Status>>,
-    /// The facts, other than those of its members, from which the lists in the status were last made.
-    pub(super) listed: Cell<[u64; 4]>,
+    /// The facts about the hosts from which the lists in the status were last made.
+    pub(super) listed: Cell<[u64; 2]>,
+    /// The term and the leader in the status.
+    pub(super) shown: Cell<(Term, Option<NodeId>)>,
     pub(super) group: Group<AnyFiles>,
     pub(super) applier: Arc<Applier>,
     /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
@@ -131,6 +133,7 @@ impl Hosted {
             is_queued: false,
             checks: None,
             listed: Cell::default(),
+            shown: Cell::default(),
             ticked: tick,
             is_resting: false,
             is_checking: false,
@@ -148,6 +151,12 @@ impl Hosted {
 
     pub(super) fn is_leader(&self) -> bool {
         self.group.node().role() == RoleKind::Leader
+    }
+
+    /// Returns whether the status has the current term and leader.
+    pub(super) fn shows_leader(&self) -> bool {
+        let node = self.group.node();
+        self.shown.get() == (node.current_term(), node.leader())
     }
 
     /// Returns the last entry in the snapshot to which the log refers.
@@ -235,7 +244,7 @@ impl Hosted {
             let voters: BTreeMap<String, u64> = self.group.voters().collect();
             match voters.get(&name).copied().and_then(NodeId::new) {
                 None => reply(caller, Err(WriteError::NoSuchMember)),
-                Some(replica) if self.group.node().leader() == Some(replica) => {
+                Some(replica) if self.shows_leader() && self.shown.get().1 == Some(replica) => {
                     reply(caller, Ok(()))
                 }
                 Some(_) if caller.is_closed() => {}

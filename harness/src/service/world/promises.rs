@@ -21,7 +21,7 @@ type Promise<W> = (usize, fn(&mut W));
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise(&mut self, number: usize) {
-        let promises: [Promise<Self>; 31] = [
+        let promises: [Promise<Self>; 32] = [
             (3, Self::large_commands_cause_no_election),
             (3, Self::broken_leaders_hand_over),
             (5, Self::leaving_hosts_are_not_chosen),
@@ -53,6 +53,7 @@ impl<const DISK: bool> World<'_, DISK> {
             (2, Self::a_removed_host_passes_its_groups_on),
             (1, Self::a_missing_snapshot_is_written_again),
             (1, Self::hanging_snapshots_stop_no_other_group),
+            (3, Self::a_status_is_as_recent_as_a_result),
         ];
         let (members, promise) = promises[number % promises.len()];
         self.note(format_args!(
@@ -142,6 +143,40 @@ impl<const DISK: bool> World<'_, DISK> {
             term,
             "a broken replica was chosen as the leader"
         );
+    }
+
+    fn a_status_is_as_recent_as_a_result(&mut self) {
+        let leader = self.calm();
+        let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+        let term = self.status(first, FIRST).term;
+        self.stop_for_long(leader);
+        for at in [first, second] {
+            let host = self.handle(at, FIRST).cloned().expect("the host runs");
+            self.call(at, ("read", FIRST), async move {
+                host.read(|_| ()).await.expect("the host runs");
+                assert!(host.status().term > term, "a read is ahead of the status");
+                Outcome::Nothing
+            });
+        }
+        self.wait_until("a read does not end", 15 * SECOND, |it| {
+            !it.is_calling("read")
+        });
+        let other = if self.leader() == Some(first) {
+            second
+        } else {
+            first
+        };
+        let host = self.handle(other, FIRST).cloned().expect("the host runs");
+        self.call(other, ("transfer", FIRST), async move {
+            host.transfer_leader(name(other))
+                .await
+                .expect("the host runs");
+            assert!(host.is_leader(), "a transfer is ahead of the status");
+            Outcome::Nothing
+        });
+        self.wait_until("a transfer does not end", 15 * SECOND, |it| {
+            !it.is_calling("transfer")
+        });
     }
 
     fn leaving_hosts_are_not_chosen(&mut self) {

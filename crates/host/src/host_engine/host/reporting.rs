@@ -83,18 +83,14 @@ impl Engine {
         let leader = node.leader().map(NodeId::get);
         let mut status = hosted.status.lock();
         // Thousands of idle groups would otherwise build the same lists again and again.
-        let facts = [
-            self.shown_hosts,
-            self.cluster.changes,
-            node.current_term().0,
-            leader.unwrap_or(0),
-        ];
+        let facts = [self.shown_hosts, self.cluster.changes];
+        let has_changed = !hosted.shows_leader();
+        hosted.shown.set((node.current_term(), node.leader()));
         let are_lists_old = hosted.listed.replace(facts) != facts
+            || has_changed
             || !hosted.is_resting
                 && (self.ticks % DETAILS_TICKS == 0 || !lists_members(&status, node.membership()));
-        let is_new_leader =
-            leader.is_some() && (status.leader, status.term) != (leader, node.current_term().0);
-        if is_new_leader {
+        if has_changed && leader.is_some() {
             counter!("almadia_leader_changes").increment(1);
             let name = node
                 .leader()

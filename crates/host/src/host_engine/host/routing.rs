@@ -114,7 +114,7 @@ impl Engine {
 
     fn work_of(&mut self, id: GroupId) {
         let mut room = self.room_of(id).max(self.may_probe(id).into());
-        let Some(hosted) = self.groups.get_mut(&id) else {
+        let Some(mut hosted) = self.groups.get_mut(&id) else {
             return;
         };
         stamp(hosted, &self.settings, self.now);
@@ -130,6 +130,11 @@ impl Engine {
             Ok(work) => work,
             Err(error) => return self.fail(id, State::Failed(error.to_string())),
         };
+        if !hosted.shows_leader() {
+            // A caller may look at the status as soon as the new leader has served it.
+            self.publish(id);
+            hosted = self.groups.get_mut(&id).expect("the group runs");
+        }
         hosted.answer_reads(&reads);
         if let Some(last) = tasks.last() {
             let last = match last {
