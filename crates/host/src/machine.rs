@@ -10,8 +10,8 @@ use std::io::{self, Read};
 
 use almadia::LogIndex;
 
+pub(crate) use self::disk::panic_message;
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
-pub(crate) use self::disk::{apply_each, panic_message};
 pub use self::output::Output;
 pub use self::service::{Agenda, Evidence, IsSame, Rules, Stamp};
 

@@ -241,9 +241,24 @@ impl<const DISK: bool> Machine for Observed<DISK> {
     }
 
     fn agenda(&self) -> Agenda {
-        let Agenda { stamp, timer } = self.subject.agenda();
-        let timer = timer.map(|(time, command)| (time, command.map(|it| encode(0, &it, 0).into())));
-        Agenda { stamp, timer }
+        let agenda = self.subject.agenda();
+        let timer = agenda
+            .timer
+            .map(|(time, command)| (time, command.map(|it| encode(0, &it, 0).into())));
+        Agenda { timer, ..agenda }
+    }
+
+    fn apply_now(&mut self, command: &Command<'_>) -> Option<Bytes> {
+        let mut result = None;
+        if !DISK {
+            let finish = |mut results: Vec<Bytes>| {
+                result = results.pop();
+                Bytes::new()
+            };
+            self.apply_all(&[*command], finish)
+                .expect("there is no disk");
+        }
+        result
     }
 
     fn apply_all(

@@ -12,7 +12,7 @@ pub(super) const IN_PARTS: &[Fault] = &[
     ("new-process", "the results of an ended process count for the next one", "parts/requests.rs", "if «session.start < id.origin.start» {", Never),
     ("result-forgotten", "a result is forgotten while its caller waits", "parts/requests.rs", "while self.oldest < «oldest» &&", Use("oldest + 1")),
     ("not-durable", "the log is removed before the state machine is durable", "parts/replica.rs", "«self.machine.make_durable()?;» let position", Skip),
-    ("position-early", "a state machine stores a position that lacks its last results", "parts/replica.rs", "zip(&results) { «state.requests.applied(id, result.clone());»", First("if M::HAS_DISK { continue; }")),
+    ("position-early", "a state machine stores a position that lacks its last results", "parts/replica.rs", "zip(&results) { «state.requests.applied(id, result.clone());»", Skip),
     ("other-owner", "the data of another group is accepted", "parts/replica.rs", "match «is_cluster && group == own.group» {", Always),
     ("former-cluster", "a recovered cluster refuses its own data", "parts/replica.rs", "«self.former_clusters.contains(&cluster)»;", Never),
     ("snapshot-results", "a snapshot lacks the results of writes", "parts/state.rs", "«self.requests.encode(&mut requests)»;", Use("Requests::default().encode(&mut requests)")),

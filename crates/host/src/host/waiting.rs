@@ -46,14 +46,14 @@ impl<M: Machine> Replicated<M> {
     /// Runs a call within the time limit of this handle.
     ///
     /// The call is pinned by the caller, because a future that is moved into another one takes its memory twice.
-    pub(super) fn in_time<T, E: Copy>(
+    pub(super) fn in_time<T, E: Copy + Unpin, F: Future<Output = Result<T, E>> + Unpin>(
         &self,
-        mut call: Pin<&mut impl Future<Output = Result<T, E>>>,
+        mut call: F,
         late: E,
-    ) -> impl Future<Output = Result<T, E>> {
+    ) -> impl Future<Output = Result<T, E>> + Unpin + use<M, T, E, F> {
         let mut limit = self.timeout.map(Delay::new);
         poll_fn(
-            move |context| match (call.as_mut().poll(context), &mut limit) {
+            move |context| match (Pin::new(&mut call).poll(context), &mut limit) {
                 (Poll::Pending, Some(limit)) => Pin::new(limit).poll(context).map(|()| Err(late)),
                 (polled, _) => polled,
             },

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_timer::Delay;
 use metrics::{counter, histogram};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::Receiver;
@@ -77,15 +76,10 @@ impl<M: Machine> Replicated<M> {
         may_wait: bool,
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
         let stopwatch = Stopwatch::start(histogram!("almadia_write_seconds"));
-        let mut limit = self.timeout.map(Delay::new);
         let mut stage = self.begin_write(command, may_wait);
+        let mut write = self.in_time(poll_fn(move |it| stage.poll(it)), WriteError::TimedOut);
         poll_fn(move |context| {
-            let written = ready!(match (stage.poll(context), &mut limit) {
-                (Poll::Pending, Some(limit)) => Pin::new(limit)
-                    .poll(context)
-                    .map(|()| Err(WriteError::TimedOut)),
-                (polled, _) => polled,
-            });
+            let written = ready!(Pin::new(&mut write).poll(context));
             let output = |it: Option<Bytes>| it.as_ref().and_then(M::Output::from_bytes);
             let result = written.and_then(|it| output(it).ok_or(WriteError::ResultLost));
             // Constant labels need no allocation.

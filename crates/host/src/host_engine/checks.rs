@@ -208,7 +208,7 @@ impl Checks {
             .timer
             .as_ref()
             .map(|it| it.0)
-            .filter(|&it| it <= agenda.stamp.time);
+            .filter(|&it| it <= agenda.time);
         let since = self
             .overdue
             .filter(|it| Some(it.0) == due)
@@ -459,7 +459,7 @@ impl Checks {
             agreed.saturating_sub(self.max_offset),
             agreed.saturating_add(self.max_offset),
         );
-        let mut version = self.agenda.stamp.version;
+        let mut version = self.agenda.version;
         if version < self.version() {
             let of = |id: NodeId| match id == self.me {
                 true => Some(self.version()),
@@ -481,13 +481,13 @@ impl Checks {
 
     /// Returns the command that a leader with this stamp has to append: a timer that is due, or the rise of the version.
     pub(super) fn duty(&self, stamp: Stamp) -> Option<&Bytes> {
-        let now = stamp.time.max(self.agenda.stamp.time);
+        let now = stamp.time.max(self.agenda.time);
         match &self.agenda.timer {
             Some((time, Ok(command))) if *time <= now => Some(command),
             Some(_) | None => self
                 .rules
                 .as_ref()
-                .filter(|_| stamp.version > self.agenda.stamp.version)
+                .filter(|_| stamp.version > self.agenda.version)
                 .map(|it| &it.stamp_command),
         }
     }

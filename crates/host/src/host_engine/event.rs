@@ -109,6 +109,12 @@ pub(super) enum Outcome {
     Missing(Vec<(GroupId, almadia::LogId)>),
 }
 
+impl Outcome {
+    pub(super) fn machine(key: ReplicaKey, report: MachineReport) -> Self {
+        Self::Machine(key, Box::new(report))
+    }
+}
+
 impl From<Outcome> for Event {
     fn from(outcome: Outcome) -> Self {
         Self::Done(Done(outcome))

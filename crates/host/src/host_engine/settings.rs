@@ -78,6 +78,9 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The default of `keep_keys`.
+    pub const KEY_TIME: Duration = Duration::from_secs(600);
+
     pub(crate) fn new(directory: PathBuf) -> Self {
         Self {
             directory,
@@ -94,7 +97,7 @@ impl Settings {
             has_tls: false,
             divergence: None,
             max_clock_offset: Duration::from_secs(1),
-            key_limits: (Duration::from_secs(600), 64 << 20),
+            key_limits: (Self::KEY_TIME, 64 << 20),
             clock: WallClock(Arc::new(|_| 0)),
             features: Features::ALL,
             seed: 0,

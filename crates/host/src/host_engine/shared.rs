@@ -174,18 +174,19 @@ impl<M: Machine> Slot<M> {
             .filter(|_| self.is_intact)
             .ok_or_else(stopped)?;
         let changed = catch_unwind(AssertUnwindSafe(|| change(replica))).unwrap_or_else(|panic| {
+            let mut message = panic_message(&*panic).to_owned();
             let place = match replica.pending_commands() {
                 Some((first, last)) if M::HAS_DISK => {
                     format!("at the commands with the indexes {} to {}", first.0, last.0)
                 }
-                Some(_) => "in `apply`".to_owned(),
+                Some((index, _)) => {
+                    message = format!("{message} (at the command with index {})", index.0);
+                    "in `apply`".to_owned()
+                }
                 None if M::IS_TYPED => "while it decoded its data, or in `next_timer`".to_owned(),
                 None => "while it stored a snapshot or a position".to_owned(),
             };
-            Err(ReplicaError::Panicked {
-                place,
-                message: panic_message(&*panic).to_owned(),
-            })
+            Err(ReplicaError::Panicked { place, message })
         });
         // With these errors, the state has not changed.
         self.is_intact = matches!(

@@ -5,7 +5,6 @@
 use std::any::Any;
 use std::io::{self, Read};
 use std::ops::Deref;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use bytes::Bytes;
 
@@ -132,12 +131,26 @@ pub trait Machine: Send + Sync + 'static {
         Agenda::default()
     }
 
+    /// Applies the command that was prepared last. A state machine on a disk returns `None`, and gets it later with further ones.
+    #[doc(hidden)]
+    fn apply_now(&mut self, _command: &Command<'_>) -> Option<Self::Output> {
+        None
+    }
+
     #[doc(hidden)]
     fn apply_all(
         &mut self,
         commands: &[Command<'_>],
         finish: impl FnOnce(Vec<Self::Output>) -> Bytes,
-    ) -> io::Result<()>;
+    ) -> io::Result<()> {
+        finish(
+            commands
+                .iter()
+                .filter_map(|it| self.apply_now(it))
+                .collect(),
+        );
+        Ok(())
+    }
 
     #[doc(hidden)]
     fn stored_position(&self) -> io::Result<Option<Bytes>>;
@@ -161,13 +174,8 @@ impl<M: StateMachine> Machine for M {
         known(self.knows(command.data))
     }
 
-    fn apply_all(
-        &mut self,
-        commands: &[Command<'_>],
-        finish: impl FnOnce(Vec<Self::Output>) -> Bytes,
-    ) -> io::Result<()> {
-        finish(apply_each(commands, |it| self.apply(it)));
-        Ok(())
+    fn apply_now(&mut self, command: &Command<'_>) -> Option<Self::Output> {
+        Some(self.apply(command))
     }
 
     fn stored_position(&self) -> io::Result<Option<Bytes>> {
@@ -225,22 +233,6 @@ fn known(is_known: bool) -> Result<(), String> {
     is_known
         .then_some(())
         .ok_or_else(|| "the state machine does not know it".to_owned())
-}
-
-/// Applies commands one by one. Adds the index of the command to a panic.
-pub(crate) fn apply_each<T>(
-    commands: &[Command<'_>],
-    mut apply: impl FnMut(&Command<'_>) -> T,
-) -> Vec<T> {
-    let mut results = Vec::with_capacity(commands.len());
-    let apply = || commands.iter().for_each(|it| results.push(apply(it)));
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(apply)) {
-        let (message, index) = (panic_message(&*panic), commands[results.len()].index.0);
-        resume_unwind(Box::new(format!(
-            "{message} (at the command with index {index})"
-        )));
-    }
-    results
 }
 
 /// Returns the message of a panic.

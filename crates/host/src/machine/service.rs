@@ -65,8 +65,12 @@ pub struct Rules {
 /// The part of the state of a service that the leader acts on.
 #[derive(Clone, Debug, Default)]
 pub struct Agenda {
-    /// The current time and version.
-    pub stamp: Stamp,
+    /// The current time, in milliseconds since 1970.
+    pub time: u64,
+    /// The current version.
+    pub version: u32,
+    /// The sum of [`Stamp::passed`] in all entries.
+    pub passed: u64,
     /// The time of the next timer, and its command or the reason why that cannot be encoded.
     pub timer: Option<(u64, Result<Bytes, String>)>,
 }

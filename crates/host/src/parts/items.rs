@@ -1,6 +1,11 @@
 //! The results and the states that replicas compare, on their way from the state machine to the engine.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
+
+/// The memory that is counted for a block in addition to its bytes.
+const BLOCK_BYTES: usize = 80;
 
 /// Items in the order of their indexes. Their hashes are computed outside of the engine's thread.
 #[derive(Debug)]
@@ -8,37 +13,100 @@ pub(crate) struct Items {
     /// The index and the hash of each item.
     pub(crate) hashes: Vec<(u64, u64)>,
     /// The items themselves, if a replica can decode them. Otherwise different hashes already prove a difference.
-    pub(crate) contents: Option<Vec<Bytes>>,
+    pub(crate) contents: Option<Block>,
+}
+
+/// The contents of several items in one buffer, because most of them have only a few bytes.
+#[derive(Debug, Default)]
+pub(crate) struct Block {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
 }
 
 impl Items {
     pub(crate) fn new(are_decoded: bool) -> Self {
         Self {
             hashes: Vec::new(),
-            contents: are_decoded.then(Vec::new),
+            contents: are_decoded.then(Block::default),
+        }
+    }
+
+    /// Creates a single item without a copy of its bytes.
+    pub(crate) fn single(index: u64, bytes: Vec<u8>, is_decoded: bool) -> Self {
+        let ends = vec![bytes.len()];
+        Self {
+            hashes: vec![(index, hash(index, &bytes))],
+            contents: is_decoded.then_some(Block { bytes, ends }),
         }
     }
 
     pub(crate) fn reserve(&mut self, count: usize) {
         self.hashes.reserve(count);
-        if let Some(contents) = &mut self.contents {
-            contents.reserve(count);
+        if let Some(block) = &mut self.contents {
+            block.ends.reserve(count);
+            block.bytes.reserve(4 * count);
         }
     }
 
-    pub(crate) fn extend(&mut self, indexes: impl Iterator<Item = u64>, contents: &[Bytes]) {
-        let hashes = indexes
-            .zip(contents)
-            .map(|(index, it)| (index, hash(index, it)));
-        self.hashes.extend(hashes);
-        if let Some(own) = &mut self.contents {
-            own.extend_from_slice(contents);
+    pub(crate) fn push(&mut self, index: u64, content: &[u8]) {
+        self.hashes.push((index, hash(index, content)));
+        if let Some(block) = &mut self.contents {
+            block.bytes.extend_from_slice(content);
+            block.ends.push(block.bytes.len());
         }
     }
 
     /// Removes and returns all items.
     pub(crate) fn take(&mut self) -> Self {
         std::mem::replace(self, Self::new(self.contents.is_some()))
+    }
+}
+
+/// A queue of the contents of items. An offset counts the bytes of all blocks that were added before.
+#[derive(Default)]
+pub(crate) struct Contents {
+    /// The offset of the first item, and that of the end of each item.
+    start: u64,
+    ends: VecDeque<u64>,
+    /// The blocks, with their offsets. A block is freed with its last item.
+    blocks: VecDeque<(u64, Bytes)>,
+}
+
+impl Contents {
+    fn offset(&self, at: usize) -> u64 {
+        at.checked_sub(1).map_or(self.start, |it| self.ends[it])
+    }
+
+    /// Returns the memory that the items need.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let bytes = self.offset(self.ends.len()) - self.start;
+        bytes as usize + self.ends.len() * size_of::<u64>() + self.blocks.len() * BLOCK_BYTES
+    }
+
+    pub(crate) fn push(&mut self, Block { mut bytes, ends }: Block) {
+        let offset = self.offset(self.ends.len());
+        self.ends.extend(ends.iter().map(|&it| offset + it as u64));
+        // Unused capacity would not count for the limit.
+        bytes.shrink_to_fit();
+        self.blocks.push_back((offset, bytes.into()));
+    }
+
+    pub(crate) fn get(&self, at: usize) -> Option<Bytes> {
+        let (end, start) = (*self.ends.get(at)?, self.offset(at));
+        let blocks = self.blocks.partition_point(|it| it.0 <= start);
+        let (offset, block) = &self.blocks[blocks - 1];
+        Some(block.slice((start - offset) as usize..(end - offset) as usize))
+    }
+
+    pub(crate) fn drop_first(&mut self, count: usize) {
+        if count >= self.ends.len() {
+            return *self = Self::default();
+        }
+        self.start = self.offset(count);
+        self.ends.drain(..count);
+        while self.blocks.get(1).is_some_and(|it| it.0 <= self.start) {
+            self.blocks.pop_front();
+        }
     }
 }
 
@@ -55,4 +123,29 @@ fn hash(index: u64, bytes: &[u8]) -> u64 {
         _ => crc32fast::hash(bytes).into(),
     };
     mix(mix(index << 8 | bytes.len() as u64 & 0xff) ^ content)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contents_come_back_from_their_blocks() {
+        let blocks: [&[&str]; 5] = [&["", "a", "bc", ""], &[""], &["def"], &["", "g"], &["", ""]];
+        for step in 1..4 {
+            let mut contents = Contents::default();
+            for block in blocks {
+                let mut items = Items::new(true);
+                block.iter().for_each(|it| items.push(1, it.as_bytes()));
+                contents.push(items.contents.unwrap());
+            }
+            let all = blocks.concat();
+            for dropped in (0..all.len()).step_by(step) {
+                let kept: Vec<Bytes> = (0..).map_while(|at| contents.get(at)).collect();
+                assert_eq!(kept, all[dropped..]);
+                contents.drop_first(step);
+            }
+            assert_eq!(contents.size_bytes(), 0);
+        }
+    }
 }

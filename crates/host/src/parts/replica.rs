@@ -48,8 +48,8 @@ pub struct Replica<M> {
     /// Requests whose outcomes were not reported yet. `state` already includes their log entries, but `machine` may still have to
     /// apply their commands.
     pending: Vec<Pending>,
-    /// The entries of the requests that are still pending after an error.
-    runs: Vec<Entries>,
+    /// The command that a state machine in memory is applying. It stays here after a panic.
+    applying: Option<LogIndex>,
     /// The cluster and the group of this replica. Without an owner, the replica accepts all data.
     owner: Option<Owner>,
     /// The clusters from which this one was recovered. Their data is accepted too.
@@ -75,8 +75,8 @@ struct Pending {
 
 #[derive(Debug)]
 enum Outcome {
-    /// The state machine still has to apply the command with this index.
-    Apply(LogIndex),
+    /// The state machine still has to apply the entry with this index and this data.
+    Apply(LogIndex, Bytes),
     /// An earlier log entry contains the same request, which is still pending. The state machine applies the request only once,
     /// and both entries get the same result.
     Repeated,
@@ -84,21 +84,13 @@ enum Outcome {
 }
 
 impl<M: Machine> Replica<M> {
-    /// The number of entries for one call of the state machine. A transaction on a disk has a fixed cost, so it gets all entries. A
-    /// service gets few, because the allocator is much faster if only a few decoded commands exist at a time.
-    const PART_ENTRIES: usize = match (M::HAS_DISK, M::IS_TYPED) {
-        (true, _) => usize::MAX,
-        (false, false) => 128,
-        (false, true) => 6,
-    };
-
     /// Creates the state of a group that has not applied any entries yet.
     pub fn new(machine: M) -> Self {
         Self {
             machine,
             state: State::default(),
             pending: Vec::new(),
-            runs: Vec::new(),
+            applying: None,
             owner: None,
             former_clusters: Vec::new(),
             stored: LogId::ZERO,
@@ -227,10 +219,10 @@ impl<M: Machine> Replica<M> {
     /// Returns the indexes of the first and of the last command that the state machine is applying.
     pub(crate) fn pending_commands(&self) -> Option<(LogIndex, LogIndex)> {
         let mut indexes = self.pending.iter().filter_map(|it| match it.outcome {
-            Outcome::Apply(index) => Some(index),
+            Outcome::Apply(index, _) => Some(index),
             Outcome::Repeated | Outcome::Known(_) => None,
         });
-        let first = indexes.next()?;
+        let first = self.applying.or_else(|| indexes.next())?;
         Some((first, indexes.next_back().unwrap_or(first)))
     }
 
@@ -293,33 +285,21 @@ impl<M: Machine> Replica<M> {
         if let Some(results) = &mut self.results {
             results.reserve(runs.iter().map(Entries::len).sum());
         }
-        let (mut rest, earlier) = (runs.iter().flatten(), std::mem::take(&mut self.runs));
-        loop {
-            let (part, mut count) = (rest.clone(), 0);
-            let mut known = rest
-                .by_ref()
-                .take(Self::PART_ENTRIES)
-                .try_for_each(|entry| {
-                    count += 1;
-                    self.take(entry)
-                });
-            if let Err(ReplicaError::NeedsUpgrade(reason)) = known {
-                // The disk can fail first. The call that completes the earlier commands then has to return this error.
-                (self.unknown, known) = (Some(reason), Ok(()));
-            }
-            let completed = self.complete_from(earlier.iter().flatten().chain(part), &mut report);
-            if !self.pending.is_empty() {
-                self.runs = [&earlier, runs].concat();
-            }
-            completed.and(known)?;
-            if count < Self::PART_ENTRIES {
-                return Ok(());
-            }
+        let mut entries = runs.iter().flatten();
+        let mut known = entries.try_for_each(|entry| self.take(entry, &mut report));
+        if let Err(ReplicaError::NeedsUpgrade(reason)) = known {
+            // The disk can fail first. The call that completes the earlier commands then has to return this error.
+            (self.unknown, known) = (Some(reason), Ok(()));
         }
+        self.complete(report).and(known)
     }
 
-    /// Processes an entry, except for the part that needs the state machine. [`complete`](Self::complete) does that part.
-    fn take(&mut self, entry: &Entry) -> Result<(), ReplicaError> {
+    /// Processes an entry. A transaction on a disk has a fixed cost, so there [`complete`](Self::complete) applies all commands at once.
+    fn take(
+        &mut self,
+        entry: &Entry,
+        report: &mut impl FnMut(Applied),
+    ) -> Result<(), ReplicaError> {
         if entry.id.index != self.state.last_applied.index.next() {
             return Err(ReplicaError::Gap(self.state.last_applied, entry.id));
         }
@@ -343,12 +323,15 @@ impl<M: Machine> Replica<M> {
                 let admission = self.state.requests.admit(id, command.oldest);
                 self.repeated += u64::from(admission != Admission::New);
                 let outcome = match admission {
-                    Admission::New => self.request(id, entry.id.index, command.content),
+                    Admission::New => self.request(id, (entry.id.index, data), command.content),
                     Admission::Pending => Outcome::Repeated,
                     Admission::Applied(result) => Outcome::Known(Some(result)),
                     Admission::Forgotten => Outcome::Known(None),
                 };
-                self.pending.push(Pending { id, outcome });
+                match (outcome, M::HAS_DISK) {
+                    (Outcome::Known(result), false) => report(Applied { id, result }),
+                    (outcome, _) => self.pending.push(Pending { id, outcome }),
+                }
             }
             Payload::Change(change) => self.state.change(change),
         }
@@ -356,10 +339,29 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Changes the wanted members or the list of groups, and returns the result. A write is left to the state machine.
-    fn request(&mut self, id: RequestId, index: LogIndex, content: Content) -> Outcome {
+    /// Carries out a new request, and returns the result. A write on a disk is left for later.
+    fn request(
+        &mut self,
+        id: RequestId,
+        (index, data): (LogIndex, &Bytes),
+        content: Content,
+    ) -> Outcome {
         let result = match content {
-            Content::Write => return Outcome::Apply(index),
+            Content::Write => {
+                self.applying = Some(index);
+                let output = self
+                    .machine
+                    .apply_now(&Command::new(index, written_data(data)));
+                let result = output.map(Output::into_bytes);
+                self.applying = None;
+                let Some(result) = result else {
+                    return Outcome::Apply(index, data.clone());
+                };
+                if let Some(results) = &mut self.results {
+                    results.push(index.0, &result);
+                }
+                result
+            }
             Content::ChangeNames(change) => {
                 let members = Arc::make_mut(&mut self.state.members);
                 members.change_names(change).into_bytes()
@@ -381,21 +383,7 @@ impl<M: Machine> Replica<M> {
     ///
     /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. The requests then remain pending.
     /// [`ReplicaError::Results`] if the state machine returns a wrong number of results.
-    pub fn complete(&mut self, report: impl FnMut(Applied)) -> Result<(), ReplicaError> {
-        let runs = std::mem::take(&mut self.runs);
-        let completed = self.complete_from(runs.iter().flatten(), report);
-        if !self.pending.is_empty() {
-            self.runs = runs;
-        }
-        completed
-    }
-
-    /// `entries` includes those of all pending requests.
-    fn complete_from<'a>(
-        &mut self,
-        mut entries: impl Iterator<Item = &'a Entry>,
-        mut report: impl FnMut(Applied),
-    ) -> Result<(), ReplicaError> {
+    pub fn complete(&mut self, mut report: impl FnMut(Applied)) -> Result<(), ReplicaError> {
         let Self {
             machine,
             state,
@@ -406,12 +394,8 @@ impl<M: Machine> Replica<M> {
         } = self;
         let mut commands = Vec::with_capacity(pending.len());
         for request in &*pending {
-            if let Outcome::Apply(index) = request.outcome {
-                let entry = entries.find(|it| it.id.index == index);
-                let Some(Payload::Data(data)) = entry.map(|it| &it.payload) else {
-                    unreachable!("a pending command has an entry");
-                };
-                commands.push(Command::new(index, written_data(data)));
+            if let Outcome::Apply(index, data) = &request.outcome {
+                commands.push(Command::new(*index, written_data(data)));
             }
         }
         let mut results = Vec::new();
@@ -420,14 +404,11 @@ impl<M: Machine> Replica<M> {
                 results = outputs.into_iter().map(Output::into_bytes).collect();
                 let applied = pending
                     .iter()
-                    .filter(|it| matches!(it.outcome, Outcome::Apply(_)));
+                    .filter(|it| matches!(it.outcome, Outcome::Apply(..)));
                 for (&Pending { id, .. }, result) in applied.zip(&results) {
                     state.requests.applied(id, result.clone());
                 }
-                match M::HAS_DISK {
-                    true => state.position(),
-                    false => Bytes::new(),
-                }
+                state.position()
             };
             let applied = machine.apply_all(&commands, finish);
             applied.map_err(ReplicaError::Disk)?;
@@ -436,7 +417,10 @@ impl<M: Machine> Replica<M> {
             }
             *stored = state.last_applied;
             if let Some(recorded) = recorded {
-                recorded.extend(commands.iter().map(|it| it.index.0), &results);
+                commands
+                    .iter()
+                    .zip(&results)
+                    .for_each(|(it, result)| recorded.push(it.index.0, result));
             }
         }
         let mut results = results.into_iter();
@@ -550,7 +534,7 @@ impl<M: Machine> Replica<M> {
         self.stored = state.last_applied;
         self.state = state;
         self.pending.clear();
-        self.runs.clear();
+        self.applying = None;
         Ok(())
     }
 

@@ -14,9 +14,6 @@ use rustix::io::Errno;
 
 use crate::files::{File, Files};
 
-/// If the file system cannot reserve space for a file, the file is filled with zeros in pieces of this size, in bytes.
-const ZEROS_BYTES: u64 = 1 << 20;
-
 /// Linux can cache a large write in pages of the same size. Each later small write into such a page, and its fsync, then takes time for
 /// the whole page. So no write has more than this number of bytes.
 const PIECE_BYTES: usize = 64 << 10;
@@ -185,9 +182,9 @@ impl File for fs::File {
             Err(error) if is_unsupported(&error) => {}
             reserved => return reserved,
         }
-        let zeros = vec![0; ZEROS_BYTES.min(bytes) as usize];
-        for start in (0..bytes).step_by(ZEROS_BYTES as usize) {
-            let length = ZEROS_BYTES.min(bytes - start) as usize;
+        let zeros = vec![0; PIECE_BYTES];
+        for start in (0..bytes).step_by(PIECE_BYTES) {
+            let length = (bytes - start).min(PIECE_BYTES as u64) as usize;
             self.write_all_at(&zeros[..length], start)?;
         }
         Ok(())

@@ -2,7 +2,6 @@
 //!
 //! A snapshot contains the size of its [`Header`] (8 bytes, little-endian), the header, and the state. Both are encoded with `format`.
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, Cursor, Read};
 use std::ops::Deref;
@@ -17,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::envelope::{self, Encoder, Envelope, Kind, NOTHING, REPLY, STAMP};
 use super::keys::{Kept, Keys};
 use super::{Context, Service, format, milliseconds_of, time_of};
-use crate::machine::{Agenda, Command, Evidence, Machine, Rules, Stamp, apply_each};
+use crate::machine::{Agenda, Command, Evidence, Machine, Rules, Stamp};
 
 /// A [`Service`] as a state machine. [`HostBuilder::serve`](crate::HostBuilder::serve) creates it for you.
 ///
@@ -25,15 +24,16 @@ use crate::machine::{Agenda, Command, Evidence, Machine, Rules, Stamp, apply_eac
 /// [`restore`](crate::HostBuilder::restore). A closure that reads the state can use the wrapper like the service itself.
 pub struct Served<S: Service> {
     state: S,
-    /// The time and the version after all prepared entries, and the sum of the times that have passed.
-    stamp: Stamp,
+    /// The milliseconds since 1970, and the version of the group.
+    time: u64,
+    version: u32,
+    /// The sum of [`Stamp::passed`] in all entries.
+    passed: u64,
     keys: Keys,
     replies: Encoder,
-    /// The decoded commands. This is never locked: the type only makes the commands `Sync`.
-    prepared: Mutex<VecDeque<Prepared<S::Command>>>,
+    /// The last decoded command. This is never locked: the type only makes the command `Sync`.
+    prepared: Mutex<Action<S::Command>>,
 }
-
-type Prepared<C> = (LogIndex, Stamp, Action<C>);
 
 enum Action<C> {
     Nothing,
@@ -59,14 +59,12 @@ impl<S: Service> Served<S> {
         const { assert!(S::VERSION > 0, "the first version is 1") };
         Self {
             state,
-            stamp: Stamp {
-                time: 0,
-                version: 1,
-                passed: 0,
-            },
+            time: 0,
+            version: 1,
+            passed: 0,
             keys: Keys::default(),
             replies: Encoder::default(),
-            prepared: Mutex::default(),
+            prepared: Mutex::new(Action::Nothing),
         }
     }
 
@@ -95,21 +93,17 @@ impl<S: Service> Served<S> {
     }
 
     fn apply(&mut self, index: LogIndex) -> Bytes {
-        // Repeated requests were prepared, but are not applied.
-        let mut prepared = std::iter::from_fn(|| self.prepared.get_mut().pop_front());
-        let (_, stamp, action) = prepared
-            .find(|it| it.0 == index)
-            .expect("the host prepares each command");
-        self.keys.expire(stamp.passed);
+        let action = std::mem::replace(self.prepared.get_mut(), Action::Nothing);
+        self.keys.expire(self.passed);
         let (key, command) = match action {
             Action::Nothing => (None, None),
             Action::Refuse(needs) => return envelope::encode_refusal(needs),
             // The command in the entry may be outdated. It only shows whether this program knows such commands.
             Action::Apply(Kind::Timer, _) => {
-                let timer = self.due_timer(stamp.time);
+                let timer = self.due_timer(self.time);
                 (
                     None,
-                    timer.filter(|it| S::needs_version(it) <= stamp.version),
+                    timer.filter(|it| S::needs_version(it) <= self.version),
                 )
             }
             Action::Apply(Kind::Call(key), command) => (key, Some(command)),
@@ -120,12 +114,12 @@ impl<S: Service> Served<S> {
         let Some(command) = command else {
             return Bytes::from_static(NOTHING);
         };
-        let context = Context::new(index, time_of(stamp.time), stamp.version);
+        let context = Context::new(index, time_of(self.time), self.version);
         let result = self
             .replies
             .encode_reply(&self.state.apply(command, &context));
         if let Some(key) = key {
-            self.keys.add(*key, result.clone(), stamp.passed);
+            self.keys.add(*key, result.clone(), self.passed);
         }
         result
     }
@@ -177,44 +171,37 @@ impl<S: Service> Machine for Served<S> {
     }
 
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
-        let stamp = stamp.map_or(self.stamp, |it| Stamp {
-            time: it.time.max(self.stamp.time),
-            version: it.version.max(self.stamp.version),
-            passed: self.stamp.passed.saturating_add(it.passed),
-        });
-        Self::check_version(stamp.version)?;
+        let stamp = stamp.unwrap_or_default();
+        let version = stamp.version.max(self.version);
+        Self::check_version(version)?;
         let action = match Envelope::open(command.data) {
             None if command.data == STAMP => Action::Nothing,
             None => return Err("it is not a command of a `Service` in a known format".to_owned()),
-            Some(it) if it.needs > stamp.version => Action::Refuse(it.needs),
+            Some(it) if it.needs > version => Action::Refuse(it.needs),
             Some(it) => Action::Apply(it.kind, Self::decode(it.writer, it.command)?),
         };
-        self.stamp = stamp;
-        self.prepared
-            .get_mut()
-            .push_back((command.index, stamp, action));
+        (self.time, self.version) = (stamp.time.max(self.time), version);
+        self.passed = self.passed.saturating_add(stamp.passed);
+        *self.prepared.get_mut() = action;
         Ok(())
     }
 
     fn agenda(&self) -> Agenda {
         let timer = self.state.next_timer();
-        let timer = timer.filter(|it| S::needs_version(&it.1) <= self.stamp.version);
+        let timer = timer.filter(|it| S::needs_version(&it.1) <= self.version);
         let encode = |command| envelope::encode_timer::<S>(command).map_err(|it| it.to_string());
         Agenda {
-            stamp: self.stamp,
+            time: self.time,
+            version: self.version,
+            passed: self.passed,
             timer: timer
                 .as_ref()
                 .map(|(time, command)| (milliseconds_of(*time), encode(command))),
         }
     }
 
-    fn apply_all(
-        &mut self,
-        commands: &[Command<'_>],
-        finish: impl FnOnce(Vec<Bytes>) -> Bytes,
-    ) -> io::Result<()> {
-        finish(apply_each(commands, |it| self.apply(it.index)));
-        Ok(())
+    fn apply_now(&mut self, command: &Command<'_>) -> Option<Bytes> {
+        Some(self.apply(command.index))
     }
 
     fn stored_position(&self) -> io::Result<Option<Bytes>> {
@@ -228,9 +215,9 @@ impl<S: Service> Machine for Served<S> {
     fn save(&self) -> io::Result<Box<dyn Read + Send>> {
         let header = Header {
             writer: S::VERSION,
-            version: self.stamp.version,
-            time: self.stamp.time,
-            passed: self.stamp.passed,
+            version: self.version,
+            time: self.time,
+            passed: self.passed,
             keys: self.keys.list(),
         };
         let state = self.state.clone();
@@ -261,11 +248,9 @@ impl<S: Service> Machine for Served<S> {
         Self::check_version(version).map_err(unknown)?;
         let state = Self::decode(writer, state).map_err(unknown)?;
         *self = Self {
-            stamp: Stamp {
-                time,
-                version,
-                passed,
-            },
+            time,
+            version,
+            passed,
             keys: Keys::of(keys),
             ..Self::new(state)
         };

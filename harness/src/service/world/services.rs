@@ -278,9 +278,9 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             .iter()
             .map(|&it| Some(self.program(it)?.version()))
             .min()??;
-        let Agenda { stamp, timer } = self.agenda(at, group)?;
+        let Agenda { passed, timer, .. } = self.agenda(at, group)?;
         assert!(
-            stamp.passed <= self.now / MILLISECOND * 1020 / 1000 + 1,
+            passed <= self.now / MILLISECOND * 1020 / 1000 + 1,
             "keys age faster than the fastest clock runs"
         );
         if timer.is_some_and(|it| it.0 < self.true_time() - MAX_OFFSET) {

@@ -9,10 +9,8 @@ use almadia::NodeId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::parts::items::Items;
+use crate::parts::items::{Contents, Items};
 
-/// The memory that is counted for the content of an item in addition to its bytes.
-const CONTENT_BYTES: usize = 80;
 /// A question is repeated after this number of ticks without an answer.
 const ASK_TICKS: u64 = 20;
 
@@ -96,27 +94,25 @@ pub(super) struct Stream {
     /// All items in `span`.
     items: VecDeque<Item>,
     /// The content of each item, or nothing if the replicas cannot decode it.
-    contents: VecDeque<Bytes>,
+    contents: Contents,
     /// The ticks at which items have arrived, and the last index at each.
     arrivals: VecDeque<(u64, u64)>,
     span: Span,
     /// The sum before the first item.
     base: u64,
-    bytes: usize,
     /// The oldest items are dropped beyond this size in bytes, except for the last one, and after this number of ticks.
     limits: (usize, u64),
     peers: BTreeMap<NodeId, Peer>,
 }
 
 impl Stream {
-    pub(super) const fn new(start: u64, limits: (usize, u64)) -> Self {
+    pub(super) fn new(start: u64, limits: (usize, u64)) -> Self {
         Self {
             items: VecDeque::new(),
-            contents: VecDeque::new(),
+            contents: Contents::default(),
             arrivals: VecDeque::new(),
             span: (start, start),
             base: 0,
-            bytes: 0,
             limits,
             peers: BTreeMap::new(),
         }
@@ -132,25 +128,25 @@ impl Stream {
             return;
         }
         let mut sum = self.sum_of(self.items.len());
-        self.bytes += items.hashes.len() * size_of::<Item>();
         self.items
             .extend(items.hashes.into_iter().map(|(index, hash)| {
                 sum = sum.wrapping_add(hash);
                 Item { index, sum }
             }));
-        let contents = items.contents.unwrap_or_default();
-        self.bytes += contents
-            .iter()
-            .map(|it| CONTENT_BYTES + it.len())
-            .sum::<usize>();
-        self.contents.extend(contents);
+        if let Some(block) = items.contents {
+            self.contents.push(block);
+        }
         match self.arrivals.back_mut().filter(|it| it.0 == tick) {
             Some(arrival) => arrival.1 = last,
             None => self.arrivals.push_back((tick, last)),
         }
-        while self.bytes > self.limits.0 && self.items.len() > 1 {
+        while self.size_bytes() > self.limits.0 && self.items.len() > 1 {
             self.drop_first(1);
         }
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.items.len() * size_of::<Item>() + self.contents.size_bytes()
     }
 
     /// Records that this replica lacks the items up to an index, for example because it has restored a snapshot.
@@ -167,9 +163,7 @@ impl Stream {
         };
         (self.span.0, self.base) = (last.index, last.sum);
         self.items.drain(..count);
-        let contents = self.contents.drain(..count.min(self.contents.len()));
-        self.bytes -=
-            count * size_of::<Item>() + contents.map(|it| CONTENT_BYTES + it.len()).sum::<usize>();
+        self.contents.drop_first(count);
     }
 
     /// Returns the index after which a peer still needs the items.
@@ -205,7 +199,7 @@ impl Stream {
         }
         self.drop_first(self.position(after));
         if self.items.is_empty() {
-            (self.items, self.contents, self.arrivals) = Default::default();
+            (self.items, self.arrivals) = Default::default();
         }
     }
 
@@ -218,7 +212,7 @@ impl Stream {
 
     /// Returns the content of the item at this position. Its hash stands for a content that is not kept.
     fn content(&self, at: usize) -> Bytes {
-        self.contents.get(at).cloned().unwrap_or_else(|| {
+        self.contents.get(at).unwrap_or_else(|| {
             let hash = self.sum_of(at + 1).wrapping_sub(self.sum_of(at));
             Bytes::copy_from_slice(&hash.to_le_bytes())
         })

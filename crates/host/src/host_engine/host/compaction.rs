@@ -382,10 +382,7 @@ impl Engine {
                 },
             );
             return self.run(Queue::Background, move || {
-                Some(Outcome::Machine(
-                    applier.key,
-                    Box::new(applier.save(purpose)),
-                ))
+                Some(Outcome::machine(applier.key, applier.save(purpose)))
             });
         }
     }
@@ -398,7 +395,7 @@ impl Engine {
             .map(|it| Arc::clone(&it.applier))
         {
             self.run(Queue::Background, move || {
-                Some(Outcome::Machine(key, Box::new(applier.write(copy))))
+                Some(Outcome::machine(key, applier.write(copy)))
             });
         }
     }

@@ -226,10 +226,7 @@ impl Engine {
         let applier = Arc::clone(&ended.applier);
         self.run(Queue::Apply(id.0), move || {
             applier.replica.release();
-            Some(Outcome::Machine(
-                applier.key,
-                Box::new(MachineReport::Released),
-            ))
+            Some(Outcome::machine(applier.key, MachineReport::Released))
         });
     }
 

@@ -112,7 +112,7 @@ impl Engine {
         if let Some(voters) = voters {
             status.members = voters;
         }
-        status.version = hosted.service().map(|it| it.agenda.stamp.version);
+        status.version = hosted.service().map(|it| it.agenda.version);
         status.no_leader = node.why_no_leader().map(|reason| reason.to_string());
         status.is_leader = hosted.is_leader();
         status.term = node.current_term().0;

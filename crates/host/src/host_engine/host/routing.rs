@@ -26,7 +26,7 @@ use crate::status::State;
 pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> Job {
     let applier = Arc::clone(applier);
     job(Queue::Apply(applier.key.group.0), move |context| {
-        let report = |report| context.send(Outcome::Machine(applier.key, Box::new(report)).into());
+        let report = |report| context.send(Outcome::machine(applier.key, report).into());
         applier.run(is_retry, &|| context.now(), &report);
     })
 }

@@ -4,7 +4,6 @@
 
 use std::time::Instant;
 
-use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
 use super::Engine;
@@ -33,16 +32,16 @@ fn moment(settings: &Settings, instant: Instant, hosted: &Hosted) -> Moment {
 }
 
 /// Returns the bytes that stand for a state. Without a way to compare decoded states, a checksum is enough.
-fn evidence(mut copy: Box<dyn std::io::Read + Send>, is_decoded: bool) -> std::io::Result<Bytes> {
+fn evidence(mut copy: Box<dyn std::io::Read + Send>, is_decoded: bool) -> std::io::Result<Vec<u8>> {
     let (mut bytes, mut checksum) = (Vec::new(), crc32fast::Hasher::new());
     if is_decoded {
         copy.read_to_end(&mut bytes)?;
-        return Ok(bytes.into());
+        return Ok(bytes);
     }
     bytes.resize(64 << 10, 0);
     loop {
         match copy.read(&mut bytes)? {
-            0 => return Ok(checksum.finalize().to_le_bytes().to_vec().into()),
+            0 => return Ok(checksum.finalize().to_le_bytes().to_vec()),
             length => checksum.update(&bytes[..length]),
         }
     }
@@ -161,8 +160,8 @@ impl Engine {
         let Some(checks) = &mut hosted.checks else {
             return;
         };
-        let version = agenda.stamp.version;
-        if version > checks.agenda.stamp.version
+        let version = agenda.version;
+        if version > checks.agenda.version
             && read_version(&self.log.other(key.group)) < Some(version)
         {
             tracing::info!(group = %key.group, version, "the group has a new version");
@@ -175,11 +174,7 @@ impl Engine {
             self.run(Queue::Background, move || {
                 let bytes = copy.and_then(|it| evidence(it, is_decoded));
                 let bytes = bytes.inspect_err(|error| tracing::warn!(group = %key.group, %error, "the state cannot be verified"));
-                let items = bytes.ok().map(|bytes| {
-                    let mut items = Items::new(is_decoded);
-                    items.extend([last].into_iter(), &[bytes]);
-                    items
-                });
+                let items = bytes.ok().map(|it| Items::single(last, it, is_decoded));
                 Some(Outcome::State(key, last, items))
             });
         }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::host_engine::{Key, REPEATED};
+use almadia_host::host_engine::{Key, REPEATED, Settings};
 use bytes::Bytes;
 
 use super::super::{FIRST, World};
@@ -11,7 +11,7 @@ use crate::service::network::SECOND;
 use crate::service::observed::{Observed, encode};
 
 /// The default of `keep_keys`, in milliseconds. No run takes this long, but its clocks jump further.
-const KEY_TIME: u64 = 600_000;
+const KEY_TIME: u64 = Settings::KEY_TIME.as_millis() as u64;
 /// This memory is enough for four short keys, but not for a list as their reply.
 const FEW_BYTES: u64 = 2 * LIST_BYTES as u64;
 

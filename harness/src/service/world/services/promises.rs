@@ -243,7 +243,7 @@ impl<const DISK: bool> World<'_, DISK> {
         self.services.errors[leader].store(-3_600_000, Relaxed);
         self.pass(6 * SECOND);
         self.write_for(leader, 5);
-        let time = self.agenda(leader, FIRST).map(|it| it.stamp.time);
+        let time = self.agenda(leader, FIRST).map(|it| it.time);
         assert!(
             time.is_some_and(|it| it + MAX_OFFSET > self.true_time()),
             "a late clock stops the time"
