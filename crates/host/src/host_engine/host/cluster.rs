@@ -349,7 +349,10 @@ impl Engine {
         if self.cluster.leavers.is_empty() {
             return;
         }
-        let are_led = self.groups.values().all(|it| it.group.is_led_elsewhere());
+        let are_led = self
+            .groups
+            .values()
+            .all(|it| it.group.is_led_elsewhere() && it.shows_leader());
         for (caller, since) in std::mem::take(&mut self.cluster.leavers) {
             match caller {
                 _ if !are_led && self.ticks - since <= HAND_OVER_TICKS => {
