@@ -55,11 +55,10 @@ impl<const DISK: bool> World<'_, DISK> {
             (1, Self::hanging_snapshots_stop_no_other_group),
             (3, Self::a_status_is_as_recent_as_a_result),
         ];
-        let (members, promise) = promises[number % promises.len()];
-        self.note(format_args!(
-            "promise {} is checked",
-            number % promises.len()
-        ));
+        // Every fourth seed has a state machine on a disk. With an odd period, each promise meets both kinds.
+        let number = number % (promises.len() | 1) % promises.len();
+        let (members, promise) = promises[number];
+        self.note(format_args!("promise {number} is checked"));
         (self.climate.listed, self.members) = (members, (0..members).collect());
         self.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
         self.climate.job_time = self.climate.job_time.min(SECOND / 200);
