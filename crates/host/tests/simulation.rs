@@ -37,6 +37,14 @@ fn services_keep_their_promises() {
     assert!(totals.reads > 10 * SEEDS, "{totals:?}");
 }
 
+/// Every fifth seed has a fixed course. The test above reaches only the first ones.
+#[test]
+fn the_other_fixed_courses_pass() {
+    for seed in (SEEDS + 3..200).step_by(5) {
+        let _totals = check_engine(seed);
+    }
+}
+
 /// Its callers wait for the disk, and those of another leader do not.
 #[test]
 fn a_leader_whose_disk_hangs_lets_another_host_lead() {
