@@ -8,6 +8,7 @@
 mod etcd;
 #[path = "../../../store/src/bench/etcd.rs"]
 mod etcd_servers;
+mod many;
 mod processes;
 mod service;
 mod typed;
@@ -38,6 +39,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         if first == "host" {
             return service::serve(directory, address, cluster);
         }
+        if first == "many-groups" {
+            return many::serve(directory, address, cluster);
+        }
         if first == "typed" {
             return typed::serve(directory, address, cluster);
         }
@@ -67,6 +71,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         };
         println!("10,000 groups, of which 100 write");
         println!("{}\n", run(&mut Hosts::start(directory.path())?, load)?);
+    }
+    // This takes minutes, and gigabytes of memory.
+    if arguments.iter().any(|it| it == "many") {
+        many::measure(directory.path())?;
     }
     Ok(())
 }

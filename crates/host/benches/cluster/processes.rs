@@ -5,13 +5,16 @@ use std::error::Error;
 use std::fmt;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::path::Path;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::time::Duration;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
 
 use crate::writers::{Latencies, ROUND};
 
-const HOSTS: usize = 3;
+pub(crate) const HOSTS: usize = 3;
+const ENDED: &str = "a host has ended. Its error is above";
 
 /// What is written at the same time.
 #[derive(Clone, Copy)]
@@ -122,12 +125,17 @@ pub(crate) fn addresses(count: usize) -> Result<Vec<String>, Box<dyn Error>> {
 }
 
 /// Three processes that run a host each.
-pub(crate) struct Hosts(Vec<Running>);
+pub(crate) struct Hosts {
+    kind: &'static str,
+    directory: PathBuf,
+    addresses: Vec<String>,
+    running: Vec<Running>,
+}
 
 struct Running {
     process: Child,
     input: ChildStdin,
-    output: BufReader<ChildStdout>,
+    output: Receiver<String>,
 }
 
 impl Hosts {
@@ -136,34 +144,90 @@ impl Hosts {
     }
 
     /// Starts the processes with `kind` as their first argument.
-    pub(crate) fn start_as(kind: &str, directory: &Path) -> Result<Self, Box<dyn Error>> {
-        let addresses = addresses(HOSTS)?;
-        let hosts = addresses.iter().map(|address| {
-            let path = directory.join(address);
-            Running::start(kind, &path.to_string_lossy(), address, &addresses)
-        });
-        hosts.collect::<Result<_, _>>().map(Self)
+    pub(crate) fn start_as(kind: &'static str, directory: &Path) -> Result<Self, Box<dyn Error>> {
+        let mut hosts = Self {
+            kind,
+            directory: directory.to_owned(),
+            addresses: addresses(HOSTS)?,
+            running: Vec::new(),
+        };
+        (0..HOSTS).try_for_each(|_| hosts.start_next())?;
+        Ok(hosts)
+    }
+
+    /// Starts the first host that does not run.
+    pub(crate) fn start_next(&mut self) -> Result<(), Box<dyn Error>> {
+        let address = &self.addresses[self.running.len()];
+        let path = self.directory.join(address);
+        let host = Running::start(self.kind, &path.to_string_lossy(), address, &self.addresses)?;
+        self.running.push(host);
+        Ok(())
+    }
+
+    pub(crate) fn kill_last(&mut self) {
+        self.running.pop();
+    }
+
+    /// Sends a line to these hosts. Returns whether all of them have answered in time.
+    pub(crate) fn ask(
+        &mut self,
+        hosts: Range<usize>,
+        line: &str,
+        limit: Duration,
+    ) -> Result<bool, Box<dyn Error>> {
+        let (hosts, end) = (&mut self.running[hosts], Instant::now() + limit);
+        hosts
+            .iter_mut()
+            .try_for_each(|it| writeln!(it.input, "{line}"))?;
+        for host in hosts {
+            match host
+                .output
+                .recv_timeout(end.saturating_duration_since(Instant::now()))
+            {
+                Ok(_) => {}
+                Err(RecvTimeoutError::Timeout) => return Ok(false),
+                Err(RecvTimeoutError::Disconnected) => return Err(ENDED.into()),
+            }
+        }
+        Ok(true)
+    }
+
+    fn ids(&self) -> impl Iterator<Item = u32> {
+        self.running.iter().map(|host| host.process.id())
+    }
+
+    /// Returns the processor time of all hosts so far.
+    pub(crate) fn cpu_seconds(&self) -> Result<f64, Box<dyn Error>> {
+        Ok(cpu_time(self.ids())?.values().sum())
+    }
+
+    /// Returns the resident memory of the largest host, in bytes.
+    pub(crate) fn largest_memory(&self) -> Result<u64, Box<dyn Error>> {
+        self.ids().try_fold(0, |largest: u64, id| {
+            let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
+            let mut words = status.split_whitespace().skip_while(|&it| it != "VmRSS:");
+            let kibibytes: u64 = words.nth(1).ok_or("an unknown format")?.parse()?;
+            Ok(largest.max(kibibytes << 10))
+        })
     }
 
     /// Writes for one round, on all hosts at once.
     pub(crate) fn measure(&mut self, load: Load) -> Result<Report, Box<dyn Error>> {
-        let ids: Vec<u32> = self.0.iter().map(|host| host.process.id()).collect();
         let mut latencies = Latencies::new();
-        let before = cpu_time(ids.iter().copied())?;
-        for host in &mut self.0 {
+        let before = cpu_time(self.ids())?;
+        for host in &mut self.running {
             writeln!(
                 host.input,
                 "{} {} {}",
                 load.groups, load.writers, load.bytes
             )?;
         }
-        for host in &mut self.0 {
-            let mut line = String::new();
-            host.output.read_line(&mut line)?;
+        for host in &mut self.running {
+            let line = host.output.recv().map_err(|_| ENDED)?;
             let numbers = line.split_whitespace().map(str::parse);
             latencies.extend(numbers.collect::<Result<Latencies, _>>()?);
         }
-        let threads = cpu_time_since(&before, cpu_time(ids.into_iter())?);
+        let threads = cpu_time_since(&before, cpu_time(self.ids())?);
         Ok(Report::new(latencies, threads))
     }
 }
@@ -182,7 +246,13 @@ impl Running {
             .stdout(Stdio::piped())
             .spawn()?;
         let input = process.stdin.take().ok_or("no input")?;
-        let output = BufReader::new(process.stdout.take().ok_or("no output")?);
+        let lines = BufReader::new(process.stdout.take().ok_or("no output")?).lines();
+        let (sender, output) = channel();
+        std::thread::spawn(move || {
+            lines
+                .map_while(Result::ok)
+                .try_for_each(|it| sender.send(it))
+        });
         Ok(Self {
             process,
             input,

@@ -83,26 +83,32 @@ fn writers_for(
 }
 
 /// Opens further groups. Many at once share the round trips.
-fn open(groups: &mut Vec<Replicated<Values>>, count: usize) -> Result<(), Box<dyn Error>> {
-    let first = groups[0].clone();
+pub(crate) fn open<M: StateMachine + Default>(
+    groups: &mut Vec<Replicated<M>>,
+    count: usize,
+) -> Result<(), Box<dyn Error>> {
+    let openings = (groups.len() + 1..=count).map(|id| {
+        let first = groups[0].clone();
+        async move { first.group(id as u64, M::default()).await }
+    });
+    for opened in all(openings)? {
+        groups.push(opened?);
+    }
+    Ok(())
+}
+
+/// Makes all calls at once, and returns their results.
+pub(crate) fn all<T: 'static>(
+    calls: impl Iterator<Item: Future<Output = T> + 'static>,
+) -> Result<Vec<T>, Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     let local = tokio::task::LocalSet::new();
-    let ids = groups.len() + 1..=count;
-    let opened = local.run_until(async {
-        let tasks: Vec<_> = ids
-            .map(|id| {
-                let first = first.clone();
-                tokio::task::spawn_local(
-                    async move { first.group(id as u64, Values::default()).await },
-                )
-            })
-            .collect();
-        let mut opened = Vec::new();
+    runtime.block_on(local.run_until(async {
+        let tasks: Vec<_> = calls.map(tokio::task::spawn_local).collect();
+        let mut results = Vec::new();
         for task in tasks {
-            opened.push(task.await??);
+            results.push(task.await?);
         }
-        Ok::<_, Box<dyn Error>>(opened)
-    });
-    groups.extend(runtime.block_on(opened)?);
-    Ok(())
+        Ok(results)
+    }))
 }
