@@ -39,7 +39,8 @@ const KINDS: [Evidence; 2] = [Evidence::Results, Evidence::States];
 enum Note {
     Standing(Box<Standing>),
     Question(Evidence, Question),
-    Answer(Evidence, Answer),
+    /// The number is the start of the sender.
+    Answer(Evidence, u32, Answer),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -343,10 +344,15 @@ impl Checks {
             }
             Note::Question(kind, question) => {
                 let answer = self.streams[kind as usize].answer(question, self.max_note_bytes);
-                self.send(from, &Note::Answer(kind, answer));
+                self.send(from, &Note::Answer(kind, self.start, answer));
             }
-            Note::Answer(kind, answer) => {
-                let Standing { start, version, .. } = *self.peers.get(&from)?.standing;
+            Note::Answer(kind, start, answer) => {
+                // After another start, a replica can have another version, and other bytes for the same item.
+                let peer = self
+                    .peers
+                    .get(&from)
+                    .filter(|it| it.standing.start == start)?;
+                let version = peer.standing.version;
                 let doubts = self.streams[kind as usize].answered(from, answer, tick);
                 trial = doubts.map(|doubts| Trial {
                     case: Case {
@@ -490,5 +496,80 @@ impl Checks {
                 .filter(|_| stamp.version > self.agenda.version)
                 .map(|it| &it.stamp_command),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use almadia::ConfState;
+
+    use super::*;
+
+    const NODES: [NodeId; 2] = [NodeId::new(1).unwrap(), NodeId::new(2).unwrap()];
+
+    /// Returns the checks of a replica whose state needs two answers.
+    fn with_state(at: usize, start: u32, byte: u8) -> Checks {
+        let rules = Rules {
+            version: 1,
+            stamp_command: Bytes::new(),
+            is_same: Arc::new(|_, _, other, _| other.iter().all(|&it| it == other[0])),
+        };
+        let mut checks = Checks::new(
+            (NODES[at], start),
+            Some(rules),
+            &Settings::new("".into()),
+            0,
+        )
+        .unwrap();
+        checks.max_note_bytes = 100;
+        checks.add(
+            Evidence::States,
+            Some(Items::single(1, vec![byte; 150], true)),
+            1,
+            0,
+        );
+        checks
+    }
+
+    fn deliver(from: &mut Checks, to: &mut Checks, now: Instant) -> Option<Trial> {
+        let (_, note) = from.outbox.pop().expect("there is a note");
+        to.receive(from.me, &note, now, 0)
+    }
+
+    #[test]
+    fn pieces_from_two_starts_of_a_replica_are_not_joined() {
+        let members = Membership::try_from(&ConfState::of_voters(NODES)).unwrap();
+        let now = Moment {
+            instant: Instant::now(),
+            clock: 0,
+            tick: 0,
+        };
+        let own = Condition {
+            is_idle: false,
+            is_paused: false,
+            is_verifying: false,
+        };
+        let (mut asking, mut first, mut second) = (
+            with_state(0, 1, 0),
+            with_state(1, 1, 1),
+            with_state(1, 2, 2),
+        );
+        let at = now.instant;
+        first.tick(&members, now, own);
+        deliver(&mut first, &mut asking, at);
+        deliver(&mut asking, &mut first, at);
+        deliver(&mut first, &mut asking, at);
+        deliver(&mut asking, &mut second, at);
+        assert!(deliver(&mut second, &mut asking, at).is_none());
+
+        second.tick(&members, now, own);
+        let mut trial = deliver(&mut second, &mut asking, at);
+        while trial.is_none() {
+            deliver(&mut asking, &mut second, at);
+            trial = deliver(&mut second, &mut asking, at);
+        }
+        assert_eq!(trial.unwrap().judge().difference, None);
     }
 }
