@@ -21,7 +21,7 @@ type Promise<W> = (usize, fn(&mut W));
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise(&mut self, number: usize) {
-        let promises: [Promise<Self>; 32] = [
+        let promises: [Promise<Self>; 33] = [
             (3, Self::large_commands_cause_no_election),
             (3, Self::broken_leaders_hand_over),
             (5, Self::leaving_hosts_are_not_chosen),
@@ -54,6 +54,7 @@ impl<const DISK: bool> World<'_, DISK> {
             (1, Self::a_missing_snapshot_is_written_again),
             (1, Self::hanging_snapshots_stop_no_other_group),
             (3, Self::a_status_is_as_recent_as_a_result),
+            (3, Self::an_unknown_member_does_not_lift_the_limit),
         ];
         // Every fourth seed has a state machine on a disk. With an odd period, each promise meets both kinds.
         let number = number % (promises.len() | 1) % promises.len();

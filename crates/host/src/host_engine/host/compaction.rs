@@ -250,7 +250,8 @@ impl Engine {
         if self.ticks % CHECK_TICKS == 0 && !self.storage.is_hanging() {
             self.check_snapshots();
         }
-        self.compaction.may_keep = self.all_members_have(Features::KEPT_FILES);
+        // A new member whose features are still unknown must not lift the limit of the log.
+        self.compaction.may_keep |= self.all_members_have(Features::KEPT_FILES);
         let Compaction {
             demands,
             held,

@@ -34,6 +34,27 @@ impl<const DISK: bool> World<'_, DISK> {
         );
     }
 
+    /// A host learns of a new member from its log, but cannot learn the features of this member.
+    pub(super) fn an_unknown_member_does_not_lift_the_limit(&mut self) {
+        let group = self.second_group();
+        let leader = self.calm();
+        let at = (leader + 1) % 3;
+        self.is_patient = true;
+        (0..8).for_each(|_| self.write(at, group, SMALL_LOG_BYTES / 16));
+        self.pass(SECOND / 2);
+        self.close_for_long(at, group);
+        (self.network.cut_until[at][3], self.network.cut_until[3][at]) = (FOREVER, FOREVER);
+        self.begin_change(Some(3), None);
+        self.wait_until("a member is not added", 20 * SECOND, |world| {
+            world.status(at, FIRST).replicas.len() == 4
+        });
+        for _ in 0..3 {
+            // A host that falls behind would learn the features with a snapshot.
+            self.fill_log(at, FIRST);
+            self.check_log_size(at);
+        }
+    }
+
     pub(super) fn writers_wait_for_a_stuck_group(&mut self) {
         self.calm();
         self.machines[0].broken_until = FOREVER;
