@@ -48,6 +48,8 @@ impl<const DISK: bool> World<'_, DISK> {
         self.wait_until("a member is not added", 20 * SECOND, |world| {
             world.status(at, FIRST).replicas.len() == 4
         });
+        // Otherwise it could become the leader.
+        self.stop_for_long(3);
         for _ in 0..3 {
             // A host that falls behind would learn the features with a snapshot.
             self.fill_log(at, FIRST);
