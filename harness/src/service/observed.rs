@@ -39,9 +39,18 @@ impl<M: Machine> Subject for M {
         commands: &[Command<'_>],
         finish: &mut dyn FnMut(Vec<Bytes>) -> Bytes,
     ) -> io::Result<()> {
-        self.apply_all(commands, |results| {
-            finish(results.into_iter().map(Output::into_bytes).collect())
-        })
+        let mut finish =
+            |results: Vec<M::Output>| finish(results.into_iter().map(Output::into_bytes).collect());
+        if M::HAS_DISK {
+            return self.apply_all(commands, finish);
+        }
+        finish(
+            commands
+                .iter()
+                .filter_map(|it| self.apply_now(it))
+                .collect(),
+        );
+        Ok(())
     }
 
     fn position(&self) -> io::Result<Option<Bytes>> {

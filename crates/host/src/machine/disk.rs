@@ -140,16 +140,10 @@ pub trait Machine: Send + Sync + 'static {
     #[doc(hidden)]
     fn apply_all(
         &mut self,
-        commands: &[Command<'_>],
-        finish: impl FnOnce(Vec<Self::Output>) -> Bytes,
+        _commands: &[Command<'_>],
+        _finish: impl FnOnce(Vec<Self::Output>) -> Bytes,
     ) -> io::Result<()> {
-        finish(
-            commands
-                .iter()
-                .filter_map(|it| self.apply_now(it))
-                .collect(),
-        );
-        Ok(())
+        unreachable!("only a state machine on a disk leaves commands for later")
     }
 
     #[doc(hidden)]

@@ -16,7 +16,8 @@ pub(crate) struct Items {
     pub(crate) contents: Option<Block>,
 }
 
-/// The contents of several items in one buffer, because most of them have only a few bytes.
+/// The contents of several items in one buffer, because most of them have only a few bytes. A complete block has no unused capacity, which
+/// would not count for the limit.
 #[derive(Debug, Default)]
 pub(crate) struct Block {
     bytes: Vec<u8>,
@@ -32,7 +33,8 @@ impl Items {
     }
 
     /// Creates a single item without a copy of its bytes.
-    pub(crate) fn single(index: u64, bytes: Vec<u8>, is_decoded: bool) -> Self {
+    pub(crate) fn single(index: u64, mut bytes: Vec<u8>, is_decoded: bool) -> Self {
+        bytes.shrink_to_fit();
         let ends = vec![bytes.len()];
         Self {
             hashes: vec![(index, hash(index, &bytes))],
@@ -58,6 +60,9 @@ impl Items {
 
     /// Removes and returns all items.
     pub(crate) fn take(&mut self) -> Self {
+        if let Some(block) = &mut self.contents {
+            block.bytes.shrink_to_fit();
+        }
         std::mem::replace(self, Self::new(self.contents.is_some()))
     }
 }
@@ -83,11 +88,9 @@ impl Contents {
         bytes as usize + self.ends.len() * size_of::<u64>() + self.blocks.len() * BLOCK_BYTES
     }
 
-    pub(crate) fn push(&mut self, Block { mut bytes, ends }: Block) {
+    pub(crate) fn push(&mut self, Block { bytes, ends }: Block) {
         let offset = self.offset(self.ends.len());
         self.ends.extend(ends.iter().map(|&it| offset + it as u64));
-        // Unused capacity would not count for the limit.
-        bytes.shrink_to_fit();
         self.blocks.push_back((offset, bytes.into()));
     }
 

@@ -185,7 +185,7 @@ impl File for fs::File {
         let zeros = vec![0; PIECE_BYTES];
         for start in (0..bytes).step_by(PIECE_BYTES) {
             let length = (bytes - start).min(PIECE_BYTES as u64) as usize;
-            self.write_all_at(&zeros[..length], start)?;
+            File::write_at(self, &zeros[..length], start)?;
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ pub struct Served<S: Service> {
     keys: Keys,
     replies: Encoder,
     /// The last decoded command. This is never locked: the type only makes the command `Sync`.
-    prepared: Mutex<Action<S::Command>>,
+    prepared: Mutex<Option<Action<S::Command>>>,
 }
 
 enum Action<C> {
@@ -64,7 +64,7 @@ impl<S: Service> Served<S> {
             passed: 0,
             keys: Keys::default(),
             replies: Encoder::default(),
-            prepared: Mutex::new(Action::Nothing),
+            prepared: Mutex::new(None),
         }
     }
 
@@ -93,7 +93,8 @@ impl<S: Service> Served<S> {
     }
 
     fn apply(&mut self, index: LogIndex) -> Bytes {
-        let action = std::mem::replace(self.prepared.get_mut(), Action::Nothing);
+        let action = self.prepared.get_mut().take();
+        let action = action.expect("each command is prepared before it is applied");
         self.keys.expire(self.passed);
         let (key, command) = match action {
             Action::Nothing => (None, None),
@@ -182,7 +183,7 @@ impl<S: Service> Machine for Served<S> {
         };
         (self.time, self.version) = (stamp.time.max(self.time), version);
         self.passed = self.passed.saturating_add(stamp.passed);
-        *self.prepared.get_mut() = action;
+        *self.prepared.get_mut() = Some(action);
         Ok(())
     }
 

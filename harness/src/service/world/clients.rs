@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::operator::Presence;
 use super::{FIRST, Handle, World, name};
-use crate::service::network::{MACHINES, ProcessId, SECOND};
+use crate::service::network::{MACHINES, ProcessId, SECOND, Time};
 use crate::service::observed::encode;
 
 /// The result of a call. `seen` is the number of commands that other calls had seen when this call began.
@@ -33,7 +33,7 @@ pub(super) enum Outcome<const DISK: bool> {
         result: io::Result<Vec<u8>>,
     },
     Opened(u64, Result<Handle<DISK>, OpenError>),
-    Closed(u64),
+    Closed(u64, Option<Time>),
     Verified(u64, Result<Verification, WriteError>),
     Deleted(u64, Result<(), WriteError>),
     Changed(Result<(), WriteError>),
@@ -154,8 +154,8 @@ impl<const DISK: bool> World<'_, DISK> {
                 result: Ok(content),
             } => self.backed_up(group, seen, content),
             Outcome::Opened(group, result) => self.opened(at, group, result),
-            Outcome::Closed(group) => {
-                let until = self.now + self.dice.below(6 * SECOND);
+            Outcome::Closed(group, until) => {
+                let until = until.unwrap_or_else(|| self.now + self.dice.below(6 * SECOND));
                 self.set_presence(at, group, Presence::Closed(until));
             }
             Outcome::Verified(group, result) => self.verified(group, result),

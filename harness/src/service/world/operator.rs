@@ -246,7 +246,7 @@ impl<const DISK: bool> World<'_, DISK> {
         };
         match self.dice.below(16) {
             0..4 if self.groups.len() < 2 => self.create_group(),
-            4..7 if group != FIRST => self.close_group(at, group),
+            4..7 if group != FIRST => self.close_group(at, group, None),
             7 | 11
                 if self.climate.is_upgraded
                     && group != FIRST
@@ -284,7 +284,8 @@ impl<const DISK: bool> World<'_, DISK> {
         self.totals.groups_created += 1;
     }
 
-    pub(super) fn close_group(&mut self, at: usize, group: u64) {
+    /// The operator opens the group again at the time `until`, or else after a random time.
+    pub(super) fn close_group(&mut self, at: usize, group: u64, until: Option<Time>) {
         let presence = self.machines[at]
             .running
             .as_ref()
@@ -298,7 +299,7 @@ impl<const DISK: bool> World<'_, DISK> {
         self.totals.groups_closed += 1;
         self.call(at, ("close", group), async move {
             let _stopped = handle.close_group(group).await;
-            Outcome::Closed(group)
+            Outcome::Closed(group, until)
         });
     }
 

@@ -10,18 +10,22 @@ use almadia_host::host_engine::Features;
 use almadia_host::{Problem, Status, WriteError};
 
 use super::clients::Outcome;
-use super::operator::Presence;
 use super::{FIRST, SMALL_LOG_BYTES, World, name};
 use crate::service::network::{MACHINES, SECOND, Time};
 
 const FOREVER: Time = Time::MAX / 2;
+
+const PROMISES: usize = 33;
+// Every fourth seed has a state machine on a disk.
+const _: () = assert!(PROMISES % 2 == 1, "each promise must meet both kinds");
+const _: () = assert!(PROMISES <= 40, "extend `the_other_fixed_courses_pass`");
 
 /// The number of members, and the course of the run.
 type Promise<W> = (usize, fn(&mut W));
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise(&mut self, number: usize) {
-        let promises: [Promise<Self>; 33] = [
+        let promises: [Promise<Self>; PROMISES] = [
             (3, Self::large_commands_cause_no_election),
             (3, Self::broken_leaders_hand_over),
             (5, Self::leaving_hosts_are_not_chosen),
@@ -56,8 +60,7 @@ impl<const DISK: bool> World<'_, DISK> {
             (3, Self::a_status_is_as_recent_as_a_result),
             (3, Self::an_unknown_member_does_not_lift_the_limit),
         ];
-        // Every fourth seed has a state machine on a disk. With an odd period, each promise meets both kinds.
-        let number = number % (promises.len() | 1) % promises.len();
+        let number = number % PROMISES;
         let (members, promise) = promises[number];
         self.note(format_args!("promise {number} is checked"));
         (self.climate.listed, self.members) = (members, (0..members).collect());
@@ -98,11 +101,10 @@ impl<const DISK: bool> World<'_, DISK> {
 
     /// Closes a group on a machine until the faults end.
     fn close_for_long(&mut self, at: usize, group: u64) {
-        self.close_group(at, group);
+        self.close_group(at, group, Some(FOREVER));
         self.wait_until("a group does not close", 5 * SECOND, |world| {
             !world.is_calling("close")
         });
-        self.set_presence(at, group, Presence::Closed(FOREVER));
     }
 
     fn stop_for_long(&mut self, at: usize) {
