@@ -554,6 +554,12 @@ impl<S: Storage> RawNode<S> {
         self.raft.core.recycle(ready);
     }
 
+    /// Frees the unused memory of the node. Call this before its group sleeps. A node that gets ticks
+    /// does this by itself when it has no work.
+    pub fn shrink_to_fit(&mut self) {
+        self.raft.give_back_buffers();
+    }
+
     /// Reports that the writes of the `Ready` with this number, and of all earlier ones, are durable.
     ///
     /// # Errors

@@ -57,7 +57,7 @@ impl Host {
 
 impl fmt::Debug for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let replica = self.published.first.lock().replica;
+        let replica = self.published.hosts.lock().replica;
         f.debug_struct("Host")
             .field("replica", &replica)
             .finish_non_exhaustive()

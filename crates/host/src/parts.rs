@@ -20,4 +20,4 @@ mod state;
 pub mod storage;
 mod writes;
 
-pub(crate) use self::state::Owner;
+pub(crate) use self::state::{GroupNews, Owner};

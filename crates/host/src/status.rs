@@ -1,6 +1,7 @@
 //! The status that a host reports.
 
 mod output;
+pub(crate) mod published;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -46,14 +47,14 @@ pub struct Status {
     /// The number of entries in the log of this host. This does not count the older entries that were removed from it.
     pub log_entries: u64,
     /// Whether the group is idle, because nothing has happened to it for a while. The hosts of an idle group send fewer
-    /// messages.
+    /// messages, or none.
     pub is_idle: bool,
     /// Whether the disk has already needed longer than an election timeout for the current write or another operation.
     pub is_disk_hanging: bool,
     /// The time at which the host last updated this status. With the default election timeout, the host does this about every
     /// half second, or more often. If the last update is older, the disk or the processor of the host may be stuck.
     pub updated: Instant,
-    /// All replicas of the group, by their ids, including those that do not vote yet. The list is updated about twice a second.
+    /// All replicas of the group, by their ids, including those that do not vote yet.
     pub replicas: BTreeMap<u64, ReplicaStatus>,
     /// The current problems of this host and of all its groups. Empty on a healthy host.
     pub problems: Vec<Problem>,
@@ -180,80 +181,4 @@ impl fmt::Display for State {
             Self::Closed => f.write_str("closed"),
         }
     }
-}
-
-impl Status {
-    pub(crate) fn new(replica: u64, now: Instant) -> Self {
-        Self {
-            replica,
-            cluster: None,
-            state: State::Waiting("the host has just started".to_owned()),
-            leader: None,
-            no_leader: Some("this host does not take part in a cluster yet".to_owned()),
-            members: BTreeMap::new(),
-            is_leader: false,
-            term: 0,
-            last_applied: 0,
-            committed: 0,
-            last_entry: 0,
-            log_entries: 0,
-            is_idle: false,
-            is_disk_hanging: false,
-            updated: now,
-            replicas: BTreeMap::new(),
-            problems: Vec::new(),
-            wanted_members: BTreeSet::new(),
-            pending_changes: Vec::new(),
-            transfers: Vec::new(),
-            log_bytes: 0,
-            max_log_bytes: 0,
-            version: None,
-        }
-    }
-
-    /// Returns the first status of another group on the same host. The group has no leader and no entries yet.
-    pub(crate) fn of_new_group(&self, now: Instant) -> Self {
-        let reason = "the group was just opened";
-        Self {
-            cluster: self.cluster,
-            state: State::Waiting(reason.to_owned()),
-            no_leader: Some(reason.to_owned()),
-            members: self.members.clone(),
-            replicas: self.replicas.clone(),
-            ..Self::new(self.replica, now)
-        }
-    }
-
-    /// Records that the group no longer runs on this host.
-    pub(crate) fn end(&mut self, state: State) {
-        self.state = state;
-        // The group no longer learns which replica leads it.
-        self.leader = None;
-        self.no_leader = Some("the group does not run on this host".to_owned());
-        self.is_leader = false;
-    }
-
-    /// Returns this status of a group together with the fields that describe the whole host.
-    pub(crate) fn with_host(self, host: HostStatus) -> Self {
-        Self {
-            problems: host.problems,
-            wanted_members: host.wanted_members,
-            pending_changes: host.pending_changes,
-            transfers: host.transfers,
-            log_bytes: host.log_bytes,
-            max_log_bytes: host.max_log_bytes,
-            ..self
-        }
-    }
-}
-
-/// The fields of [`Status`] that are the same for all groups of a host.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct HostStatus {
-    pub(crate) problems: Vec<Problem>,
-    pub(crate) wanted_members: BTreeSet<String>,
-    pub(crate) pending_changes: Vec<PendingChange>,
-    pub(crate) transfers: Vec<SnapshotTransfer>,
-    pub(crate) log_bytes: u64,
-    pub(crate) max_log_bytes: u64,
 }

@@ -22,6 +22,7 @@ use crate::host_engine::{
 };
 use crate::machine::Machine;
 use crate::runtime::{block_on, with_large_stack};
+use crate::status::published::{GroupStatus, Leader};
 use crate::status::{State, Status, Verification};
 
 /// A handle of a replicated state machine. All clones of the handle use the same state machine. The host stops when its last
@@ -31,7 +32,7 @@ pub struct Replicated<M> {
     pub(super) target: Target,
     /// The memory that is left for unfinished writes of this group, in bytes.
     pub(super) room: Arc<Semaphore>,
-    status: Arc<Mutex<Status>>,
+    status: Arc<Mutex<GroupStatus>>,
     pub(super) replica: Arc<SharedReplica<M>>,
     pub(super) timeout: Option<Duration>,
 }
@@ -61,7 +62,7 @@ impl<M: Machine> Replicated<M> {
     pub(super) fn new(
         host: Arc<Host>,
         target: Target,
-        status: Arc<Mutex<Status>>,
+        status: Arc<Mutex<GroupStatus>>,
         replica: Arc<SharedReplica<M>>,
     ) -> Self {
         Self {
@@ -171,7 +172,7 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    pub(super) fn status_is(&self, condition: impl FnOnce(&Status) -> bool) -> bool {
+    pub(super) fn status_is(&self, condition: impl FnOnce(&GroupStatus) -> bool) -> bool {
         condition(&self.status.lock())
     }
 
@@ -266,17 +267,14 @@ impl<M: Machine> Replicated<M> {
     /// is faster than [`status`](Self::status).
     #[must_use]
     pub fn has_leader(&self) -> bool {
-        self.status.lock().leader.is_some()
+        self.status_is(|it| matches!(it.leader, Leader::Known(_)))
     }
 
     /// Returns the current status of this host and of this group.
     #[must_use]
     pub fn status(&self) -> Status {
-        let mut group = self.status.lock().clone();
-        if group.is_idle && group.state == State::Running {
-            // The engine seldom looks at a group that sleeps.
-            group.updated = group.updated.max(self.host.published.first.lock().updated);
-        }
-        group.with_host(self.host.published.host.lock().clone())
+        let (group, published) = (self.status.lock().clone(), &self.host.published);
+        let host = published.host.lock().clone();
+        group.complete(&published.hosts.lock(), host)
     }
 }

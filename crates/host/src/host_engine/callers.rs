@@ -62,6 +62,10 @@ impl Callers {
         waiting.callers.push_back(Some(caller));
     }
 
+    pub(super) fn shrink_to_fit(&self) {
+        self.waiting.lock().callers.shrink_to_fit();
+    }
+
     pub(super) fn count(&self) -> usize {
         self.waiting.lock().callers.iter().flatten().count()
     }

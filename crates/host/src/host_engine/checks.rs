@@ -22,7 +22,7 @@ use crate::machine::{Agenda, Evidence, IsSame, Rules, Stamp};
 use crate::parts::items::Items;
 
 /// The numbers of ticks between two standings of a busy and of an idle group.
-const BUSY_TICKS: u64 = 5;
+pub(super) const BUSY_TICKS: u64 = 5;
 const IDLE_TICKS: u64 = ELECTION_TICKS;
 /// A standing is valid for this number of ticks.
 const FRESH_TICKS: u64 = 3 * IDLE_TICKS;
@@ -237,8 +237,15 @@ impl Checks {
         }
     }
 
-    /// Sends the standings that are due. Returns false if there is nothing to do before the next item, note or call of `verify`.
-    pub(super) fn tick(&mut self, members: &Membership, now: Moment, own: Condition) -> bool {
+    /// Sends the standings that are due. Returns false if there is nothing to do before the next item, note or call of `verify`,
+    /// or before a lost host comes back.
+    pub(super) fn tick(
+        &mut self,
+        members: &Membership,
+        now: Moment,
+        own: Condition,
+        is_lost: &dyn Fn(NodeId) -> bool,
+    ) -> bool {
         let asks_all = self.is_service() || own.is_verifying;
         self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(now.tick));
         let period = if own.is_idle { IDLE_TICKS } else { BUSY_TICKS };
@@ -260,7 +267,7 @@ impl Checks {
         let verdicts: BTreeMap<_, _> = others.iter().map(verdicts).collect();
         let mut has_asked = asks_all;
         for to in others {
-            let asks = asks_all || self.streams.iter().any(|it| it.is_open(to));
+            let asks = asks_all || self.is_open(to) && !is_lost(to);
             let is_asked = self
                 .peers
                 .get_mut(&to)
@@ -288,6 +295,20 @@ impl Checks {
             self.clock_agreed = now.tick;
         }
         has_asked
+    }
+
+    /// Returns whether evidence waits for its comparison with a replica, or has shown a difference.
+    pub(super) fn is_open(&self, with: NodeId) -> bool {
+        self.streams.iter().any(|it| it.is_open(with))
+    }
+
+    /// Forgets the other replicas if everything is compared with them. Their next standings contain all that is needed.
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.outbox.shrink_to_fit();
+        if self.streams.iter().all(Stream::is_done) {
+            self.peers = BTreeMap::new();
+            self.streams.iter_mut().for_each(Stream::forget_all);
+        }
     }
 
     /// Returns whether the group needs every tick, because a timer can become due, or because there is a problem to report.

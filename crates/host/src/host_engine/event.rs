@@ -22,7 +22,8 @@ use crate::log::GroupId;
 use crate::parts::group::Group;
 use crate::parts::items::Items;
 use crate::parts::members::NamesChange;
-use crate::status::{Status, Verification};
+use crate::status::Verification;
+use crate::status::published::GroupStatus;
 
 /// A state machine that the runtime or the simulator drives: the engine of a host, or a step before its start.
 ///
@@ -128,7 +129,7 @@ pub struct Call(pub(crate) Request);
 pub(crate) type Target = Option<ReplicaKey>;
 
 /// The key and the status of a group that was opened.
-pub(crate) type Opened = (ReplicaKey, Arc<Mutex<Status>>);
+pub(crate) type Opened = (ReplicaKey, Arc<Mutex<GroupStatus>>);
 
 pub(crate) enum Request {
     Write(Target, Bytes, Caller),

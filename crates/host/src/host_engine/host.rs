@@ -8,7 +8,7 @@
 //! * `members` serves the calls that change the members.
 //! * `life_cycle` opens, closes and deletes groups.
 //! * `routing` passes messages, tasks and results between a group and the other parts.
-//! * `ticks` passes the ticks to the groups that need them.
+//! * `ticks` passes the ticks to the groups that need them. `sleep` wakes groups after failures, and `turns` limits how many wake at once.
 //! * `compaction` decides which groups save their state, and which writes wait.
 //! * `services` stamps the time, fires timers, and compares the replicas.
 //! * `reporting` publishes the status and the metrics.
@@ -20,7 +20,9 @@ mod members;
 mod reporting;
 mod routing;
 mod services;
+mod sleep;
 mod ticks;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -39,7 +41,7 @@ use super::directory::{About, HostDirectory, Random, write_others};
 use super::event::{
     Call, Done, Effect, Event, Job, JobContext, Outcome, Process, Queue, Request, Target,
 };
-use super::hosted::Hosted;
+use super::hosted::{Hosted, Line, Place};
 use super::key::ReplicaKey;
 use super::links::{Links, MAX_LINK_TICK, Report};
 use super::settings::{FIRST_GROUP, Settings};
@@ -50,12 +52,14 @@ use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
 use crate::machine::Evidence;
 use crate::snapshots::Snapshots;
-use crate::status::{HostStatus, State, Status};
+use crate::status::State;
+use crate::status::published::{GroupStatus, HostStatus, Hosts};
 
 /// What the engine publishes for the handles.
 pub(crate) struct Published {
     /// The status of the first group.
-    pub(crate) first: Arc<Mutex<Status>>,
+    pub(crate) first: Arc<Mutex<GroupStatus>>,
+    pub(crate) hosts: Mutex<Hosts>,
     pub(crate) host: Mutex<HostStatus>,
     /// The groups in the directory or in the list of the cluster, without the first one.
     pub(crate) groups: Mutex<BTreeSet<u64>>,
@@ -85,8 +89,8 @@ pub struct Engine {
     /// The groups that have received an event, and whose output was not collected yet.
     touched: BTreeSet<GroupId>,
     timetable: Timetable,
-    /// A hash of what the status of each group shows about the hosts.
-    shown_hosts: u64,
+    /// The groups that have had a tick, and may sleep after this round.
+    drowsy: Vec<GroupId>,
     first_replica: Arc<dyn AnyReplica>,
     cluster: Cluster,
     changes: Changes,
@@ -117,7 +121,8 @@ impl Engine {
         } = directory;
         let stored = log.groups().into_iter().filter(|&it| it > FIRST_GROUP);
         let published = Published {
-            first: Arc::new(Mutex::new(Status::new(about.identity.replica.0, now))),
+            first: Arc::new(Mutex::new(GroupStatus::new(now))),
+            hosts: Mutex::new(Hosts::new(about.identity.replica.0, now)),
             host: Mutex::default(),
             groups: Mutex::new(stored.map(|it| it.0).collect()),
             ticked: Notify::new(),
@@ -139,7 +144,7 @@ impl Engine {
             groups: BTreeMap::new(),
             touched: BTreeSet::new(),
             timetable: Timetable::default(),
-            shown_hosts: 0,
+            drowsy: Vec::new(),
             first_replica,
             cluster: Cluster::default(),
             changes: Changes::default(),
@@ -170,11 +175,17 @@ impl Engine {
         self.touch(key.group).filter(|it| it.key() == key)
     }
 
+    /// Returns the group of a caller, and makes sure that its output will be collected.
     fn touch_target(&mut self, target: Target) -> Option<&mut Hosted> {
-        match target {
-            Some(key) => self.touch_run(key),
-            None => self.touch(FIRST_GROUP),
+        let id = target.map_or(FIRST_GROUP, |it| it.group);
+        let hosted = self.groups.get_mut(&id);
+        let hosted = hosted.filter(|it| target.is_none_or(|key| it.key() == key))?;
+        hosted.catch_up(self.ticks);
+        match hosted.place {
+            Place::Awake | Place::Resting => drop(self.touched.insert(id)),
+            Place::Asleep | Place::InLine(_) => self.timetable.line_up(id, hosted, Line::Callers),
         }
+        Some(hosted)
     }
 
     /// Starts a job that has one result.
@@ -267,8 +278,8 @@ impl Engine {
                 let written = self.touch_run(key).map(|it| it.group.written(number));
                 self.check(key.group, written);
             }
-            Written::Snapshot(group, last) => self.compacted(Some((group, last))),
-            Written::Cut => self.compacted(None),
+            Written::Snapshot(group, last) => self.compacted(group, Some(last)),
+            Written::Cut(group) => self.compacted(group, None),
             Written::Identity => self.identity_stored(),
             Written::Start(group, start) => self.find_voters(group, start),
             Written::Removal(group) => self.removed_from_log(group),
@@ -347,7 +358,13 @@ impl Engine {
     /// Collects the output of all parts, and orders the effects by their urgency.
     fn round(&mut self) {
         self.send_own_requests();
+        self.start_openings();
+        self.begin_turns();
         self.work_of_groups();
+        while let Some(id) = self.drowsy.pop() {
+            self.try_sleep(id);
+        }
+        self.needs_round |= self.timetable.turns.is_due(self.settings.turns);
         self.start_saves();
         // With several groups, the others would have to wait for the disk.
         let has_time = self.groups.len() == 1
@@ -414,7 +431,10 @@ impl Process for Engine {
     fn poll(&mut self, now: Instant) -> Option<Effect> {
         if self.effects.is_empty() && !self.is_stopped {
             self.advance(now);
-            if std::mem::take(&mut self.needs_round) && !self.is_stopped {
+            while self.effects.is_empty()
+                && std::mem::take(&mut self.needs_round)
+                && !self.is_stopped
+            {
                 self.round();
             }
         }

@@ -1,5 +1,6 @@
 //! One group that runs on this host: its Raft node, its callers, and the condition of its state machine.
 
+mod place;
 mod services;
 
 use std::cell::Cell;
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
+pub(super) use self::place::{Line, Place, Rest};
 use self::services::Duty;
 pub(super) use self::services::{Pause, Verifying};
 use super::apply::{Applier, Purpose};
@@ -21,9 +23,9 @@ use super::settings::ELECTION_TICKS;
 use crate::error::{ReadError, WriteError};
 use crate::files::AnyFiles;
 use crate::parts::group::Group;
-use crate::parts::pace::Liveness;
 use crate::problem::{Operation, Problem};
-use crate::status::{State, Status};
+use crate::status::State;
+use crate::status::published::GroupStatus;
 
 type Reply<E> = Sender<Result<(), E>>;
 
@@ -61,8 +63,7 @@ struct Hold {
 pub(super) struct Hosted {
     /// The tick of the engine up to which the clock of the group has advanced.
     ticked: u64,
-    /// Whether the group gets only the ticks that its Raft node needs.
-    pub(super) is_resting: bool,
+    pub(super) place: Place,
     /// Whether `checks` needs ticks.
     pub(super) is_checking: bool,
     pub(super) is_service: bool,
@@ -91,9 +92,7 @@ pub(super) struct Hosted {
     /// The indexes between which this replica has begun to differ from a majority.
     pub(super) diverged: Option<(u64, u64)>,
     pub(super) verifying: Vec<Verifying>,
-    pub(super) status: Arc<Mutex<Status>>,
-    /// The facts about the hosts from which the lists in the status were last made.
-    pub(super) listed: Cell<[u64; 2]>,
+    pub(super) status: Arc<Mutex<GroupStatus>>,
     /// The term and the leader in the status.
     pub(super) shown: Cell<(Term, Option<NodeId>)>,
     pub(super) group: Group<AnyFiles>,
@@ -109,7 +108,7 @@ impl Hosted {
     pub(super) fn new(
         group: Group<AnyFiles>,
         applier: Applier,
-        status: Arc<Mutex<Status>>,
+        status: Arc<Mutex<GroupStatus>>,
         tick: u64,
     ) -> Self {
         let applied = group.node().last_applied();
@@ -132,10 +131,9 @@ impl Hosted {
             holds: BTreeMap::new(),
             is_queued: false,
             checks: None,
-            listed: Cell::default(),
             shown: Cell::default(),
             ticked: tick,
-            is_resting: false,
+            place: Place::Asleep,
             is_checking: false,
             is_service: false,
             pause: None,
@@ -392,39 +390,6 @@ impl Hosted {
 
     pub(super) fn is_held(&self) -> bool {
         !self.holds.is_empty()
-    }
-
-    /// Returns the number of ticks until the group needs one, if it has no work, no callers and no problems.
-    pub(super) fn rest(&self, hosts: &Liveness) -> Option<u64> {
-        // The members cannot change during the rest.
-        let rest = self
-            .group
-            .rest(hosts)
-            .filter(|_| self.is_resting || self.group.is_member())?;
-        let has_callers =
-            !(self.readers.is_empty() && self.transfers.is_empty() && self.verifying.is_empty());
-        let has_failed =
-            self.save_failure.is_some() || self.read_failure.is_some() || self.has_bad_snapshot;
-        let is_alert = |it: &Checks| it.is_alert(self.is_leader(), self.group.now());
-        let is_alert = self.is_checking && self.checks.as_deref().is_some_and(is_alert);
-        let is_well = !has_failed && self.diverged.is_none() && !is_alert;
-        (is_well && !has_callers && self.applied >= self.handed && !self.is_machine_stuck())
-            .then_some(rest)
-    }
-
-    /// Counts the ticks for which the group has rested, up to this tick of the engine.
-    pub(super) const fn catch_up(&mut self, tick: u64) {
-        if tick > self.ticked {
-            self.group.skip(tick - self.ticked);
-            (self.ticked, self.served, self.progressed) =
-                (tick, self.group.now(), self.group.now());
-        }
-    }
-
-    /// Returns false if the group has had this tick of the engine.
-    pub(super) const fn begin_tick(&mut self, tick: u64) -> bool {
-        self.catch_up(tick - 1);
-        std::mem::replace(&mut self.ticked, tick) < tick
     }
 
     /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.

@@ -110,6 +110,9 @@ struct Peer {
     heard: Duration,
     /// Whether the replica has accepted a connection of this process, and so does not know it as an old copy.
     has_admitted: bool,
+    /// The number of ticks in which frames for the replica were lost, and whether the current tick is such a one.
+    losses: u32,
+    has_lost: bool,
 }
 
 pub(super) struct Links {
@@ -229,6 +232,10 @@ impl Links {
         if matches!(frame, Frame::Note(..)) && !self.all_have(&[to], Features::NOTES) {
             return;
         }
+        let is_of_sleep = matches!(frame, Frame::Sign(..) | Frame::Epoch(_));
+        if is_of_sleep && !self.all_have(&[to], Features::SLEEP) {
+            return;
+        }
         let kind = Kind::of(&frame);
         let lane = &mut self.peers.entry(to).or_default().lanes[kind as usize];
         if !lane.has(Features::SUPERVISION) {
@@ -249,7 +256,14 @@ impl Links {
         &mut self.peers.entry(to).or_default().lanes[kind as usize]
     }
 
+    /// Returns the content of [`Frame::Epoch`] for a replica.
+    pub(super) fn epoch(&self, to: NodeId) -> u64 {
+        let losses = self.peers.get(&to).map_or(0, |it| it.losses);
+        u64::from(self.start.count) << 32 | u64::from(losses)
+    }
+
     fn lose(&mut self, to: NodeId, kind: Kind) {
+        self.peers.entry(to).or_default().has_lost = true;
         if !std::mem::replace(&mut self.lane(to, kind).is_lost, true) && kind == Kind::Data {
             self.reports.push_back(Report::Unreachable(to));
         }
@@ -303,10 +317,14 @@ impl Links {
     pub(super) fn tick(&mut self, elapsed: Duration, is_open: &dyn Fn(GroupId) -> bool) {
         self.connections.tick(elapsed);
         let now = self.connections.now;
-        for Peer { lanes, heard, .. } in self.peers.values_mut() {
-            lanes
-                .iter_mut()
-                .for_each(|lane| lane.tick(&mut self.connections, *heard));
+        for peer in self.peers.values_mut() {
+            // Each new epoch makes the peer look at all its groups.
+            peer.losses = peer
+                .losses
+                .wrapping_add(std::mem::take(&mut peer.has_lost).into());
+            for lane in &mut peer.lanes {
+                lane.tick(&mut self.connections, peer.heard);
+            }
         }
         self.written.clear();
         self.written.extend(self.peers.keys());

@@ -44,7 +44,7 @@ pub(crate) struct Opening {
     pub(super) beginning: Beginning,
     /// The voters and the members with which the group was created.
     pub(super) voters: ConfState,
-    pub(super) members: Members,
+    pub(super) members: Arc<Members>,
     pub(super) owner: Owner,
     pub(super) former_clusters: Vec<u64>,
     pub(super) origin: Origin,
@@ -82,7 +82,7 @@ impl Opening {
         };
         let mut replica = self.replica(machine);
         let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
-        let opened = replica.open(&mut storage, &self.snapshots, self.members.clone());
+        let opened = replica.open_with(&mut storage, &self.snapshots, Arc::clone(&self.members));
         opened.map_err(OpenError::State)?;
         let is_compared = self.divergence != Some(Divergence::Ignore);
         replica.results = is_compared.then(|| Items::new(replica.machine().rules().is_some()));
@@ -158,7 +158,7 @@ impl Opening {
     /// Makes an empty log begin after the state that `machine` already contains.
     fn derive<M: Machine>(&self, machine: M, has_state: bool) -> Result<M, OpenError> {
         let mut replica = self.replica(machine);
-        replica.set_members(self.members.clone());
+        replica.set_members(Members::clone(&self.members));
         replica.continue_with(self.voters.clone());
         if self.log.last_index() == LogIndex(0)
             && replica.begins(has_state).map_err(OpenError::State)?

@@ -73,6 +73,8 @@ pub struct Settings {
     pub clock: WallClock,
     /// The features that the host announces and uses.
     pub features: Features,
+    /// The number of sleeping groups that wake at the same time for the same kind of reason.
+    pub turns: usize,
     /// The seed of all random numbers of the engine.
     pub seed: u64,
 }
@@ -100,6 +102,7 @@ impl Settings {
             key_limits: (Self::KEY_TIME, 64 << 20),
             clock: WallClock(Arc::new(|_| 0)),
             features: Features::ALL,
+            turns: 512,
             seed: 0,
         }
     }

@@ -2,7 +2,6 @@
 //!
 //! All calls of the user's state machine go through this file, which turns their panics into errors.
 
-use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use crate::files::AnyFiles;
 use crate::lock::StateLock;
 use crate::log::GroupId;
 use crate::machine::{Agenda, Machine, Rules, panic_message};
+use crate::parts::GroupNews;
 use crate::parts::group::Group;
 use crate::parts::items::Items;
 use crate::parts::members::Members;
@@ -33,8 +33,8 @@ pub(crate) type StateCopy = (Snapshot, Box<dyn Read + Send>);
 pub(crate) struct Summary {
     pub(super) last_applied: LogIndex,
     pub(super) members: Arc<Members>,
-    /// The lists of groups, if they have changed since the last summary. Only the first group has such lists.
-    pub(super) groups: Option<GroupLists>,
+    /// Only the first group has a list of groups.
+    pub(super) groups: GroupNews,
     /// The rules of a service that was just opened.
     pub(super) rules: Option<Rules>,
     /// `None` if the state machine is no service, its results are not compared, and it knows all commands.
@@ -50,14 +50,6 @@ pub(super) struct Findings {
     pub(super) agenda: Agenda,
     /// The command or the snapshot that the program does not know.
     pub(super) unknown: Option<String>,
-}
-
-#[derive(Default)]
-pub(super) struct GroupLists {
-    pub(super) existing: BTreeSet<u64>,
-    /// The existing groups that were created before this replica has joined.
-    pub(super) earlier: BTreeSet<u64>,
-    pub(super) deleted: BTreeSet<u64>,
 }
 
 /// The operations on a replica that do not depend on the type of its state machine.
@@ -101,8 +93,6 @@ struct Slot<M> {
     replica: Option<Replica<M>>,
     /// False after a change has failed in the middle, because the state may be incomplete.
     is_intact: bool,
-    /// The value of [`Replica::group_changes`] in the last summary.
-    summarized: u64,
     /// The id of this replica, as soon as it is opened.
     id: u64,
     is_service: bool,
@@ -148,19 +138,13 @@ impl<M: Machine> Slot<M> {
         unknown: Option<String>,
     ) -> Result<Summary, ReplicaError> {
         let findings = self.findings(has_results, unknown)?;
-        let replica = self.replica.as_ref().ok_or_else(stopped)?;
-        let has_changed = std::mem::replace(&mut self.summarized, replica.group_changes())
-            != replica.group_changes();
+        let replica = self.replica.as_mut().ok_or_else(stopped)?;
         Ok(Summary {
             last_applied: replica.last_applied().index,
             members: Arc::clone(replica.members()),
             rules: None,
             findings,
-            groups: has_changed.then(|| GroupLists {
-                existing: replica.groups().collect(),
-                earlier: replica.groups_without(self.id).collect(),
-                deleted: replica.deleted_groups().clone(),
-            }),
+            groups: replica.take_group_news(self.id),
         })
     }
 
@@ -231,7 +215,6 @@ impl<M: Machine> SharedReplica<M> {
             slot: StateLock::new(Slot {
                 replica: Some(Replica::new(machine)),
                 is_intact: true,
-                summarized: 0,
                 id: 0,
                 is_service: false,
             }),

@@ -41,7 +41,7 @@ pub(super) enum Written {
     /// The log no longer refers to snapshots before this entry.
     Snapshot(GroupId, LogId),
     /// Entries were removed, so files may be unneeded.
-    Cut,
+    Cut(GroupId),
     /// The identity of this host, while the cluster forms.
     Identity,
     /// A higher number of starts, with which this group can be opened again.

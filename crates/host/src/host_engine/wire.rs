@@ -9,13 +9,14 @@
 //! A host closes a connection on a frame that it does not know. So each host announces its [`Features`] in its `Hello`, and the
 //! other host uses only these.
 
-use almadia::{Body, Message, NodeId};
+use almadia::{Body, LogIndex, Message, NodeId, Term};
 use almadia_proto::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::log::GroupId;
 use crate::parts::formation::{ClusterId, Greeting, Member, ReplicaId};
+use crate::parts::group::Lull;
 use crate::parts::starts::Start;
 
 /// The version of the message format. Two hosts can exchange messages only if they have the same version.
@@ -37,6 +38,10 @@ const PING: u8 = 6;
 const UNFIT: u8 = 7;
 const NEEDED: u8 = 8;
 const NOTE: u8 = 9;
+const EPOCH: u8 = 10;
+const SLEEP: u8 = 11;
+const AWAKE: u8 = 12;
+const NOT_LEADING: u8 = 13;
 
 /// The additions to the first release of the protocol that a host knows, as bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,8 +59,10 @@ impl Features {
     pub(super) const KEPT_FILES: Self = Self(8);
     /// [`Frame::Note`], and the command that compares states.
     pub(super) const NOTES: Self = Self(16);
+    /// [`Frame::Sign`] and [`Frame::Epoch`].
+    pub(super) const SLEEP: Self = Self(32);
     /// All features of this release.
-    pub const ALL: Self = Self(31);
+    pub const ALL: Self = Self(63);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
 
@@ -149,6 +156,20 @@ pub(super) enum Frame {
     Needed(GroupId, Bytes),
     /// A message of `checks`.
     Note(GroupId, Bytes),
+    /// A number that changes when the sender restarts, or has lost frames for the receiver.
+    Epoch(u64),
+    Sign(GroupId, Sign),
+}
+
+/// What replicas tell each other so that their group can sleep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sign {
+    /// The leader sends no more heartbeats. The number is its [epoch](Frame::Epoch).
+    Sleep(u64, Lull),
+    /// The sender does not lead, and waits for a heartbeat or for a request for its vote.
+    Awake,
+    /// The replica of the sender does not lead, and may have ended.
+    NotLeading,
 }
 
 /// The information in a keepalive message.
@@ -207,53 +228,56 @@ pub(super) fn write_json(out: &mut BytesMut, value: &impl Serialize) {
 
 impl Frame {
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        write_frame(out, |out| match self {
-            Self::Message(group, message) => {
-                out.put_u8(MESSAGE);
-                out.put_u64_le(group.0);
-                message.encode_to(out);
-            }
-            Self::Commands(group, commands) => {
-                out.put_u8(COMMANDS);
-                out.put_u64_le(group.0);
+        let (kind, number) = match *self {
+            Self::Message(group, _) => (MESSAGE, group.0),
+            Self::Commands(group, _) => (COMMANDS, group.0),
+            Self::Removed(group) => (REMOVED, group.0),
+            Self::Candidate(group, ..) => (CANDIDATE, group.0),
+            Self::Alive(life) => (ALIVE, life.last_write),
+            Self::Ping => (PING, 0),
+            Self::Unfit(group) => (UNFIT, group.0),
+            Self::Needed(group, _) => (NEEDED, group.0),
+            Self::Note(group, _) => (NOTE, group.0),
+            Self::Epoch(epoch) => (EPOCH, epoch),
+            Self::Sign(group, Sign::Sleep(..)) => (SLEEP, group.0),
+            Self::Sign(group, Sign::Awake) => (AWAKE, group.0),
+            Self::Sign(group, Sign::NotLeading) => (NOT_LEADING, group.0),
+        };
+        write_frame(out, |out| {
+            out.put_u8(kind);
+            out.put_u64_le(number);
+            self.encode_rest(out);
+        });
+    }
+
+    fn encode_rest(&self, out: &mut BytesMut) {
+        match self {
+            Self::Message(_, message) => message.encode_to(out),
+            Self::Commands(_, commands) => {
                 for command in commands {
                     out.put_u32_le(command.len() as u32);
                     out.put_slice(command);
                 }
             }
-            Self::Removed(group) => {
-                out.put_u8(REMOVED);
-                out.put_u64_le(group.0);
-            }
-            Self::Candidate(group, replica, member) => {
-                out.put_u8(CANDIDATE);
-                out.put_u64_le(group.0);
+            Self::Candidate(_, replica, member) => {
                 let json = serde_json::to_vec(&(replica, member)).expect("it is text");
                 out.put_slice(&json);
             }
             Self::Alive(life) => {
-                out.put_u8(ALIVE);
-                out.put_u64_le(life.last_write);
                 out.put_u8(u8::from(life.is_disk_full) | u8::from(life.is_unfit) << 1);
             }
-            Self::Ping => {
-                out.put_u8(PING);
-                out.put_u64_le(0);
+            Self::Needed(_, content) | Self::Note(_, content) => out.put_slice(content),
+            Self::Sign(_, Sign::Sleep(epoch, Lull { term, last })) => {
+                for number in [*epoch, term.0, last.0] {
+                    out.put_u64_le(number);
+                }
             }
-            Self::Unfit(group) => {
-                out.put_u8(UNFIT);
-                out.put_u64_le(group.0);
-            }
-            Self::Needed(group, content) | Self::Note(group, content) => {
-                out.put_u8(if matches!(self, Self::Note(..)) {
-                    NOTE
-                } else {
-                    NEEDED
-                });
-                out.put_u64_le(group.0);
-                out.put_slice(content);
-            }
-        });
+            Self::Removed(_)
+            | Self::Ping
+            | Self::Unfit(_)
+            | Self::Epoch(_)
+            | Self::Sign(_, Sign::Awake | Sign::NotLeading) => {}
+        }
     }
 
     pub(super) fn decode(mut content: Bytes) -> Result<Self, Malformed> {
@@ -281,6 +305,14 @@ impl Frame {
             UNFIT if content.is_empty() => Ok(Self::Unfit(group)),
             NEEDED if !content.is_empty() => Ok(Self::Needed(group, content)),
             NOTE => Ok(Self::Note(group, content)),
+            EPOCH if content.is_empty() => Ok(Self::Epoch(group.0)),
+            AWAKE if content.is_empty() => Ok(Self::Sign(group, Sign::Awake)),
+            NOT_LEADING if content.is_empty() => Ok(Self::Sign(group, Sign::NotLeading)),
+            SLEEP if content.len() == 24 => {
+                let [epoch, term, last] = [(); 3].map(|()| content.get_u64_le());
+                let (term, last) = (Term(term), LogIndex(last));
+                Ok(Self::Sign(group, Sign::Sleep(epoch, Lull { term, last })))
+            }
             CANDIDATE => {
                 let candidate = serde_json::from_slice(&content);
                 let (replica, member) = candidate.map_err(|_| Malformed)?;
@@ -305,6 +337,8 @@ impl Frame {
             Self::Ping
                 | Self::Unfit(_)
                 | Self::Needed(..)
+                | Self::Epoch(_)
+                | Self::Sign(..)
                 | Self::Alive(Life { is_unfit: true, .. })
         )
     }
@@ -327,11 +361,9 @@ impl Frame {
 
 #[cfg(test)]
 mod tests {
-    use almadia::Term;
-
     use super::*;
 
-    fn frames() -> [Frame; 10] {
+    fn frames() -> [Frame; 14] {
         let message = Message {
             from: NodeId::new(7).unwrap(),
             to: NodeId::new(1 << 52).unwrap(),
@@ -355,6 +387,19 @@ mod tests {
                 is_unfit: true,
             }),
             Frame::Ping,
+            Frame::Epoch(u64::MAX),
+            Frame::Sign(
+                GroupId(2),
+                Sign::Sleep(
+                    1,
+                    Lull {
+                        term: Term(2),
+                        last: LogIndex(3),
+                    },
+                ),
+            ),
+            Frame::Sign(GroupId(2), Sign::Awake),
+            Frame::Sign(GroupId(2), Sign::NotLeading),
             Frame::Unfit(GroupId(4)),
             Frame::Note(GroupId(6), Bytes::from_static(b"note")),
             Frame::Needed(GroupId(5), Bytes::from_static(&[7; 16])),

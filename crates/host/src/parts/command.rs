@@ -135,7 +135,9 @@ impl LogCommand {
         let unfinished = u32::try_from(id.number.saturating_sub(oldest)).unwrap_or(u32::MAX);
         let length = HEADER_BYTES + content.len();
         if chunk.capacity() < length {
-            *chunk = BytesMut::with_capacity(length.max(CHUNK_BYTES));
+            // A single command would keep a whole block alive.
+            let least = if unfinished > 0 { CHUNK_BYTES } else { 0 };
+            *chunk = BytesMut::with_capacity(length.max(least));
         }
         chunk.put_u8(kind);
         chunk.put_u64_le(id.origin.replica);

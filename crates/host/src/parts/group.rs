@@ -1,13 +1,14 @@
 //! One Raft group on one host: its Raft node, and the unfinished writes and reads of callers.
 //!
 //! This file passes ticks and messages to the Raft node, and collects its output. The submodules decide about requests, members,
-//! leadership and compaction. The state machine is not part of this code, because another thread applies the entries: see
+//! leadership, compaction and sleep. The state machine is not part of this code, because another thread applies the entries: see
 //! `replica.rs`.
 
 mod compaction;
 mod leadership;
 mod membership;
 mod requests;
+mod sleep;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +20,8 @@ use almadia::{
 use bytes::{Bytes, BytesMut};
 
 use self::requests::{Forwarded, Stamping};
+pub(crate) use self::sleep::Lull;
+use self::sleep::News;
 use super::command::is_write;
 use super::formation::Member;
 use super::members::Members;
@@ -59,6 +62,11 @@ pub struct Group<F: Files = Directory> {
     is_leaving: bool,
     /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
     is_removed: bool,
+    news: News,
+    /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
+    supporters: Option<Vec<NodeId>>,
+    /// The tick from which leases are valid. The Raft node has missed ticks, so it would overestimate an earlier lease.
+    leases_from: u64,
     writes: Writes,
     forwarded: Forwarded,
     reads: Reads,
@@ -137,6 +145,9 @@ impl<F: Files> Group<F> {
             replace_after,
             pace: Pace::new(id.0),
             rests: false,
+            news: News::ToAsk,
+            supporters: None,
+            leases_from: 0,
             peers: Peers::default(),
             requested_until: 0,
             pipeline: Pipeline::default(),
@@ -194,7 +205,8 @@ impl<F: Files> Group<F> {
 
     /// Marks the group as busy for some time. The Raft node of a busy group gets every tick, but the node of an idle group skips
     /// most ticks.
-    const fn wake(&mut self) {
+    pub(crate) fn wake(&mut self) {
+        self.end_sleep();
         self.pace.wake(self.now);
     }
 
@@ -262,11 +274,19 @@ impl<F: Files> Group<F> {
             }
         }
         self.node.tick_many(ticks)?;
+        self.note_silence();
         Ok(true)
     }
 
     /// Returns whether the Raft node gets the current tick. An idle group skips most ticks.
     fn is_due(&mut self, hosts: &Liveness) -> bool {
+        if self.is_asleep() {
+            if self.node.role() != RoleKind::Leader || !self.has_to_yield() {
+                self.miss_ticks();
+                return false;
+            }
+            self.wake();
+        }
         if !self.rests {
             return true;
         }
@@ -292,22 +312,21 @@ impl<F: Files> Group<F> {
             .is_some_and(|it| it != self.node.id() && hosts.is_silent(it))
     }
 
-    /// Sets whether the Raft node gets even fewer ticks while the group is idle.
-    pub(crate) const fn set_sleeping(&mut self, sleeps: bool) {
-        self.pace.sleeps = sleeps;
-    }
-
     /// Returns the number of ticks until [`tick`](Self::tick) has work, if the group is idle and nothing else happens.
     pub(crate) fn rest(&self, hosts: &Liveness) -> Option<u64> {
         let is_idle =
             self.rests && self.is_idle() && !self.is_busy() && !self.has_lost_leader(hosts);
-        let is_settled = !self.is_removed && !self.declines_leadership();
-        (is_idle && is_settled).then(|| self.pace.until_due(self.now))
+        is_idle.then(|| self.pace.until_due(self.now))
     }
 
     /// Advances the clock by ticks for which the group has [rested](Self::rest).
-    pub(crate) const fn skip(&mut self, ticks: u64) {
+    pub(crate) fn skip(&mut self, ticks: u64) {
         self.now += ticks;
+        self.miss_ticks();
+    }
+
+    fn miss_ticks(&mut self) {
+        self.leases_from = self.now + u64::from(self.node.config().election_timeout_ticks());
     }
 
     /// Processes a message from another node.
@@ -316,6 +335,7 @@ impl<F: Files> Group<F> {
     ///
     /// If the storage cannot be read. A rejected message changes nothing, and is not an error.
     pub fn step(&mut self, message: Message) -> Result<(), Halted> {
+        self.note_news(&message);
         self.peers.heard(message.from, self.now);
         if self.has_first_state && is_empty_candidate(&message) {
             return Ok(());
@@ -372,10 +392,10 @@ impl<F: Files> Group<F> {
         let mut work = std::mem::take(&mut self.work);
         loop {
             self.send_writes(&mut work, room);
-            let node = &mut self.node;
+            let (node, has_no_lease) = (&mut self.node, self.now < self.leases_from);
             self.reads.request(|number, needs_majority| {
                 let context = number.to_le_bytes().to_vec();
-                match needs_majority {
+                match needs_majority || has_no_lease {
                     true => node.read_index(context).is_ok(),
                     false => node.lease_read(context).is_ok(),
                 }

@@ -15,13 +15,12 @@ const IDLE_AFTER: u64 = 60;
 
 /// The Raft node of an idle group gets only one of this number of ticks.
 const SLOWNESS: u64 = 10;
-/// The same number for a group that sleeps. The heartbeats of a sleeping leader are still twice as frequent as a follower with
-/// [`SLOWNESS`] needs them. So the hosts do not have to agree on who sleeps.
-const SLEEP_SLOWNESS: u64 = 5 * SLOWNESS;
 
 /// A host may have failed if no message from it has arrived for this number of ticks. A host with several groups sends a
 /// keepalive message every [`ALIVE_TICKS`].
 const SILENCE: u64 = 7;
+/// A host counts as lost after this number of ticks without a message, which is one election timeout.
+const LOSS: u64 = 20;
 
 /// The number of ticks between two keepalive messages of a host with several groups.
 pub const ALIVE_TICKS: u32 = 2;
@@ -33,7 +32,6 @@ pub(super) struct Pace {
     /// A number that differs between groups, so that the nodes of idle groups get different ticks and do not all work at the same
     /// time.
     offset: u64,
-    pub(super) sleeps: bool,
 }
 
 impl Pace {
@@ -41,7 +39,6 @@ impl Pace {
         Self {
             busy_until: IDLE_AFTER,
             offset,
-            sleeps: false,
         }
     }
 
@@ -58,20 +55,17 @@ impl Pace {
     /// Returns whether the Raft node of this group receives the current tick. `now` is the number of this tick. An idle group
     /// skips most ticks.
     pub(super) const fn is_due(&self, now: u64) -> bool {
-        !self.is_idle(now) || now.wrapping_add(self.offset) % self.slowness() == 0
+        !self.is_idle(now) || now.wrapping_add(self.offset) % SLOWNESS == 0
     }
 
     /// Returns the number of ticks until the next one that an idle node receives.
     pub(super) const fn until_due(&self, now: u64) -> u64 {
-        self.slowness() - now.wrapping_add(self.offset) % self.slowness()
+        SLOWNESS - now.wrapping_add(self.offset) % SLOWNESS
     }
 
-    const fn slowness(&self) -> u64 {
-        if self.sleeps {
-            SLEEP_SLOWNESS
-        } else {
-            SLOWNESS
-        }
+    /// Returns the number of ticks since the last request or message, other than heartbeats.
+    pub(super) const fn quiet_ticks(&self, now: u64) -> u64 {
+        now + IDLE_AFTER - self.busy_until
     }
 }
 
@@ -123,9 +117,9 @@ impl Liveness {
         self.full.union(&self.unfit).copied()
     }
 
-    /// Returns the hosts that are not [silent](Self::is_silent).
-    pub(crate) fn running(&self) -> impl Iterator<Item = NodeId> {
-        self.heard.keys().copied().filter(|&it| !self.is_silent(it))
+    /// Returns whether a host has been silent for so long that its groups need other leaders.
+    pub(crate) fn is_lost(&self, host: NodeId) -> bool {
+        self.now - self.heard.get(&host).unwrap_or(&0) >= LOSS
     }
 
     /// Returns whether the disk of a host is full.

@@ -34,6 +34,13 @@ impl Peers {
         }
     }
 
+    /// Records that a peer was there until the tick `until`, and has to answer again. It has been silent because it slept.
+    pub(super) fn doubt(&mut self, peer: NodeId, until: u64) {
+        if let Some(heard) = self.heard.get_mut(&peer) {
+            *heard = until;
+        }
+    }
+
     pub(super) fn candidate(&mut self, replica: ReplicaId, member: Member, now: u64) {
         self.candidates.insert(replica, (member, now));
     }

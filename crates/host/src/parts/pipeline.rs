@@ -131,6 +131,10 @@ impl Pipeline {
         Some(ready)
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.unwritten.shrink_to_fit();
+    }
+
     /// Returns whether all writes are durable.
     pub(super) fn is_empty(&self) -> bool {
         self.unwritten.is_empty()

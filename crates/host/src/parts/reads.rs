@@ -43,6 +43,12 @@ impl Reads {
         self.new.is_empty() && self.requested.is_empty() && self.waiting.is_empty()
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        if self.is_empty() {
+            (self.new, self.requested, self.waiting) = Default::default();
+        }
+    }
+
     /// Drops the reads for which `has_caller` returns false, because no caller waits for them any more.
     pub(super) fn retain(&mut self, has_caller: impl Fn(u64) -> bool) {
         let retain = |reads: &mut Vec<u64>| {

@@ -22,7 +22,7 @@ use super::items::Items;
 use super::members::Members;
 use super::pipeline::Task;
 use super::requests::{Admission, Origin, RequestId};
-use super::state::{Owner, State};
+use super::state::{GroupNews, Owner, State};
 use super::storage::GroupStorage;
 use crate::log::{Files, GroupId};
 use crate::machine::{Command, Machine, Output, Stamp};
@@ -134,8 +134,18 @@ impl<M: Machine> Replica<M> {
         snapshots: &Snapshots<F>,
         members: Members,
     ) -> Result<(), ReplicaError> {
+        self.open_with(storage, snapshots, Arc::new(members))
+    }
+
+    /// Like [`open`](Self::open), with members that other groups share.
+    pub(crate) fn open_with<F: Files>(
+        &mut self,
+        storage: &mut GroupStorage<F>,
+        snapshots: &Snapshots<F>,
+        members: Arc<Members>,
+    ) -> Result<(), ReplicaError> {
         self.state.replicas.clone_from(storage.first_members());
-        self.state.members = Arc::new(members);
+        self.state.members = members;
         if let Some(position) = self.machine.stored_position()? {
             let position = Snapshot::decode(position).map_err(|_| ReplicaError::UnknownSnapshot)?;
             self.state.read(&mut &*position.data)?;
@@ -178,14 +188,6 @@ impl<M: Machine> Replica<M> {
         self.state.groups.keys().copied()
     }
 
-    /// Returns the ids of the groups whose first voters do not include this replica.
-    pub(crate) fn groups_without(&self, replica: u64) -> impl Iterator<Item = u64> {
-        let groups = self.state.groups.iter();
-        groups
-            .filter(move |it| it.1.iter().all(|id| id.get() != replica))
-            .map(|it| *it.0)
-    }
-
     /// Returns the result that a request to create this group would have, if the group exists.
     pub(crate) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
         self.state.first_voters(group)
@@ -211,9 +213,9 @@ impl<M: Machine> Replica<M> {
         &self.state.extras.deleted
     }
 
-    /// Returns a number that changes whenever [`groups`](Self::groups) changes.
-    pub(crate) const fn group_changes(&self) -> u64 {
-        self.state.group_changes
+    /// Returns how the list of groups has changed since the last call. `replica` is the id of this replica.
+    pub(crate) fn take_group_news(&mut self, replica: u64) -> GroupNews {
+        self.state.take_group_news(replica)
     }
 
     /// Returns the indexes of the first and of the last command that the state machine is applying.
@@ -510,7 +512,6 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), ReplicaError> {
         let mut state = State {
             replicas: replicas.clone(),
-            group_changes: self.state.group_changes,
             ..State::default()
         };
         state.read(&mut from)?;

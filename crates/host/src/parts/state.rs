@@ -43,8 +43,16 @@ pub(super) struct State {
     /// All groups of the cluster except the first one, by their ids. Each value contains the first voters of its group.
     pub(super) groups: Groups,
     pub(super) extras: Extras,
-    /// How often `groups` has changed on this host. This number is not stored.
-    pub(super) group_changes: u64,
+    /// The groups that were created or deleted since the last [`GroupNews`]. This list is not stored.
+    pub(super) changed_groups: Vec<u64>,
+}
+
+/// The changes in the list of groups. After a snapshot, it repeats the earlier ones.
+#[derive(Default)]
+pub(crate) struct GroupNews {
+    /// Each new group, and whether it was created before this replica has joined.
+    pub(crate) created: Vec<(u64, bool)>,
+    pub(crate) deleted: Vec<u64>,
 }
 
 /// The fields that the first release of the format lacks.
@@ -74,7 +82,7 @@ impl State {
     pub(super) fn create_group(&mut self, group: GroupId) -> Bytes {
         if !self.extras.deleted.contains(&group.0) && !self.groups.contains_key(&group.0) {
             self.groups.insert(group.0, self.replicas.voters.clone());
-            self.group_changes += 1;
+            self.changed_groups.push(group.0);
         }
         self.first_voters(group).unwrap_or_default()
     }
@@ -88,9 +96,22 @@ impl State {
     pub(super) fn delete_group(&mut self, group: GroupId) -> bool {
         if self.groups.remove(&group.0).is_some() {
             self.extras.deleted.insert(group.0);
-            self.group_changes += 1;
+            self.changed_groups.push(group.0);
         }
         self.extras.deleted.contains(&group.0)
+    }
+
+    pub(super) fn take_group_news(&mut self, replica: u64) -> GroupNews {
+        let mut news = GroupNews::default();
+        for id in std::mem::take(&mut self.changed_groups) {
+            if let Some(voters) = self.groups.get(&id) {
+                let is_earlier = voters.iter().all(|it| it.get() != replica);
+                news.created.push((id, is_earlier));
+            } else if self.extras.deleted.contains(&id) {
+                news.deleted.push(id);
+            }
+        }
+        news
     }
 
     pub(super) fn change(&mut self, change: &MembershipChange) {
@@ -168,8 +189,13 @@ impl State {
             read_members(&part(lengths[1])?).map_err(|_| StateError::UnknownFormat)?;
         self.members = Arc::new(members);
         self.groups = groups;
-        self.group_changes += 1;
         self.extras = extras;
+        self.changed_groups = self
+            .groups
+            .keys()
+            .chain(&self.extras.deleted)
+            .copied()
+            .collect();
         self.last_applied = last_applied;
         Ok(())
     }

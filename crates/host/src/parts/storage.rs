@@ -209,6 +209,11 @@ pub fn is_to_recover<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(RECOVER).is_some_and(|mark| !mark.is_empty())
 }
 
+/// Returns whether opening a group reads a snapshot, or applies entries.
+pub(crate) fn has_state<F: Files>(log: &GroupLog<F>) -> bool {
+    log.value(SNAPSHOT).is_some() || is_to_recover(log)
+}
+
 pub(crate) fn write_version(batch: &mut Batch, group: GroupId, version: u32) {
     batch.put(group, VERSION, &version.to_le_bytes());
 }

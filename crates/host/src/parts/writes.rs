@@ -90,6 +90,10 @@ impl Writes {
         command.is_some()
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.commands.shrink_to_fit();
+    }
+
     /// Returns whether all writes have their results.
     pub(super) fn is_empty(&self) -> bool {
         self.commands.is_empty()

@@ -20,7 +20,7 @@ const GHOST: &str = "ghost";
 #[derive(Default)]
 pub(super) struct Group {
     /// For a derived group, the directories whose hosts have its first state.
-    founders: Option<BTreeSet<u64>>,
+    pub(super) founders: Option<BTreeSet<u64>>,
     is_to_delete: bool,
 }
 

@@ -129,6 +129,10 @@ impl<const DISK: bool> World<'_, DISK> {
         settings.max_log_bytes = self.climate.max_log_bytes.unwrap_or(settings.max_log_bytes);
         settings.features = machine.features;
         settings.seed = self.dice.below(u64::MAX);
+        if settings.seed % 2 == 0 {
+            // So the few groups of a run also wait for each other.
+            settings.turns = 1;
+        }
         settings
     }
 

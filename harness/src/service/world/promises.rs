@@ -2,6 +2,7 @@
 
 mod links;
 mod members;
+mod sleep;
 mod storage;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,7 +16,7 @@ use crate::service::network::{MACHINES, SECOND, Time};
 
 const FOREVER: Time = Time::MAX / 2;
 
-const PROMISES: usize = 33;
+const PROMISES: usize = 39;
 // Every fourth seed has a state machine on a disk.
 const _: () = assert!(PROMISES % 2 == 1, "each promise must meet both kinds");
 const _: () = assert!(PROMISES <= 40, "extend `the_other_fixed_courses_pass`");
@@ -59,6 +60,12 @@ impl<const DISK: bool> World<'_, DISK> {
             (1, Self::hanging_snapshots_stop_no_other_group),
             (3, Self::a_status_is_as_recent_as_a_result),
             (3, Self::an_unknown_member_does_not_lift_the_limit),
+            (3, Self::sleeping_groups_send_nothing),
+            (3, Self::sleeping_groups_miss_no_failure),
+            (3, Self::a_returning_host_wakes_its_groups),
+            (3, Self::new_groups_wait_for_no_timeout),
+            (3, Self::a_sleeping_leader_has_no_lease),
+            (3, Self::sleeping_groups_fail_over_at_once),
         ];
         let number = number % PROMISES;
         let (members, promise) = promises[number];

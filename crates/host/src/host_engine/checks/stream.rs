@@ -246,6 +246,16 @@ impl Stream {
         self.peers.remove(&peer);
     }
 
+    /// Returns whether this replica keeps no items, and knows no difference.
+    pub(super) fn is_done(&self) -> bool {
+        let is_done = |it: &Peer| it.verdict.differs.is_none() && it.inquiry.is_none();
+        self.items.is_empty() && self.peers.values().all(is_done)
+    }
+
+    pub(super) fn forget_all(&mut self) {
+        self.peers = BTreeMap::new();
+    }
+
     pub(super) fn offered(&mut self, from: NodeId, offer: Offer, acknowledged: u64) {
         let peer = self.peers.entry(from).or_default();
         peer.acknowledged = acknowledged;

@@ -12,6 +12,7 @@ use crate::host_engine::callers::reply;
 use crate::host_engine::directory::write_outdated;
 use crate::host_engine::event::OpenRequest;
 use crate::host_engine::event::Request;
+use crate::host_engine::hosted::Hosted;
 use crate::host_engine::settings::{ELECTION_TICKS, FIRST_GROUP};
 use crate::host_engine::shared::Summary;
 use crate::host_engine::storage::Written;
@@ -44,6 +45,8 @@ pub(super) struct Cluster {
     /// How often `members` has changed.
     pub(super) changes: u64,
     pub(super) hosts: Liveness,
+    /// The last epoch of each other host. See `sleep`.
+    pub(super) epochs: BTreeMap<NodeId, u64>,
     /// The listed addresses at which a host of another cluster has answered, with that cluster and the tick.
     strangers: BTreeMap<String, (u64, u64)>,
     pub(super) is_leaving: bool,
@@ -204,15 +207,15 @@ impl Engine {
     pub(super) fn learn(&mut self, summary: Summary) {
         if !Arc::ptr_eq(&self.cluster.members, &summary.members) {
             self.links.learn(&summary.members);
-            self.groups
-                .values_mut()
-                .for_each(|it| it.group.set_members(&summary.members));
+            for hosted in self.groups.values_mut() {
+                hosted.catch_up(self.ticks);
+                hosted.group.set_members(&summary.members);
+            }
             self.cluster.members = summary.members;
             self.cluster.changes += 1;
+            self.publish_hosts();
         }
-        if let Some(lists) = summary.groups {
-            self.learn_groups(lists);
-        }
+        self.learn_groups(summary.groups);
     }
 
     /// Processes the request of a replica to become a member. Passes it to the leader of each group, because only the leader can
@@ -220,11 +223,21 @@ impl Engine {
     pub(super) fn asked(&mut self, replica: ReplicaId, member: &Member) {
         // This comes first, because the news of its removal ends the attempts of the replica to open groups.
         self.report_needed(replica);
-        let leaders: Vec<_> = self
-            .groups
-            .iter()
-            .map(|(&id, it)| (id, it.other_leader()))
-            .collect();
+        // A voter only lacks a heartbeat. It asks for one in the group itself.
+        let (hosted, leader_of) = (self.groups.get(&FIRST_GROUP), |it: &Hosted| {
+            (it.key().group, it.other_leader())
+        });
+        let is_voter = |it: &Hosted| {
+            NodeId::new(replica.0).is_some_and(|id| it.group.node().membership().is_voter(id))
+        };
+        let leaders: BTreeMap<_, _> = match hosted.filter(|it| is_voter(it)) {
+            Some(first) => self
+                .irregular_groups()
+                .chain([&**first])
+                .map(leader_of)
+                .collect(),
+            None => self.groups.values().map(|it| leader_of(it)).collect(),
+        };
         for (id, leader) in leaders {
             match leader {
                 Some(leader) => self
@@ -237,8 +250,6 @@ impl Engine {
 
     /// Informs a replica if the group has removed it for good.
     pub(super) fn candidate(&mut self, id: GroupId, replica: ReplicaId, member: Member) {
-        // The replica may only lack a heartbeat.
-        self.end_sleep();
         // Only the first group records names. Another group could never remove a replica whose name stays unknown.
         let known = self.cluster.members.known.get(&replica).cloned();
         let member = known.or(Some(member).filter(|_| id == FIRST_GROUP));
@@ -272,7 +283,6 @@ impl Engine {
         }
         if let Some(formation) = &mut self.cluster.formation {
             formation.tick();
-            self.published.first.lock().updated = self.now;
             self.form();
         }
         if let Some(backlog) = &mut self.cluster.backlog {
@@ -311,6 +321,8 @@ impl Engine {
         let me = self.about.identity.replica.0;
         for other in self.member_ids().into_iter().filter(|id| id.get() != me) {
             self.links.send(other, Frame::Alive(life));
+            let epoch = Frame::Epoch(self.links.epoch(other));
+            self.links.send(other, epoch);
         }
     }
 
@@ -339,7 +351,10 @@ impl Engine {
     /// Passes the leadership of all groups to other hosts. Without a caller, the host stops afterwards.
     pub(super) fn hand_over(&mut self, caller: Option<Sender<()>>) {
         self.cluster.is_leaving = true;
-        self.groups.values_mut().for_each(|it| it.group.leave());
+        for hosted in self.groups.values_mut() {
+            hosted.catch_up(self.ticks);
+            hosted.group.leave();
+        }
         self.wake_groups();
         self.cluster.leavers.push((caller, self.ticks));
         self.send_keepalives();

@@ -236,6 +236,7 @@ impl Engine {
             {
                 tracing::warn!(group = %id, "the snapshot file is missing, so the host writes a new one");
                 hosted.has_bad_snapshot = true;
+                self.timetable.wake(id, hosted);
             }
         }
     }
@@ -247,7 +248,7 @@ impl Engine {
                 save.progressed = self.ticks;
             }
         }
-        if self.ticks % CHECK_TICKS == 0 && !self.storage.is_hanging() {
+        if self.is_time_for_all(CHECK_TICKS) && !self.storage.is_hanging() {
             self.check_snapshots();
         }
         // A new member whose features are still unknown must not lift the limit of the log.
@@ -337,7 +338,7 @@ impl Engine {
         }
         let cut = hosted.group.cut(&mut self.storage.batch, goal);
         match cut {
-            Ok(true) => self.storage.report(Written::Cut),
+            Ok(true) => self.storage.report(Written::Cut(id)),
             Ok(false) => self.compaction.want(hosted, Purpose::Log),
             Err(_) => self.check(id, Some(cut.map(drop))),
         }
@@ -413,6 +414,7 @@ impl Engine {
         let Some(hosted) = self.groups.get_mut(&id).filter(|it| it.key() == key) else {
             return self.settle(id);
         };
+        hosted.catch_up(self.ticks);
         let batch = &mut self.storage.batch;
         let (compacted, last) = match &saved {
             Ok(Saved::File(file)) => {
@@ -431,6 +433,7 @@ impl Engine {
                 hosted.save_failed(purpose, *operation, error.to_string());
                 self.compaction.probes.insert(id);
                 self.touched.insert(id);
+                self.timetable.wake(id, hosted);
                 return self.compaction.want(hosted, purpose);
             }
         };
@@ -442,11 +445,12 @@ impl Engine {
         self.check(id, Some(compacted.map(drop)));
     }
 
-    /// Cleans up after a compaction is durable. `snapshot` is the new snapshot of a group, which replaces its older ones.
-    pub(super) fn compacted(&mut self, snapshot: Option<(GroupId, LogId)>) {
+    /// Cleans up after a compaction is durable. `snapshot` is the new snapshot of the group, which replaces its older ones.
+    pub(super) fn compacted(&mut self, group: GroupId, snapshot: Option<LogId>) {
+        self.publish(group);
         // Cleaning looks at all groups, so it waits for the saves that follow.
         self.storage.was_cut(self.compaction.wanted.is_empty());
-        if let Some((group, last)) = snapshot {
+        if let Some(last) = snapshot {
             let snapshots = self.snapshots.clone();
             // After an error, the next snapshot removes these files.
             self.run(Queue::Background, move || {

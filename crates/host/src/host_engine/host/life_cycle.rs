@@ -27,14 +27,17 @@ use crate::host_engine::callers::reply;
 use crate::host_engine::event::{OpenRequest, Opened, Outcome, Queue};
 use crate::host_engine::opening::Beginning;
 use crate::host_engine::settings::FIRST_GROUP;
-use crate::host_engine::shared::{AnyReplica, GroupLists};
+use crate::host_engine::shared::AnyReplica;
 use crate::host_engine::storage::Written;
 use crate::host_engine::wire::{Features, Frame};
 use crate::log::GroupId;
+use crate::parts::GroupNews;
 use crate::parts::formation::ReplicaId;
+use crate::parts::members::Members;
 use crate::parts::storage::read_first_voters;
 use crate::problem::Problem;
-use crate::status::{State, Status};
+use crate::status::State;
+use crate::status::published::GroupStatus;
 
 /// A group that is being opened.
 struct Attempt {
@@ -43,22 +46,25 @@ struct Attempt {
     beginning: Option<Beginning>,
     caller: Sender<Result<Opened, OpenError>>,
     start: u32,
+    weight: usize,
     voters: Bytes,
 }
 
 /// A group that no longer runs, but still has its state machine.
 struct Ended {
     applier: Arc<Applier>,
-    status: Arc<Mutex<Status>>,
+    status: Arc<Mutex<GroupStatus>>,
     is_released: bool,
 }
 
 #[derive(Default)]
 pub(super) struct LifeCycle {
     attempts: BTreeMap<GroupId, Attempt>,
-    /// The attempts that wait for a job, and the number of running jobs.
+    /// The attempts that wait for a job, and the summed weight of those in jobs.
     ready: VecDeque<GroupId>,
-    jobs: usize,
+    weight: usize,
+    /// The members with which the last group was opened. Most groups have the same ones.
+    first_members: Arc<Members>,
     /// Requests that wait until their group is closed, or until a cancelled attempt has ended.
     deferred: Vec<OpenRequest>,
     /// The groups that were open in this process.
@@ -66,7 +72,9 @@ pub(super) struct LifeCycle {
     /// The groups that have to be closed: the tick of the request, and the callers.
     closing: BTreeMap<GroupId, (u64, Vec<Caller>)>,
     ended: BTreeMap<GroupId, Ended>,
-    lists: GroupLists,
+    /// The existing groups that were created before this replica has joined.
+    earlier: BTreeSet<u64>,
+    deleted: BTreeSet<u64>,
     /// The first voters of groups that need this host after its removal.
     needed: BTreeMap<GroupId, Bytes>,
     /// The deleted groups whose data may still be in the directory, and the callers that wait for its removal.
@@ -90,11 +98,11 @@ impl LifeCycle {
 
     /// Returns the groups that were created before this replica has joined the cluster.
     pub(super) fn earlier_groups(&self) -> impl Iterator<Item = u64> {
-        self.lists.earlier.iter().copied()
+        self.earlier.iter().copied()
     }
 
     pub(super) fn is_deleted(&self, id: GroupId) -> bool {
-        self.lists.deleted.contains(&id.0)
+        self.deleted.contains(&id.0)
     }
 
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
@@ -119,6 +127,10 @@ impl Engine {
     fn end(&mut self, id: GroupId, state: State) {
         if let Some(hosted) = self.groups.remove(&id) {
             self.links.cancel_snapshots(id);
+            self.timetable.forget(id);
+            if id != FIRST_GROUP && !self.is_stopped {
+                self.announce_end(&hosted);
+            }
             let status = Arc::clone(&hosted.status);
             self.life_cycle.ended.insert(
                 id,
@@ -245,19 +257,18 @@ impl Engine {
         }
     }
 
-    pub(super) fn learn_groups(&mut self, lists: GroupLists) {
-        let earlier = std::mem::replace(&mut self.life_cycle.lists, lists);
-        let lists = &self.life_cycle.lists;
-        let deleted: Vec<u64> = lists
+    pub(super) fn learn_groups(&mut self, news: GroupNews) {
+        let life = &mut self.life_cycle;
+        for (id, is_earlier) in news.created {
+            self.published.groups.lock().insert(id);
+            life.earlier.extend(is_earlier.then_some(id));
+        }
+        let deleted = news
             .deleted
-            .difference(&earlier.deleted)
-            .copied()
-            .collect();
-        self.published
-            .groups
-            .lock()
-            .extend(lists.existing.difference(&earlier.existing));
-        for id in deleted.into_iter().map(GroupId) {
+            .into_iter()
+            .filter(|&id| life.deleted.insert(id));
+        for id in deleted.map(GroupId).collect::<Vec<_>>() {
+            self.life_cycle.earlier.remove(&id.0);
             let was_known = self.published.groups.lock().contains(&id.0);
             self.life_cycle.removing.entry(id).or_default();
             match was_known || self.life_cycle.attempts.contains_key(&id) {
@@ -325,7 +336,9 @@ impl Engine {
     }
 
     pub(super) fn tick_life_cycle(&mut self) {
-        self.drop_cancelled();
+        if self.ticks % (1 + self.life_cycle.attempts.len() as u64 / 2000) == 0 {
+            self.drop_cancelled();
+        }
         for id in self.life_cycle.closing.keys().copied().collect::<Vec<_>>() {
             self.settle(id);
         }

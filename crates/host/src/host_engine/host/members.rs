@@ -14,7 +14,7 @@ use tokio::sync::oneshot::{self, Receiver, Sender, error::TryRecvError};
 use super::Engine;
 use crate::error::{ReadError, WriteError};
 use crate::host_engine::callers::reply;
-use crate::host_engine::hosted::Hosted;
+use crate::host_engine::hosted::{Hosted, Line};
 use crate::host_engine::settings::{ELECTION_TICKS, FIRST_GROUP};
 use crate::log::GroupId;
 use crate::machine::Output;
@@ -184,6 +184,7 @@ impl Engine {
         if !results.is_empty() {
             // The callers may look at the status next.
             self.groups.keys().for_each(|&id| self.publish(id));
+            self.publish_hosts();
             self.publish_host();
         }
         results
@@ -227,7 +228,9 @@ impl Engine {
                 closed.push(id.0);
                 continue;
             };
+            hosted.catch_up(self.ticks);
             if !waiter.is_served_by(hosted) {
+                self.timetable.line_up(id, hosted, Line::Host);
                 incomplete.push(id.0);
             }
         }

@@ -1,10 +1,10 @@
 //! The status, the metrics and the log messages of a host.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::mem::discriminant;
+use std::sync::Arc;
 
-use almadia::{Membership, NodeId};
+use almadia::NodeId;
 use metrics::{counter, gauge};
 
 use super::Engine;
@@ -13,7 +13,8 @@ use crate::host_engine::hosted::Hosted;
 use crate::host_engine::settings::FIRST_GROUP;
 use crate::log::GroupId;
 use crate::problem::Problem;
-use crate::status::{HostStatus, ReplicaStatus, State, Status};
+use crate::status::State;
+use crate::status::published::{Contact, HostStatus, Leader, Replica};
 
 /// A host counts as unreachable if it has sent nothing for this number of ticks.
 const REACHABLE_TICKS: u64 = 3 * LIFE_TICKS;
@@ -36,12 +37,6 @@ fn state_of(hosted: &Hosted) -> State {
         (false, true) if members.is_voter(me) => State::Running,
         (false, true) => State::Waiting("the host is receiving the data of its cluster".to_owned()),
     }
-}
-
-fn lists_members(status: &Status, membership: &Membership) -> bool {
-    let members = membership.members().into_iter();
-    let listed = status.replicas.iter().map(|(&id, it)| (id, it.is_voter));
-    listed.eq(members.map(|id| (id.get(), membership.is_voter(id))))
 }
 
 /// Returns whether two problems have the same cause. Their texts can differ, for example because they contain the time.
@@ -82,14 +77,8 @@ impl Engine {
         };
         let leader = node.leader().map(NodeId::get);
         let mut status = hosted.status.lock();
-        // Thousands of idle groups would otherwise build the same lists again and again.
-        let facts = [self.shown_hosts, self.cluster.changes];
         let has_changed = !hosted.shows_leader();
         hosted.shown.set((node.current_term(), node.leader()));
-        let are_lists_old = hosted.listed.replace(facts) != facts
-            || has_changed
-            || !hosted.is_resting
-                && (self.ticks % DETAILS_TICKS == 0 || !lists_members(&status, node.membership()));
         if has_changed && leader.is_some() {
             counter!("almadia_leader_changes").increment(1);
             let name = node
@@ -98,69 +87,57 @@ impl Engine {
                 .unwrap_or_default();
             tracing::info!(group = %id, leader = %name, term = node.current_term().0, "the group has a new leader");
         }
-        let voters: Option<BTreeMap<String, u64>> = are_lists_old.then(|| group.voters().collect());
-        let voters = voters.filter(|it| *it != status.members);
-        if let Some(voters) = &voters {
-            tracing::info!(group = %id, members = ?voters.keys(), "the members have changed");
+        let (members, membership) = (node.membership().members(), node.membership());
+        let voters = members.iter().filter(|&&it| membership.is_voter(it));
+        if !voters.map(|it| it.get()).eq(status.voters()) {
+            let names: Vec<_> = group.voters().map(|it| it.0).collect();
+            tracing::info!(group = %id, members = ?names, "the members have changed");
         }
         if status.state != state && id == FIRST_GROUP && state == State::Running {
             tracing::info!("this host takes part in its cluster now");
         } else if status.state != state && (id == FIRST_GROUP || status.term > 0) {
             tracing::info!(group = %id, %state, "the state of this host has changed");
         }
-        (status.state, status.leader) = (state, leader);
-        if let Some(voters) = voters {
-            status.members = voters;
-        }
+        status.state = state;
+        status.leader = match node.why_no_leader() {
+            Some(reason) => Leader::Unknown(Box::new(reason)),
+            None => Leader::Known(leader.unwrap_or_default()),
+        };
         status.version = hosted.service().map(|it| it.agenda.version);
-        status.no_leader = node.why_no_leader().map(|reason| reason.to_string());
         status.is_leader = hosted.is_leader();
         status.term = node.current_term().0;
         status.last_applied = hosted.applied.0;
         status.committed = node.commit_index().0;
         status.last_entry = node.last_log().index.0;
         status.log_entries = status.last_entry.saturating_sub(group.log_start());
-        status.is_idle = group.is_idle();
-        status.is_disk_hanging = group.is_disk_hanging() || self.storage.is_hanging();
+        status.is_idle = group.is_idle() || group.is_asleep();
+        status.is_disk_hanging = group.is_disk_hanging();
         status.updated = self.now;
-        if are_lists_old {
-            status.replicas = self.replicas(hosted);
-        }
-    }
-
-    /// Returns a hash of the facts about hosts that [`replicas`](Self::replicas) uses.
-    pub(super) fn hash_of_hosts(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        for (id, address) in self.links.addresses() {
-            let problem = self.links.problem(address).map(Problem::to_string);
-            (id, address, self.is_reachable(id), problem).hash(&mut hasher);
-        }
-        hasher.finish()
-    }
-
-    fn replicas(&self, hosted: &Hosted) -> BTreeMap<u64, ReplicaStatus> {
-        let node = hosted.group.node();
-        let describe = |id: NodeId| {
-            let address = self.links.address(id).cloned().unwrap_or_default();
-            let replica = ReplicaStatus {
-                name: hosted.group.name(id).unwrap_or_default(),
-                is_voter: node.membership().is_voter(id),
-                is_reachable: self.is_reachable(id),
+        status.replicas.clear();
+        status
+            .replicas
+            .extend(members.into_iter().map(|id| Replica {
+                id: id.get(),
+                is_voter: membership.is_voter(id),
                 last_entry: node.progress(id).map(|it| it.match_index().0),
-                problem: self
-                    .links
-                    .problem(&address)
-                    .filter(|_| !address.is_empty())
-                    .map(Problem::to_string),
-                address,
-            };
-            (id.get(), replica)
-        };
-        node.membership()
-            .members()
-            .into_iter()
-            .map(describe)
-            .collect()
+            }));
+    }
+
+    /// Updates what the statuses of all groups show about the hosts.
+    pub(super) fn publish_hosts(&self) {
+        let mut hosts = self.published.hosts.lock();
+        let me = NodeId::new(self.about.identity.replica.0);
+        for id in self.links.addresses().map(|it| it.0).chain(me) {
+            let (contact, address) = (hosts.contacts.entry(id.get()), self.links.address(id));
+            let contact: &mut Contact = contact.or_default();
+            address.inspect(|&it| contact.address.clone_from(it));
+            contact.is_reachable = self.is_reachable(id);
+            let problem = address.and_then(|it| self.links.problem(it));
+            contact.problem = problem.map(Problem::to_string);
+        }
+        hosts.members = Arc::clone(&self.cluster.members);
+        hosts.is_disk_hanging = self.storage.is_hanging();
+        hosts.updated = self.now;
     }
 
     fn problems(&self) -> Vec<Problem> {
@@ -195,8 +172,15 @@ impl Engine {
     }
 
     pub(super) fn tick_status(&mut self) {
+        if self.is_stopped {
+            return;
+        }
+        self.publish_hosts();
         if self.ticks % DETAILS_TICKS == 1 {
             self.publish_host();
+        }
+        if self.ticks == 1 || self.is_time_for_all(DETAILS_TICKS) {
+            self.record_leaders();
         }
     }
 
@@ -238,22 +222,13 @@ impl Engine {
     }
 
     fn record_metrics(&self, status: &HostStatus) {
-        let (mut led, mut apply_lag, mut writes, mut reads) = (0_u32, 0, 0, 0);
-        let mut lags: BTreeMap<NodeId, u64> =
-            self.member_ids().into_iter().map(|id| (id, 0)).collect();
-        for hosted in self.groups.values() {
+        let (mut apply_lag, mut writes, mut reads) = (0, 0, 0);
+        for hosted in self.awake_groups() {
             let (node, waiting) = (hosted.group.node(), hosted.waiting_callers());
-            led += u32::from(hosted.is_leader());
             apply_lag += node.commit_index().0.saturating_sub(hosted.applied.0);
             (writes, reads) = (writes + waiting.0, reads + waiting.1);
-            for (&id, lag) in &mut lags {
-                *lag += node.progress(id).map_or(0, |it| {
-                    node.last_log().index.0.saturating_sub(it.match_index().0)
-                });
-            }
         }
         gauge!("almadia_groups").set(self.groups.len() as f64);
-        gauge!("almadia_groups_led").set(led);
         gauge!("almadia_apply_lag_entries").set(apply_lag as f64);
         gauge!("almadia_waiting_writes").set(writes as f64);
         gauge!("almadia_waiting_reads").set(reads as f64);
@@ -261,6 +236,23 @@ impl Engine {
         gauge!("almadia_log_limit_bytes").set(status.max_log_bytes as f64);
         gauge!("almadia_snapshot_transfers").set(status.transfers.len() as f64);
         gauge!("almadia_problems").set(status.problems.len() as f64);
+    }
+
+    /// Records the metrics for which sleeping groups count too.
+    fn record_leaders(&self) {
+        let mut led = 0_u32;
+        let mut lags: BTreeMap<NodeId, u64> =
+            self.member_ids().into_iter().map(|id| (id, 0)).collect();
+        for hosted in self.groups.values().filter(|it| it.is_leader()) {
+            let node = hosted.group.node();
+            led += 1;
+            for (&id, lag) in &mut lags {
+                *lag += node.progress(id).map_or(0, |it| {
+                    node.last_log().index.0.saturating_sub(it.match_index().0)
+                });
+            }
+        }
+        gauge!("almadia_groups_led").set(led);
         let first = self.groups.get(&FIRST_GROUP).map(|it| &it.group);
         for (id, lag) in lags {
             if let Some(name) = first

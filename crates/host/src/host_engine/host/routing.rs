@@ -11,12 +11,13 @@ use super::services::stamp;
 use super::{Engine, job};
 use crate::host_engine::apply::{Applier, MachineReport, Purpose};
 use crate::host_engine::event::{Job, Outcome, Queue};
+use crate::host_engine::hosted::Place;
 use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::links::{self, SendError};
 use crate::host_engine::settings::FIRST_GROUP;
 use crate::host_engine::shared::Summary;
 use crate::host_engine::storage::Written;
-use crate::host_engine::wire::Frame;
+use crate::host_engine::wire::{Frame, Sign};
 use crate::log::GroupId;
 use crate::parts::group::write_bytes;
 use crate::parts::pipeline::{Task, Work};
@@ -53,6 +54,7 @@ impl Engine {
             Frame::Needed(id, voters) => self.learn_needed(id, voters),
             Frame::Unfit(id) => {
                 if let Some(hosted) = self.groups.get_mut(&id) {
+                    hosted.catch_up(self.ticks);
                     hosted.group.note_unfit(from);
                 }
             }
@@ -60,6 +62,8 @@ impl Engine {
                 self.cluster.hosts.set_full(from, life.is_disk_full);
                 self.cluster.hosts.set_unfit(from, life.is_unfit);
             }
+            Frame::Sign(id, sign) => self.receive_sign(from, id, sign),
+            Frame::Epoch(epoch) => self.note_epoch(from, epoch),
             Frame::Ping => {}
         }
     }
@@ -78,8 +82,12 @@ impl Engine {
             return;
         };
         hosted.catch_up(self.ticks);
+        if self.timetable.may_sleep(id) {
+            // Otherwise this replica would ignore a request for its vote.
+            hosted.group.replace_lost_leader(&self.cluster.hosts);
+        }
         let (stepped, is_idle) = (hosted.group.step(message), hosted.group.is_idle());
-        let is_resting = hosted.is_resting && is_idle;
+        let is_resting = hosted.place == Place::Resting && is_idle;
         self.check(id, Some(stepped));
         self.collect(id, is_resting);
     }
@@ -117,6 +125,15 @@ impl Engine {
         let Some(mut hosted) = self.groups.get_mut(&id) else {
             return;
         };
+        hosted.catch_up(self.ticks);
+        if self.timetable.may_sleep(id) {
+            hosted.group.replace_lost_leader(&self.cluster.hosts);
+        }
+        if id != FIRST_GROUP {
+            for to in hosted.group.take_askees() {
+                self.links.send(to, Frame::Sign(id, Sign::Awake));
+            }
+        }
         stamp(hosted, &self.settings, self.now);
         let work = hosted.group.work_within(&mut self.storage.batch, &mut room);
         let Work {
@@ -157,12 +174,7 @@ impl Engine {
         if room == 0 && hosted.is_leader() && hosted.group.has_writes() {
             self.compaction.queue(hosted);
         }
-        if hosted.is_resting && hosted.rest(&self.cluster.hosts).is_none() {
-            self.timetable.wake(id, hosted);
-        }
-        if !hosted.is_resting {
-            hosted.note_read_failure();
-        }
+        self.review_place(id);
         for message in messages {
             match matches!(message.body, Body::InstallSnapshot(_)) {
                 true => self.send_snapshot(id, message),
@@ -171,6 +183,27 @@ impl Engine {
         }
         for (leader, commands) in forwarded {
             self.forward(id, leader, commands);
+        }
+    }
+
+    /// Wakes a group that has got work, and ends its turn when the work is done.
+    fn review_place(&mut self, id: GroupId) {
+        let Some(hosted) = self.groups.get_mut(&id) else {
+            return;
+        };
+        let stays = match hosted.place {
+            Place::Awake => true,
+            Place::Asleep => hosted.may_stay_asleep(),
+            Place::Resting | Place::InLine(_) => hosted.rest(&self.cluster.hosts).is_some(),
+        };
+        if !stays {
+            self.timetable.wake(id, hosted);
+        }
+        if hosted.place == Place::Awake {
+            hosted.note_read_failure();
+        }
+        if !hosted.group.is_occupied() && self.timetable.is_regular(id) {
+            self.timetable.turns.end(id);
         }
     }
 

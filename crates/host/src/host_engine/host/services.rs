@@ -11,7 +11,7 @@ use crate::error::WriteError;
 use crate::host_engine::callers::reply;
 use crate::host_engine::checks::{Condition, Judgement, Likeness, Moment};
 use crate::host_engine::event::{Outcome, Queue, Target};
-use crate::host_engine::hosted::{Hosted, Pause, Verifying};
+use crate::host_engine::hosted::{Hosted, Pause, Place, Verifying};
 use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::settings::{Divergence, Settings};
 use crate::host_engine::shared::Findings;
@@ -83,7 +83,9 @@ impl Engine {
             .as_mut()
             .filter(|_| !hosted.group.is_removed())
         {
-            hosted.is_checking = checks.tick(hosted.group.node().membership(), now, own);
+            let is_lost = |id| self.cluster.hosts.is_lost(id);
+            let members = hosted.group.node().membership();
+            hosted.is_checking = checks.tick(members, now, own, &is_lost);
         }
         self.conclude(id);
     }
@@ -92,8 +94,12 @@ impl Engine {
         let Some(hosted) = self.groups.get_mut(&id) else {
             return;
         };
+        hosted.catch_up(self.ticks);
         let (key, tick) = (hosted.key(), hosted.group.now());
         hosted.is_checking = hosted.checks.is_some();
+        if hosted.place == Place::Asleep {
+            self.timetable.wake(id, hosted);
+        }
         let trial = hosted
             .checks
             .as_mut()

@@ -1,62 +1,100 @@
 //! Which groups get a tick.
 //!
-//! The Raft node of an idle group needs only some of the ticks. If the group also has no callers and no problems, it *rests*: the engine
-//! does not look at it between these ticks. An event for the group can wake it, and so can a change of any host.
-//!
-//! While all hosts are well, a resting group *sleeps*, and gets even fewer ticks. A service never sleeps, because of its timers.
+//! The engine does not look at a group whose Raft node sleeps, unless the group has callers, problems or results to compare. An idle
+//! group that cannot sleep *rests*: it gets only some of the ticks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia::NodeId;
+use almadia::{Membership, NodeId};
 
 use super::Engine;
 use super::routing::apply_job;
-use crate::host_engine::hosted::Hosted;
-use crate::host_engine::settings::{ELECTION_TICKS, FIRST_GROUP};
+use super::turns::Turns;
+use crate::host_engine::hosted::{Hosted, Line, Place, Rest};
+use crate::host_engine::settings::FIRST_GROUP;
 use crate::host_engine::wire::{Features, Frame};
 use crate::log::GroupId;
 use crate::status::State;
 
 /// A replica that must not lead repeats this to its leader after this number of ticks.
 const UNFIT_TICKS: u64 = 10;
-/// No group sleeps for this number of ticks after a change of a host.
-const ALERT_TICKS: u64 = 5 * ELECTION_TICKS;
+/// Regular work for all groups becomes rarer with each of these numbers of groups, so that its cost stays the same.
+const GROUPS_FOR_PERIOD: u64 = 2000;
 
-/// Both lists can contain groups that no longer run.
 #[derive(Default)]
 pub(super) struct Timetable {
     awake: BTreeSet<GroupId>,
-    /// The resting groups, by their next tick. Some of them may have woken up.
+    /// The resting groups, by their next tick. Some of them may have woken up or ended.
     resting: BTreeMap<u64, Vec<GroupId>>,
-    /// The tick from which groups may sleep.
-    sleeps_from: u64,
+    pub(super) turns: Turns,
+    /// The groups whose members are not [`Conditions::voters`].
+    irregular: BTreeSet<GroupId>,
     conditions: Conditions,
+    /// The other members that were lost at the last tick.
+    lost: BTreeSet<NodeId>,
 }
 
-/// The facts about the hosts to which groups react.
+/// The facts about this host and its cluster to which all groups react.
 #[derive(Default, PartialEq)]
 struct Conditions {
     is_removed: bool,
     may_lead: bool,
     member_changes: u64,
-    shown_hosts: u64,
-    running: Vec<NodeId>,
+    /// The voters that each group should have. `None` while the members change.
+    voters: Option<Vec<NodeId>>,
+    /// Whether all members know how groups sleep.
+    can_sleep: bool,
+}
+
+/// Returns the voters if there are no other members, and no change is in progress.
+fn plain_voters(members: &Membership) -> Option<&[NodeId]> {
+    (!members.is_joint() && members.learners().is_empty()).then(|| members.incoming())
 }
 
 impl Timetable {
-    pub(super) fn add(&mut self, id: GroupId) {
-        self.awake.insert(id);
-    }
-
     pub(super) fn wake(&mut self, id: GroupId, hosted: &mut Hosted) {
-        if std::mem::take(&mut hosted.is_resting) {
+        if std::mem::replace(&mut hosted.place, Place::Awake) != Place::Awake {
             self.awake.insert(id);
         }
+    }
+
+    pub(super) fn forget(&mut self, id: GroupId) {
+        self.awake.remove(&id);
+        self.irregular.remove(&id);
+        self.turns.end(id);
+    }
+
+    /// Makes a group wait for its turn, unless it is awake.
+    pub(super) fn line_up(&mut self, id: GroupId, hosted: &mut Hosted, line: Line) {
+        match hosted.place {
+            Place::Awake => {}
+            Place::InLine(earlier) if earlier <= line => {}
+            Place::InLine(_) | Place::Resting | Place::Asleep => {
+                hosted.place = Place::InLine(line);
+                self.turns.add(line, id);
+            }
+        }
+    }
+
+    pub(super) fn check_members(&mut self, id: GroupId, hosted: &Hosted) {
+        let own = plain_voters(hosted.group.node().membership());
+        match own.is_some() && own == self.conditions.voters.as_deref() {
+            true => self.irregular.remove(&id),
+            false => self.irregular.insert(id),
+        };
+    }
+
+    pub(super) fn is_regular(&self, id: GroupId) -> bool {
+        !self.irregular.contains(&id)
+    }
+
+    pub(super) fn may_sleep(&self, id: GroupId) -> bool {
+        id != FIRST_GROUP && self.conditions.can_sleep && self.is_regular(id)
     }
 }
 
 impl Engine {
-    /// Returns the groups that do not rest. Only these have callers or problems.
+    /// Returns the groups that get every tick. Only these have problems.
     pub(super) fn awake_groups(&self) -> impl Iterator<Item = &Hosted> {
         self.timetable
             .awake
@@ -64,28 +102,52 @@ impl Engine {
             .filter_map(|id| self.groups.get(id).map(Box::as_ref))
     }
 
+    /// Returns the groups that may have other members than the first group has.
+    pub(super) fn irregular_groups(&self) -> impl Iterator<Item = &Hosted> {
+        let irregular = self.timetable.irregular.iter();
+        irregular.filter_map(|id| self.groups.get(id).map(Box::as_ref))
+    }
+
+    /// Returns whether work for all groups is due. With few groups, it has this period in ticks.
+    pub(super) fn is_time_for_all(&self, period: u64) -> bool {
+        self.ticks % (period * (1 + self.groups.len() as u64 / GROUPS_FOR_PERIOD)) == 0
+    }
+
     pub(super) fn wake_groups(&mut self) {
         for (&id, hosted) in &mut self.groups {
-            self.timetable.wake(id, hosted);
+            self.timetable.check_members(id, hosted);
+            self.timetable.line_up(id, hosted, Line::Host);
         }
     }
 
-    /// Keeps all groups from sleeping for some time, for example because a replica waits for a heartbeat.
-    pub(super) fn end_sleep(&mut self) {
-        if self.ticks
-            >= std::mem::replace(&mut self.timetable.sleeps_from, self.ticks + ALERT_TICKS)
-        {
-            self.wake_groups();
-        }
+    pub(super) fn begin_turns(&mut self) {
+        let Timetable { turns, awake, .. } = &mut self.timetable;
+        turns.begin(self.settings.turns, self.ticks, |id| {
+            let waiting = self.groups.get_mut(&id);
+            let Some(hosted) = waiting.filter(|it| matches!(it.place, Place::InLine(_))) else {
+                return false;
+            };
+            hosted.place = Place::Awake;
+            awake.insert(id);
+            self.touched.insert(id);
+            true
+        });
     }
 
-    /// Returns whether all other members run. None of them may have the first release, which elects a new leader if a sleeping one pauses.
-    fn are_hosts_well(&self) -> bool {
-        let members = self.member_ids();
-        let is_there = |&id: &NodeId| {
-            id.get() == self.about.identity.replica.0 || !self.cluster.hosts.is_silent(id)
-        };
-        members.iter().all(is_there) && self.links.all_have(&members, Features::SUPERVISION)
+    fn conditions(&self, knows_members: bool) -> Conditions {
+        let first = self.groups.get(&FIRST_GROUP).map(|it| &it.group);
+        let voters = first
+            .filter(|it| it.is_member() && it.is_complete())
+            .and_then(|it| plain_voters(it.node().membership()));
+        Conditions {
+            is_removed: first.is_some_and(|it| it.is_removed()),
+            may_lead: knows_members
+                && !self.storage.state.is_disk_full
+                && !self.storage.is_hanging(),
+            member_changes: self.cluster.changes,
+            voters: voters.map(<[_]>::to_vec),
+            can_sleep: voters.is_some_and(|it| self.links.all_have(it, Features::SLEEP)),
+        }
     }
 
     pub(super) fn tick_groups(&mut self, ticks: u32) {
@@ -98,37 +160,44 @@ impl Engine {
             // A removed host gets no keepalives, but must still pass its groups to the others.
             self.cluster.hosts.forget_conditions();
         }
-        self.shown_hosts = self.hash_of_hosts();
-        let conditions = Conditions {
-            is_removed,
-            may_lead: knows_members
-                && !self.storage.state.is_disk_full
-                && !self.storage.is_hanging(),
-            member_changes: self.cluster.changes,
-            shown_hosts: self.shown_hosts,
-            running: self.cluster.hosts.running().collect(),
-        };
+        let conditions = self.conditions(knows_members);
         if conditions != self.timetable.conditions {
             self.timetable.conditions = conditions;
-            self.timetable.sleeps_from = self.ticks + ALERT_TICKS;
             self.wake_groups();
-        } else if self.groups.len() > 1 && !self.are_hosts_well() {
-            self.end_sleep();
         }
-        let mut due = self
-            .timetable
-            .resting
-            .remove(&self.ticks)
-            .unwrap_or_default();
+        self.watch_hosts();
+        self.timetable.turns.tick(self.ticks);
+        let resting = self.timetable.resting.remove(&self.ticks);
+        let is_resting = |id: &GroupId| {
+            let hosted = self.groups.get(id);
+            hosted.is_some_and(|it| it.place == Place::Resting)
+        };
+        let mut due: Vec<_> = resting.into_iter().flatten().filter(is_resting).collect();
         due.extend(&self.timetable.awake);
         for id in due {
             self.tick_group(id, ticks, knows_members);
+        }
+        debug_assert!(
+            self.groups.len() > 16 || self.groups.values().all(|it| it.may_stay_asleep()),
+            "a sleeping group has work"
+        );
+    }
+
+    /// Doubts each member that has fallen silent, or has come back.
+    fn watch_hosts(&mut self) {
+        let (me, hosts) = (self.about.identity.replica.0, &self.cluster.hosts);
+        let members = self.timetable.conditions.voters.iter().flatten().copied();
+        let lost: BTreeSet<_> = members
+            .filter(|&it| it.get() != me && hosts.is_lost(it))
+            .collect();
+        let earlier = std::mem::replace(&mut self.timetable.lost, lost.clone());
+        for &host in lost.symmetric_difference(&earlier) {
+            self.doubt(host);
         }
     }
 
     fn tick_group(&mut self, id: GroupId, ticks: u32, knows_members: bool) {
         let Some(hosted) = self.groups.get_mut(&id) else {
-            self.timetable.awake.remove(&id);
             return;
         };
         if !hosted.begin_tick(self.ticks) {
@@ -139,8 +208,11 @@ impl Engine {
             hosted.removed();
         }
         hosted.supervise(knows_members && !self.compaction.is_hanging(id, self.ticks));
-        let may_sleep = self.ticks >= self.timetable.sleeps_from && !hosted.is_checking;
-        hosted.group.set_sleeping(may_sleep && hosted.is_resting);
+        self.timetable.check_members(id, hosted);
+        let may_sleep = self.timetable.may_sleep(id);
+        if !may_sleep && hosted.group.is_asleep() {
+            hosted.group.wake();
+        }
         let has_work = match hosted.group.tick(ticks, &self.cluster.hosts) {
             Ok(has_work) => has_work,
             Err(error) => return self.fail(id, State::Failed(error.to_string())),
@@ -155,26 +227,47 @@ impl Engine {
         if let Some(leader) = declines.then(|| hosted.other_leader()).flatten() {
             self.links.send(leader, Frame::Unfit(id));
         }
-        match hosted.rest(&self.cluster.hosts) {
-            Some(rest) => {
-                if !std::mem::replace(&mut hosted.is_resting, true) {
-                    self.timetable.awake.remove(&id);
-                }
-                self.timetable
-                    .resting
-                    .entry(self.ticks + rest)
-                    .or_default()
-                    .push(id);
-            }
-            None => self.timetable.wake(id, hosted),
-        }
-        let is_resting = hosted.is_resting;
+        let shows = has_work || hosted.group.is_asleep();
         if hosted.is_checking {
             self.tick_checks(id);
         }
-        if has_work {
+        if has_work && may_sleep {
+            // Its last heartbeats have to leave before the leader sleeps.
+            self.touched.insert(id);
+            self.drowsy.push(id);
+        }
+        let is_resting = self.plan_next_tick(id);
+        if shows {
             self.publish(id);
+        }
+        if has_work {
             self.collect(id, is_resting);
         }
+    }
+
+    /// Returns whether the group does not get the next tick.
+    fn plan_next_tick(&mut self, id: GroupId) -> bool {
+        let Some(hosted) = self.groups.get_mut(&id) else {
+            return false;
+        };
+        let place = match hosted.rest(&self.cluster.hosts) {
+            None => {
+                self.timetable.wake(id, hosted);
+                return false;
+            }
+            Some(Rest::Ticks(rest)) => {
+                let resting = self.timetable.resting.entry(self.ticks + rest);
+                resting.or_default().push(id);
+                Place::Resting
+            }
+            Some(Rest::Sleep) => {
+                hosted.shrink_to_fit();
+                Place::Asleep
+            }
+        };
+        if std::mem::replace(&mut hosted.place, place) == Place::Awake {
+            self.timetable.awake.remove(&id);
+        }
+        true
     }
 }

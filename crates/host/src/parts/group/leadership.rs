@@ -106,10 +106,14 @@ impl<F: Files> Group<F> {
         !self.unfit_until.contains_key(&replica)
     }
 
+    pub(super) fn has_to_yield(&self) -> bool {
+        self.declines_leadership() || self.is_disk_full || self.is_disk_hanging()
+    }
+
     /// Transfers leadership to another replica if this one is about to stop or cannot work. With such a leader, callers would
     /// have to wait.
     pub(super) fn yield_leadership(&mut self) {
-        if !self.declines_leadership() && !self.is_disk_full && !self.is_disk_hanging() {
+        if !self.has_to_yield() {
             return;
         }
         let leader = self.node.id();

@@ -16,9 +16,9 @@ use crate::host_engine::apply::Applier;
 use crate::host_engine::callers::{Callers, reply};
 use crate::host_engine::checks::Checks;
 use crate::host_engine::event::{OpenRequest, Opened, Outcome, Queue};
-use crate::host_engine::host::Engine;
 use crate::host_engine::host::members::OwnRequest;
-use crate::host_engine::hosted::Hosted;
+use crate::host_engine::host::{Engine, job};
+use crate::host_engine::hosted::{Hosted, Line};
 use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::opening::{Beginning, Opening};
 use crate::host_engine::settings::FIRST_GROUP;
@@ -30,11 +30,14 @@ use crate::parts::group::Group;
 use crate::parts::members::Members;
 use crate::parts::replica::first_voters;
 use crate::parts::requests::Origin;
-use crate::parts::storage::{read_first_voters, write_first_voters};
-use crate::status::{State, Status};
+use crate::parts::storage::{has_state, read_first_voters, write_first_voters};
+use crate::status::State;
+use crate::status::published::GroupStatus;
 
-/// The maximum number of groups whose state is restored at the same time.
-const MAX_OPENING: usize = 4;
+/// The weight of an opening that reads or writes a state. All others have the weight 1, and share jobs.
+const HEAVY: usize = 64;
+/// The maximum weight of the openings that run at the same time.
+const MAX_WEIGHT: usize = 4 * HEAVY;
 
 impl Engine {
     fn opening(
@@ -42,7 +45,7 @@ impl Engine {
         key: ReplicaKey,
         beginning: Beginning,
         voters: ConfState,
-        members: Members,
+        members: Arc<Members>,
     ) -> Opening {
         Opening {
             beginning,
@@ -83,7 +86,7 @@ impl Engine {
             .clone()
             .ok_or(OpenError::Identity)?;
         self.links.cluster = Some(plan.cluster);
-        self.published.first.lock().cluster = Some(plan.cluster.0);
+        self.published.hosts.lock().cluster = Some(plan.cluster.0);
         let key = ReplicaKey {
             group: FIRST_GROUP,
             start: self.about.starts,
@@ -94,7 +97,7 @@ impl Engine {
                 key,
                 Beginning::Empty,
                 plan.conf_state(),
-                Members::new(&plan),
+                Arc::new(Members::new(&plan)),
             ),
         ))
     }
@@ -108,14 +111,16 @@ impl Engine {
 
     pub(in crate::host_engine::host) fn open_first(&mut self) {
         if let Ok((key, opening)) = self.first_opening() {
-            self.run_opening(key, Arc::clone(&self.first_replica), opening);
+            self.run_openings(vec![(key, Arc::clone(&self.first_replica), opening)]);
         }
     }
 
-    fn run_opening(&mut self, key: ReplicaKey, replica: Arc<dyn AnyReplica>, opening: Opening) {
-        self.run(Queue::Background, move || {
-            Some(Outcome::Opened(key, Box::new(replica.open(opening))))
-        });
+    fn run_openings(&mut self, openings: Vec<(ReplicaKey, Arc<dyn AnyReplica>, Opening)>) {
+        self.jobs.push(job(Queue::Background, move |context| {
+            for (key, replica, opening) in openings {
+                context.send(Outcome::Opened(key, Box::new(replica.open(opening))).into());
+            }
+        }));
     }
 
     pub(in crate::host_engine::host) fn open(&mut self, request: OpenRequest) {
@@ -128,7 +133,7 @@ impl Engine {
             OpenError::GroupId
         } else if life.failure.is_some() {
             OpenError::Stopped
-        } else if life.lists.deleted.contains(&id.0) {
+        } else if life.deleted.contains(&id.0) {
             OpenError::GroupDeleted(id.0)
         } else if is_cancelled || life.closing.contains_key(&id) {
             return life.deferred.push(request);
@@ -199,6 +204,7 @@ impl Engine {
             beginning: Some(beginning),
             caller,
             start: 0,
+            weight: 0,
             voters: Bytes::new(),
         };
         self.life_cycle.attempts.insert(group, attempt);
@@ -247,8 +253,7 @@ impl Engine {
             }
             Some(voters) => {
                 attempt.voters = voters;
-                self.life_cycle.ready.push_back(id);
-                return self.start_openings();
+                return self.life_cycle.ready.push_back(id);
             }
         };
         self.end_attempt(id, error);
@@ -264,10 +269,11 @@ impl Engine {
         self.settle(id);
     }
 
-    fn start_openings(&mut self) {
-        while self.life_cycle.jobs < MAX_OPENING {
+    pub(in crate::host_engine::host) fn start_openings(&mut self) {
+        let mut light = Vec::new();
+        while self.life_cycle.weight + light.len() < MAX_WEIGHT {
             let Some(group) = self.life_cycle.ready.pop_front() else {
-                return;
+                break;
             };
             let Some(attempt) = self.life_cycle.attempts.get_mut(&group) else {
                 continue;
@@ -285,10 +291,26 @@ impl Engine {
                 self.end_attempt(group, OpenError::Stopped);
                 continue;
             };
+            let is_light = matches!(beginning, Beginning::Empty)
+                && !replica.has_disk()
+                && !has_state(&self.log.other(group));
+            attempt.weight = if is_light { 1 } else { HEAVY };
             let members = Members::of_group(&voters);
-            let opening = self.opening(key, beginning, voters, members);
-            self.life_cycle.jobs += 1;
-            self.run_opening(key, replica, opening);
+            if *self.life_cycle.first_members != members {
+                self.life_cycle.first_members = Arc::new(members);
+            }
+            let members = Arc::clone(&self.life_cycle.first_members);
+            let opening = (key, replica, self.opening(key, beginning, voters, members));
+            if is_light {
+                light.push(opening);
+            } else {
+                self.life_cycle.weight += HEAVY;
+                self.run_openings(vec![opening]);
+            }
+        }
+        if !light.is_empty() {
+            self.life_cycle.weight += light.len();
+            self.run_openings(light);
         }
     }
 
@@ -314,10 +336,10 @@ impl Engine {
             }
             return self.take_backlog();
         }
-        self.life_cycle.jobs -= 1;
-        self.start_openings();
+        let life = &mut self.life_cycle;
+        life.weight -= life.attempts.get(&id).map_or(0, |it| it.weight);
         let (group, mut summary) = match opened {
-            _ if self.life_cycle.lists.deleted.contains(&id.0) => {
+            _ if self.life_cycle.deleted.contains(&id.0) => {
                 return self.end_attempt(id, OpenError::GroupDeleted(id.0));
             }
             _ if self.life_cycle.failure.is_some() => {
@@ -360,7 +382,7 @@ impl Engine {
         key: ReplicaKey,
         (mut group, summary): (Group<AnyFiles>, &mut Summary),
         replica: Arc<dyn AnyReplica>,
-        status: Arc<Mutex<Status>>,
+        status: Arc<Mutex<GroupStatus>>,
     ) {
         group.set_members(&self.cluster.members);
         if self.cluster.is_leaving || self.life_cycle.closing.contains_key(&key.group) {
@@ -383,13 +405,21 @@ impl Engine {
         )
         .map(Box::new);
         hosted.is_checking = hosted.checks.is_some();
-        self.timetable.add(key.group);
+        self.timetable.check_members(key.group, &hosted);
+        match key.group {
+            FIRST_GROUP => self.timetable.wake(key.group, &mut hosted),
+            id => self.timetable.line_up(id, &mut hosted, Line::Host),
+        }
         hosted.set_disk_full(self.storage.state.is_disk_full);
         self.groups.insert(key.group, Box::new(hosted));
-        self.touched.insert(key.group);
         self.life_cycle.used.insert(key.group);
         if let Some(findings) = summary.findings.take() {
             self.take_findings(key, *findings, last);
         }
+        match key.group {
+            FIRST_GROUP => self.touched.insert(FIRST_GROUP),
+            // Its output waits for its turn.
+            id => self.touched.remove(&id),
+        };
     }
 }

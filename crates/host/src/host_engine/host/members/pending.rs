@@ -50,8 +50,11 @@ impl Engine {
         };
         let (me, voters) = (first.node().id(), first.node().membership().incoming());
         let mut differences: BTreeMap<(bool, NodeId), Vec<u64>> = BTreeMap::new();
-        for (id, hosted) in self.groups.iter().filter(|it| !it.1.group.is_removed()) {
-            let own = hosted.group.node().membership().incoming();
+        for hosted in self.irregular_groups().filter(|it| !it.group.is_removed()) {
+            let (id, own) = (
+                hosted.key().group,
+                hosted.group.node().membership().incoming(),
+            );
             let lacking = voters
                 .iter()
                 .filter(|it| !own.contains(it))
@@ -68,7 +71,9 @@ impl Engine {
         }
         let is_closed = |&id: &u64| !self.groups.contains_key(&GroupId(id));
         let has_entries = |&id: &u64| self.log.other(GroupId(id)).last_index() > LogIndex(0);
+        let are_all_open = self.published.groups.lock().len() < self.groups.len();
         let closed: Vec<u64> = match first.is_removed() {
+            _ if are_all_open => Vec::new(),
             true => self
                 .published
                 .groups

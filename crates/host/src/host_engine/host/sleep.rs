@@ -1,0 +1,94 @@
+//! How sleeping groups learn of failures.
+//!
+//! A sleeping replica relies on other hosts. Each of them sends [`Sign::NotLeading`] when one of its replicas ends. That news fails
+//! to arrive only if the host falls silent, restarts or loses frames. The last two change its *epoch*, which each keepalive contains.
+//! So this host doubts another one whenever that falls silent, comes back, or shows another epoch.
+
+use almadia::NodeId;
+
+use super::Engine;
+use crate::host_engine::hosted::{Hosted, Line};
+use crate::host_engine::wire::{Frame, Sign};
+use crate::log::GroupId;
+
+impl Engine {
+    pub(super) fn receive_sign(&mut self, from: NodeId, id: GroupId, sign: Sign) {
+        if let Sign::Sleep(epoch, _) = sign {
+            self.note_epoch(from, epoch);
+        }
+        let not_leading = Frame::Sign(id, Sign::NotLeading);
+        let Some(hosted) = self.groups.get_mut(&id) else {
+            if sign == Sign::Awake {
+                self.links.send(from, not_leading);
+            }
+            return;
+        };
+        hosted.catch_up(self.ticks);
+        let (may_sleep, hosts) = (self.timetable.may_sleep(id), &self.cluster.hosts);
+        let group = &mut hosted.group;
+        let has_work = match sign {
+            Sign::Sleep(_, lull) => {
+                if may_sleep {
+                    group.sleep_as_follower(from, lull);
+                }
+                false
+            }
+            Sign::Awake => {
+                if group.node().leader() != Some(group.node().id()) {
+                    self.links.send(from, not_leading);
+                }
+                // A leader never sends this sign.
+                group.answer_awake()
+                    || group.replace_leader(from, hosts)
+                    || may_sleep && group.replace_lost_leader(hosts)
+            }
+            Sign::NotLeading => group.replace_leader(from, hosts) || group.doubt(from),
+        };
+        if has_work {
+            self.touched.insert(id);
+        }
+    }
+
+    pub(super) fn note_epoch(&mut self, host: NodeId, epoch: u64) {
+        if self.cluster.epochs.insert(host, epoch) != Some(epoch) {
+            self.doubt(host);
+        }
+    }
+
+    /// Wakes the groups that cannot sleep without this host, or that have results to compare with it.
+    pub(super) fn doubt(&mut self, host: NodeId) {
+        let is_lost = self.cluster.hosts.is_lost(host);
+        for (&id, hosted) in &mut self.groups {
+            hosted.catch_up(self.ticks);
+            let compares = !is_lost && hosted.checks.as_ref().is_some_and(|it| it.is_open(host));
+            hosted.is_checking |= compares;
+            if hosted.group.doubt(host) || compares {
+                self.timetable.line_up(id, hosted, Line::Host);
+            }
+        }
+    }
+
+    /// Lets a leader sleep if it can, and tells its supporters.
+    pub(super) fn try_sleep(&mut self, id: GroupId) {
+        let hosted = self.groups.get_mut(&id).filter(|it| !it.is_held());
+        let Some(Hosted { group, .. }) = hosted.map(Box::as_mut) else {
+            return;
+        };
+        if let Some(lull) = group.sleep_as_leader(&self.cluster.hosts) {
+            for &to in group.supporters() {
+                let sign = Sign::Sleep(self.links.epoch(to), lull);
+                self.links.send(to, Frame::Sign(id, sign));
+            }
+        }
+    }
+
+    /// Tells the other replicas of a group that this one has ended.
+    pub(super) fn announce_end(&mut self, hosted: &Hosted) {
+        let (id, node) = (hosted.key().group, hosted.group.node());
+        for to in node.membership().members() {
+            if to != node.id() {
+                self.links.send(to, Frame::Sign(id, Sign::NotLeading));
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Which ticks a group needs.
+
+use std::collections::BTreeMap;
+
+use super::Hosted;
+use crate::host_engine::checks::{BUSY_TICKS, Checks};
+use crate::parts::pace::Liveness;
+
+/// The place of a group in the timetable of the engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::host_engine) enum Place {
+    /// The group gets every tick.
+    Awake,
+    /// The group gets some of the ticks.
+    Resting,
+    /// The group gets no ticks.
+    Asleep,
+    /// The group gets no ticks until its turn.
+    InLine(Line),
+}
+
+/// The reason why a group has to wake up. The first one is more urgent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::host_engine) enum Line {
+    /// A caller waits.
+    Callers,
+    /// The group was opened, or a host has changed.
+    Host,
+}
+
+/// The time for which a group needs no tick.
+#[derive(Clone, Copy)]
+pub(in crate::host_engine) enum Rest {
+    Ticks(u64),
+    Sleep,
+}
+
+impl Hosted {
+    /// Returns `None` if the group needs the next tick.
+    pub(in crate::host_engine) fn rest(&self, hosts: &Liveness) -> Option<Rest> {
+        let rest = match self.group.is_asleep() {
+            true if self.is_checking => Rest::Ticks(BUSY_TICKS),
+            true => Rest::Sleep,
+            // The members cannot change during the rest.
+            false if self.place != Place::Resting && !self.group.is_member() => return None,
+            false => Rest::Ticks(self.group.rest(hosts)?),
+        };
+        self.is_well().then_some(rest)
+    }
+
+    /// Returns false if the group gets no ticks although it needs some.
+    pub(in crate::host_engine) fn may_stay_asleep(&self) -> bool {
+        self.place != Place::Asleep || self.group.is_asleep() && !self.is_checking && self.is_well()
+    }
+
+    /// Returns whether the group has no callers and no problems, and its state machine has no work.
+    fn is_well(&self) -> bool {
+        let has_callers =
+            !(self.readers.is_empty() && self.transfers.is_empty() && self.verifying.is_empty());
+        let has_failed =
+            self.save_failure.is_some() || self.read_failure.is_some() || self.has_bad_snapshot;
+        let is_alert = |it: &Checks| it.is_alert(self.is_leader(), self.group.now());
+        let is_alert = self.is_checking && self.checks.as_deref().is_some_and(is_alert);
+        let is_settled = !self.group.is_removed() && !self.group.declines_leadership();
+        let has_applied = self.applied >= self.handed && !self.is_machine_stuck();
+        is_settled
+            && has_applied
+            && !(has_callers || has_failed || is_alert)
+            && self.diverged.is_none()
+    }
+
+    /// Frees the memory that a sleeping group does not need.
+    pub(in crate::host_engine) fn shrink_to_fit(&mut self) {
+        self.readers = BTreeMap::new();
+        self.waiting.shrink_to_fit();
+        self.applier.callers.shrink_to_fit();
+        if let Some(checks) = &mut self.checks {
+            checks.shrink_to_fit();
+        }
+    }
+
+    /// Counts the ticks for which the group has rested, up to this tick of the engine.
+    pub(in crate::host_engine) fn catch_up(&mut self, tick: u64) {
+        if tick > self.ticked {
+            self.group.skip(tick - self.ticked);
+            (self.ticked, self.served, self.progressed) =
+                (tick, self.group.now(), self.group.now());
+        }
+    }
+
+    /// Returns false if the group has had this tick of the engine.
+    pub(in crate::host_engine) fn begin_tick(&mut self, tick: u64) -> bool {
+        self.catch_up(tick - 1);
+        std::mem::replace(&mut self.ticked, tick) < tick
+    }
+}

@@ -1,0 +1,209 @@
+//! When the Raft node of a group gets no ticks at all.
+//!
+//! A leader falls asleep when a majority has its whole log and all other replicas are absent. It then tells this majority, its
+//! *supporters*, to sleep too. A follower never falls asleep by itself. So a replica that has missed something keeps its ticks, and
+//! asks for news. Every request and every message wakes a replica, except for late answers to heartbeats.
+
+use almadia::{Body, LogIndex, Message, NodeId, RoleKind, Term};
+use bytes::BytesMut;
+
+use super::{Group, MOMENT};
+use crate::log::Files;
+use crate::parts::pace::Liveness;
+
+/// A leader sleeps after this number of ticks without work. It has sent at least one heartbeat in this time.
+const SETTLE_TICKS: u64 = 3;
+/// A leader sleeps without a replica that has not answered for this number of ticks.
+const ABSENT_TICKS: u64 = 2 * MOMENT;
+/// A follower that is awake asks its leader for news after this number of ticks without any.
+const ASK_TICKS: u32 = 6;
+
+/// Whether a replica knows what the other replicas do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum News {
+    Known,
+    ToAsk,
+    Asked,
+}
+
+/// The term of a sleeping leader, and the index of its last entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lull {
+    pub(crate) term: Term,
+    pub(crate) last: LogIndex,
+}
+
+impl<F: Files> Group<F> {
+    pub(crate) const fn is_asleep(&self) -> bool {
+        self.supporters.is_some()
+    }
+
+    pub(crate) fn supporters(&self) -> &[NodeId] {
+        self.supporters.as_deref().unwrap_or_default()
+    }
+
+    /// Lets the Raft node get ticks again.
+    pub(super) fn end_sleep(&mut self) {
+        for supporter in self.supporters.take().into_iter().flatten() {
+            self.peers.doubt(supporter, self.now.saturating_sub(MOMENT));
+        }
+    }
+
+    /// Returns the state of this replica, if its whole log is committed and it has no work.
+    pub(crate) fn lull(&self) -> Option<Lull> {
+        let (term, last) = (self.node.current_term(), self.node.last_log().index);
+        (self.node.commit_index() == last && !self.is_busy()).then_some(Lull { term, last })
+    }
+
+    /// Makes this node sleep if it leads, and needs no ticks. Returns what its [supporters](Self::supporters) have to learn.
+    pub(crate) fn sleep_as_leader(&mut self, hosts: &Liveness) -> Option<Lull> {
+        let is_calm = self.node.role() == RoleKind::Leader
+            && !self.is_asleep()
+            && self.pace.quiet_ticks(self.now) >= SETTLE_TICKS
+            && !self.has_to_yield();
+        let lull = self
+            .lull()
+            .filter(|it| is_calm && it.last == self.applied)?;
+        let (me, members) = (self.node.id(), self.node.membership());
+        let mut supporters = Vec::new();
+        for &peer in members.incoming().iter().filter(|&&it| it != me) {
+            let progress = self.node.progress(peer)?;
+            let has_all =
+                progress.match_index() == lull.last && progress.commit_index() == lull.last;
+            if hosts.is_lost(peer) || self.peers.is_silent(peer, self.now, ABSENT_TICKS) {
+                continue;
+            }
+            if !has_all || self.peers.is_silent(peer, self.now, MOMENT) {
+                return None;
+            }
+            supporters.push(peer);
+        }
+        if !self.has_quorum(&supporters) || self.node.status().transferee.is_some() {
+            return None;
+        }
+        self.sleep(supporters);
+        Some(lull)
+    }
+
+    /// Makes this node sleep if `from` is its leader, and has the same state.
+    pub(crate) fn sleep_as_follower(&mut self, from: NodeId, lull: Lull) {
+        if self.node.leader() == Some(from) && self.lull() == Some(lull) {
+            self.sleep(Vec::new());
+        }
+    }
+
+    fn sleep(&mut self, supporters: Vec<NodeId>) {
+        (self.supporters, self.news) = (Some(supporters), News::Known);
+        self.chunk = BytesMut::new();
+        self.node.shrink_to_fit();
+        self.writes.shrink_to_fit();
+        self.reads.shrink_to_fit();
+        self.pipeline.shrink_to_fit();
+    }
+
+    fn has_quorum(&self, supporters: &[NodeId]) -> bool {
+        let is_there = |id| id == self.node.id() || supporters.contains(&id);
+        self.node.membership().has_quorum(is_there)
+    }
+
+    /// Notes a message before the Raft node gets it.
+    pub(super) fn note_news(&mut self, message: &Message) {
+        let is_late_answer = matches!(message.body, Body::HeartbeatResponse(_))
+            && message.term == self.node.current_term()
+            && self.supporters().contains(&message.from);
+        if !is_late_answer {
+            self.end_sleep();
+        }
+        self.news = News::Known;
+    }
+
+    /// Makes a follower ask a leader that has been silent for some time. That leader may sleep.
+    pub(super) fn note_silence(&mut self) {
+        let elapsed = self.node.timers().election_elapsed_ticks;
+        let follows = self.node.role() == RoleKind::Follower && self.node.leader().is_some();
+        if follows && elapsed > 0 && elapsed % ASK_TICKS == 0 {
+            self.news = News::ToAsk;
+        }
+    }
+
+    /// Returns the replicas that have to learn now that this one is awake. A leader sends heartbeats instead.
+    pub(crate) fn take_askees(&mut self) -> Vec<NodeId> {
+        if self.news != News::ToAsk {
+            return Vec::new();
+        }
+        let is_alone = self.node.membership().incoming() == [self.node.id()];
+        self.news = if is_alone { News::Known } else { News::Asked };
+        self.node.ping();
+        let mut askees = match self.node.leader() {
+            Some(leader) => vec![leader],
+            None => self.node.membership().voters(),
+        };
+        askees.retain(|&it| it != self.node.id());
+        askees
+    }
+
+    /// Returns whether this replica has unfinished work, or waits for a sign of the others.
+    pub(crate) fn is_occupied(&self) -> bool {
+        self.is_busy() || self.news != News::Known
+    }
+
+    /// Notes that another replica is awake, and waits for a leader. Returns whether this replica has to act.
+    pub(crate) fn answer_awake(&mut self) -> bool {
+        match self.node.role() {
+            RoleKind::Leader => self.node.ping(),
+            // The other replica may have missed the request for its vote.
+            RoleKind::PreCandidate => self.campaign(),
+            RoleKind::Follower | RoleKind::Candidate => return false,
+        }
+        self.wake();
+        true
+    }
+
+    /// Stops relying on the replica of another host, which may have ended. Returns whether this has woken the node.
+    pub(crate) fn doubt(&mut self, host: NodeId) -> bool {
+        let Some(supporters) = &mut self.supporters else {
+            return false;
+        };
+        if let Some(at) = supporters.iter().position(|&it| it == host) {
+            supporters.remove(at);
+            self.peers.doubt(host, self.now.saturating_sub(MOMENT));
+        }
+        let wakes = match self.node.role() == RoleKind::Leader {
+            true => !self.has_quorum(self.supporters()),
+            false => self.node.leader() == Some(host),
+        };
+        if wakes {
+            self.wake();
+            self.news = News::ToAsk;
+        }
+        wakes
+    }
+
+    /// Forgets the leader if this is the replica `gone`. Exactly one of the other voters then starts an election at once, if they
+    /// agree on which hosts run. Returns whether the leader is forgotten.
+    pub(crate) fn replace_leader(&mut self, gone: NodeId, hosts: &Liveness) -> bool {
+        let me = self.node.id();
+        if gone == me || self.node.leader() != Some(gone) {
+            return false;
+        }
+        self.wake();
+        if !self.node.forget_leader() {
+            // Its lease may be valid.
+            return true;
+        }
+        self.news = News::ToAsk;
+        let mut voters = self.node.membership().voters();
+        voters.retain(|&it| it == me || it != gone && !hosts.is_lost(it));
+        let position = self.node.storage().id().0.checked_rem(voters.len() as u64);
+        if position.is_some_and(|at| voters[at as usize] == me) {
+            self.campaign();
+        }
+        true
+    }
+
+    /// Replaces a leader whose whole host has been silent for an election timeout.
+    pub(crate) fn replace_lost_leader(&mut self, hosts: &Liveness) -> bool {
+        let lost = self.node.leader().filter(|&it| hosts.is_lost(it));
+        lost.is_some_and(|it| self.replace_leader(it, hosts))
+    }
+}
