@@ -4,13 +4,18 @@
 //! are in the processes that lead, because a host is a library. The clients of etcd speak gRPC with its leader. Both keep the
 //! last value of 10,000 keys: the hosts in memory, and etcd in its database on the disk. If the program `etcd` is not installed,
 //! only the hosts are measured.
+//!
+//! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `snapshots` and `many` take minutes each.
 
 mod etcd;
 #[path = "../../../store/src/bench/etcd.rs"]
 mod etcd_servers;
+mod figure;
 mod many;
+mod openraft;
 mod processes;
 mod service;
+mod snapshots;
 mod typed;
 mod writers;
 
@@ -24,7 +29,6 @@ use std::time::{Duration, Instant};
 
 use self::etcd::Etcd;
 use self::processes::{Hosts, Load, Report};
-use self::writers::median;
 
 /// Hosts and etcd take turns, because a shared machine is faster at some times than at others.
 const ROUNDS: usize = 5;
@@ -48,8 +52,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let is_wanted = |name: &str| arguments.is_empty() || arguments.iter().any(|it| it == name);
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    if is_wanted("writers") {
-        compare(directory.path())?;
+    let is_named = |name: &str| arguments.iter().any(|it| it == name);
+    if is_wanted("writers") || is_named("openraft") {
+        compare(directory.path(), is_named("openraft"))?;
+    }
+    if is_wanted("reads") {
+        measure_reads(directory.path())?;
     }
     if is_wanted("services") {
         typed::compare(directory.path())?;
@@ -72,15 +80,21 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("10,000 groups, of which 100 write");
         println!("{}\n", run(&mut Hosts::start(directory.path())?, load)?);
     }
-    // This takes minutes, and gigabytes of memory.
-    if arguments.iter().any(|it| it == "many") {
+    if is_named("snapshots") {
+        snapshots::measure(directory.path())?;
+    }
+    if is_named("many") {
         many::measure(directory.path())?;
+        measure_idle_groups(directory.path())?;
     }
     Ok(())
 }
 
-/// Compares hosts and etcd with different numbers of writers.
-fn compare(directory: &Path) -> Result<(), Box<dyn Error>> {
+/// Compares the hosts with their peers, with different numbers of writers.
+fn compare(directory: &Path, has_openraft: bool) -> Result<(), Box<dyn Error>> {
+    let mut openraft = has_openraft
+        .then(|| openraft::start(directory))
+        .transpose()?;
     let mut hosts = Hosts::start(directory)?;
     let mut etcd = Etcd::start(directory)?;
     for writers in [1, 64, 1024] {
@@ -89,11 +103,15 @@ fn compare(directory: &Path) -> Result<(), Box<dyn Error>> {
             writers,
             bytes: 128,
         };
-        let (mut reports, mut others, mut syncs) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut reports, mut syncs) = (Vec::new(), Vec::new());
+        let mut peers = [("etcd", Vec::new()), ("openraft", Vec::new())];
         for _ in 0..ROUNDS {
             reports.push(hosts.measure(load)?);
             if let Some(etcd) = &mut etcd {
-                others.push(etcd.measure(load)?);
+                peers[0].1.push(etcd.measure(load)?);
+            }
+            if let Some(openraft) = &mut openraft {
+                peers[1].1.push(openraft.measure(load)?);
             }
             if writers == 1 {
                 syncs.push(sync_latency(directory)?.as_secs_f64());
@@ -102,19 +120,62 @@ fn compare(directory: &Path) -> Result<(), Box<dyn Error>> {
         println!("{writers} writers, 128 bytes");
         println!("host: {}", Report::median_of(reports.clone()));
         if !syncs.is_empty() {
-            let latencies = reports.iter().map(|it| it.latency().as_secs_f64());
+            let latencies = reports.iter().map(|it| it.latency(50) as f64);
             let (latency, sync) = (median(latencies.collect()), median(syncs) * 1e6);
             println!("one fdatasync while two other threads sync the same disk: {sync:.0} µs");
-            println!("RATIO latency_in_syncs {:.2}", latency * 1e6 / sync);
+            println!("RATIO latency_in_syncs {:.2}", latency / sync);
         }
-        if !others.is_empty() {
-            println!("etcd: {}", Report::median_of(others.clone()));
+        let tails = reports
+            .iter()
+            .map(|it| it.latency(99) as f64 / it.latency(50) as f64);
+        println!("RATIO tail_{writers} {:.2}", median(tails.collect()));
+        for (peer, others) in peers.into_iter().filter(|it| !it.1.is_empty()) {
+            println!("{peer}: {}", Report::median_of(others.clone()));
             let ratios = reports.iter().zip(&others);
             let ratios = ratios.map(|(own, other)| own.per_second() / other.per_second());
-            println!("RATIO etcd_{writers} {:.2}", median(ratios.collect()));
+            println!("RATIO {peer}_{writers} {:.2}", median(ratios.collect()));
         }
         println!();
     }
+    Ok(())
+}
+
+fn measure_reads(directory: &Path) -> Result<(), Box<dyn Error>> {
+    let mut hosts = Hosts::start(directory)?;
+    hosts.answer(0, "lead 0")?;
+    for (place, at) in [("the leader", 0), ("a follower", 1)] {
+        for readers in [1, 64] {
+            let line = format!("read {readers} {at}");
+            let rounds = (0..3).map(|_| hosts.measure_line(&line));
+            let report = Report::median_of(rounds.collect::<Result<_, _>>()?);
+            let (speed, latency) = (report.per_second(), report.latency(50));
+            println!(
+                "{readers} readers on {place}: {speed:.0} reads/s, median latency {latency} µs"
+            );
+        }
+    }
+    println!();
+    Ok(())
+}
+
+/// Compares the processor time of a write to 100 groups, with and without 100,000 idle ones.
+fn measure_idle_groups(directory: &Path) -> Result<(), Box<dyn Error>> {
+    let load = |groups| Load {
+        groups,
+        writers: 100,
+        bytes: 16,
+    };
+    let (mut few, mut many) = (Hosts::start(directory)?, Hosts::start(directory)?);
+    eprintln!("opening 100,100 groups");
+    few.measure(load(100))?;
+    many.measure(load(100_100))?;
+    sleep(CALM);
+    let mut ratios = Vec::new();
+    for _ in 0..ROUNDS {
+        let without = few.measure(load(100))?.cpu_per_call();
+        ratios.push(many.measure(load(100_100))?.cpu_per_call() / without);
+    }
+    println!("RATIO idle_100000 {:.2}\n", median(ratios));
     Ok(())
 }
 
@@ -151,4 +212,10 @@ fn sync_latency(directory: &Path) -> Result<Duration, Box<dyn Error>> {
     });
     let [time, ..] = times;
     Ok(time?)
+}
+
+/// Returns the middle of the values.
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or_default()
 }

@@ -12,13 +12,14 @@ use crate::processes::{HOSTS, Hosts};
 use crate::service::{all, open};
 
 const COUNTS: [usize; 3] = [1000, 10_000, 100_000];
-const ROWS: [&str; 6] = [
-    "create all groups",
-    "then one write to every group",
-    "processor use of an idle host",
-    "memory of a host",
-    "kill a host, then one write to every group",
-    "restart that host, then one read of every group",
+/// The name of each row, and its unit.
+const ROWS: [(&str, &str); 6] = [
+    ("create all groups", "s"),
+    ("then one write to every group", "s"),
+    ("processor use of an idle host", "%"),
+    ("memory of a host", "MB"),
+    ("kill a host, then one write to every group", "s"),
+    ("restart that host, then one read of every group", "s"),
 ];
 /// A step that takes longer has no result.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -77,45 +78,45 @@ pub(crate) fn serve(
     Ok(())
 }
 
-/// Prints a table with a column for each number of groups.
+/// Prints a table with a column for each number of groups, and draws it.
 pub(crate) fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
-    let mut table = ROWS.map(|it| format!("| {it} |"));
+    let mut table = ROWS.map(|(name, _)| format!("| {name} |"));
+    let mut panels = ROWS.map(|(name, unit)| (format!("{name} ({unit})"), Vec::new()));
     for count in COUNTS {
-        let mut rows = ROWS.iter().zip(&mut table);
-        let mut add = |value: String| {
-            if let Some((name, row)) = rows.next() {
-                eprintln!("{count} groups, {name}: {value}");
-                *row += &format!(" {value} |");
+        let mut rows = ROWS.iter().zip(&mut table).zip(&mut panels);
+        let mut add = |value: f64| {
+            if let Some((((name, unit), row), panel)) = rows.next() {
+                let text = format!("{value:.*} {unit}", if value < 50.0 { 2 } else { 0 });
+                eprintln!("{count} groups, {name}: {text}");
+                *row += &format!(" {text} |");
+                panel.1.push((count as f64, value));
             }
         };
-        if column(directory, count, &mut add)?.is_none() {
-            add(format!("no result in {} s", PATIENCE.as_secs()));
-        }
-        rows.for_each(|(_, row)| *row += " |");
+        column(directory, count, &mut add)?;
+        let missing = format!(" no result in {} s |", PATIENCE.as_secs());
+        rows.for_each(|((_, row), _)| *row += &missing);
     }
     let counts = COUNTS.map(|it| format!("{it} groups")).join(" | ");
     println!("| | {counts} |\n|---|---|---|---|\n{}\n", table.join("\n"));
-    Ok(())
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("groups.svg");
+    println!("The figure is in {}\n", path.display());
+    crate::figure::draw(&path, &panels)
 }
 
-/// Passes the value of each row to `add`. Returns `None` if a step has taken too long.
-fn column(
-    directory: &Path,
-    count: usize,
-    add: &mut impl FnMut(String),
-) -> Result<Option<()>, Box<dyn Error>> {
+/// Passes the value of each row to `add`. Ends early if a step has taken too long.
+fn column(directory: &Path, count: usize, add: &mut impl FnMut(f64)) -> Result<(), Box<dyn Error>> {
     let (mut hosts, open) = (
         Hosts::start_as("many-groups", directory)?,
         format!("open {count}"),
     );
     let (everyone, first, last) = (0..HOSTS, 0..1, HOSTS - 1..HOSTS);
-    let seconds = |start: Instant| format!("{:.2} s", start.elapsed().as_secs_f64());
+    let seconds = |start: Instant| start.elapsed().as_secs_f64();
     // The formation of the cluster does not count.
     let is_formed = hosts.ask(everyone.clone(), "read 0", PATIENCE)?;
     for (asked, line) in [(everyone, &*open), (first.clone(), "write")] {
         let start = Instant::now();
         if !is_formed || !hosts.ask(asked, line, PATIENCE)? {
-            return Ok(None);
+            return Ok(());
         }
         add(seconds(start));
     }
@@ -124,21 +125,21 @@ fn column(
     let before = hosts.cpu_seconds()?;
     sleep(IDLE);
     let share = (hosts.cpu_seconds()? - before) / IDLE.as_secs_f64() / HOSTS as f64;
-    add(format!("{:.1} %", 100.0 * share));
-    add(format!("{} MB", hosts.largest_memory()? / 1_000_000));
+    add(100.0 * share);
+    add(hosts.largest_memory()? as f64 / 1e6);
 
     hosts.kill_last();
     let start = Instant::now();
     if !hosts.ask(first, "write", PATIENCE)? {
-        return Ok(None);
+        return Ok(());
     }
     add(seconds(start));
 
     let start = Instant::now();
     hosts.start_next()?;
     if !hosts.ask(last.clone(), &open, PATIENCE)? || !hosts.ask(last, "read 2", PATIENCE)? {
-        return Ok(None);
+        return Ok(());
     }
     add(seconds(start));
-    Ok(Some(()))
+    Ok(())
 }

@@ -55,10 +55,15 @@ impl Report {
         reports.swap_remove(reports.len() / 2)
     }
 
-    /// Returns the median latency.
-    pub(crate) fn latency(&self) -> Duration {
-        let middle = self.latencies.get(self.latencies.len() / 2);
-        Duration::from_micros(middle.copied().unwrap_or_default())
+    /// Returns the latency in microseconds that this share of the calls stays within.
+    pub(crate) fn latency(&self, percent: usize) -> u64 {
+        let latency = self.latencies.get(self.latencies.len() * percent / 100);
+        latency.copied().unwrap_or_default()
+    }
+
+    /// Returns the processor time for each call, in seconds.
+    pub(crate) fn cpu_per_call(&self) -> f64 {
+        self.threads.values().sum::<f64>() / self.latencies.len().max(1) as f64
     }
 
     pub(crate) fn per_second(&self) -> f64 {
@@ -68,15 +73,14 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = |percent: usize| self.latencies.get(self.latencies.len() * percent / 100);
-        let [half, late] = [50, 99].map(|it| at(it).copied().unwrap_or_default());
+        let [half, late] = [50, 99].map(|it| self.latency(it));
         let writes = self.latencies.len().max(1) as f64;
         let cpu: f64 = self.threads.values().sum();
         write!(
             f,
             "{:.0} writes/s, median latency {half} µs, 99 % within {late} µs, {:.1} µs CPU time a write",
             self.per_second(),
-            cpu / writes * 1e6
+            self.cpu_per_call() * 1e6
         )?;
         let threads = self.threads.iter().filter(|(_, time)| **time > 0.02 * cpu);
         let threads: Vec<String> = threads
@@ -126,6 +130,7 @@ pub(crate) fn addresses(count: usize) -> Result<Vec<String>, Box<dyn Error>> {
 
 /// Three processes that run a host each.
 pub(crate) struct Hosts {
+    program: PathBuf,
     kind: &'static str,
     directory: PathBuf,
     addresses: Vec<String>,
@@ -145,7 +150,16 @@ impl Hosts {
 
     /// Starts the processes with `kind` as their first argument.
     pub(crate) fn start_as(kind: &'static str, directory: &Path) -> Result<Self, Box<dyn Error>> {
+        Self::start_program(std::env::current_exe()?, kind, directory)
+    }
+
+    pub(crate) fn start_program(
+        program: PathBuf,
+        kind: &'static str,
+        directory: &Path,
+    ) -> Result<Self, Box<dyn Error>> {
         let mut hosts = Self {
+            program,
             kind,
             directory: directory.to_owned(),
             addresses: addresses(HOSTS)?,
@@ -157,11 +171,21 @@ impl Hosts {
 
     /// Starts the first host that does not run.
     pub(crate) fn start_next(&mut self) -> Result<(), Box<dyn Error>> {
-        let address = &self.addresses[self.running.len()];
-        let path = self.directory.join(address);
-        let host = Running::start(self.kind, &path.to_string_lossy(), address, &self.addresses)?;
-        self.running.push(host);
+        let (at, mut command) = (self.running.len(), Command::new(&self.program));
+        command.arg(self.kind).arg(self.directory_of(at));
+        command.arg(&self.addresses[at]).args(&self.addresses);
+        self.running.push(Running::start(command)?);
         Ok(())
+    }
+
+    pub(crate) fn directory_of(&self, at: usize) -> PathBuf {
+        self.directory.join(&self.addresses[at])
+    }
+
+    /// Sends a line to one host, and returns its answer.
+    pub(crate) fn answer(&mut self, at: usize, line: &str) -> Result<String, Box<dyn Error>> {
+        writeln!(self.running[at].input, "{line}")?;
+        Ok(self.running[at].output.recv().map_err(|_| ENDED)?)
     }
 
     pub(crate) fn kill_last(&mut self) {
@@ -213,14 +237,15 @@ impl Hosts {
 
     /// Writes for one round, on all hosts at once.
     pub(crate) fn measure(&mut self, load: Load) -> Result<Report, Box<dyn Error>> {
+        self.measure_line(&format!("{} {} {}", load.groups, load.writers, load.bytes))
+    }
+
+    /// Sends a line to all hosts, which answer with the latencies of one round.
+    pub(crate) fn measure_line(&mut self, line: &str) -> Result<Report, Box<dyn Error>> {
         let mut latencies = Latencies::new();
         let before = cpu_time(self.ids())?;
         for host in &mut self.running {
-            writeln!(
-                host.input,
-                "{} {} {}",
-                load.groups, load.writers, load.bytes
-            )?;
+            writeln!(host.input, "{line}")?;
         }
         for host in &mut self.running {
             let line = host.output.recv().map_err(|_| ENDED)?;
@@ -233,15 +258,8 @@ impl Hosts {
 }
 
 impl Running {
-    fn start(
-        kind: &str,
-        directory: &str,
-        address: &str,
-        cluster: &[String],
-    ) -> Result<Self, Box<dyn Error>> {
-        let mut process = Command::new(std::env::current_exe()?)
-            .args([kind, directory, address])
-            .args(cluster)
+    fn start(mut command: Command) -> Result<Self, Box<dyn Error>> {
+        let mut process = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;

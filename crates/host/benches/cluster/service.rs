@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, Read};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -13,6 +14,9 @@ use crate::processes::Load;
 use crate::writers;
 
 pub(crate) const KEYS: u64 = 10_000;
+
+/// The number of spaces at the end of each snapshot of this process.
+static BALLAST: AtomicU64 = AtomicU64::new(0);
 
 /// The last values of as many keys as in etcd.
 #[derive(Default)]
@@ -27,15 +31,20 @@ impl StateMachine for Values {
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
         let json = serde_json::to_vec(&self.0)?;
-        Ok(Box::new(io::Cursor::new(json)))
+        let ballast = io::repeat(b' ').take(BALLAST.load(Relaxed));
+        Ok(Box::new(io::Cursor::new(json).chain(ballast)))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.0 = serde_json::from_reader(from)?;
-        Ok(())
+        let mut from = io::BufReader::new(from);
+        let mut json = serde_json::Deserializer::from_reader(&mut from);
+        self.0 = serde::Deserialize::deserialize(&mut json)?;
+        io::copy(&mut from, &mut io::sink()).map(drop)
     }
 }
 
+/// Answers each line of the input with one line. `lead BYTES` makes this host the leader, with so much ballast in its snapshots. `term`
+/// returns the term. `read READERS HOST` and a [`Load`] return the latencies of one round.
 pub(crate) fn serve(
     directory: &str,
     address: &str,
@@ -49,29 +58,50 @@ pub(crate) fn serve(
     let mut groups = vec![host.clone()];
     for line in io::stdin().lines() {
         let line = line?;
-        let load = Load::parse(&line).ok_or("an unknown load")?;
-        open(&mut groups, load.groups)?;
-        while groups.iter().any(|group| group.status().leader.is_none()) {
-            sleep(Duration::from_millis(10));
-        }
-        let led: Vec<&Replicated<Values>> =
-            groups.iter().filter(|it| it.status().is_leader).collect();
-        // All hosts together have about so many.
-        let writers = (load.writers * led.len()).div_ceil(groups.len());
-        let latencies = runtime.block_on(writers::run(writers_for(&led, writers, load.bytes)));
-        let latencies: Vec<String> = latencies.iter().map(u64::to_string).collect();
-        println!("{}", latencies.join(" "));
+        let numbers = match *line.split(' ').collect::<Vec<_>>() {
+            ["lead", bytes] => {
+                BALLAST.store(bytes.parse()?, Relaxed);
+                runtime.block_on(host.ready())?;
+                runtime.block_on(host.transfer_leader(address))?;
+                Vec::new()
+            }
+            ["term"] => vec![host.status().term],
+            ["read", readers, at] => {
+                let is_here = cluster[at.parse::<usize>()?] == address;
+                let reader = |_| {
+                    let host = host.clone();
+                    async move || host.read(|_| ()).await.expect("the host runs")
+                };
+                let readers = 0..if is_here { readers.parse()? } else { 0 };
+                runtime.block_on(writers::run(readers.map(reader).collect()))
+            }
+            _ => {
+                let load = Load::parse(&line).ok_or("an unknown load")?;
+                runtime.block_on(writers::run(writers_for(&mut groups, load)?))
+            }
+        };
+        let numbers: Vec<String> = numbers.iter().map(u64::to_string).collect();
+        println!("{}", numbers.join(" "));
     }
     Ok(())
 }
 
+/// Opens the groups of a load, and returns the writers for those that this host leads.
 fn writers_for(
-    groups: &[&Replicated<Values>],
-    writers: usize,
-    bytes: usize,
-) -> Vec<impl AsyncFn() + use<>> {
-    let command = Bytes::from(vec![7; bytes]);
-    let groups: Rc<[Replicated<Values>]> = groups.iter().map(|&it| it.clone()).collect();
+    groups: &mut Vec<Replicated<Values>>,
+    load: Load,
+) -> Result<Vec<impl AsyncFn() + use<>>, Box<dyn Error>> {
+    open(groups, load.groups)?;
+    for group in &*groups {
+        while !group.has_leader() {
+            sleep(Duration::from_millis(10));
+        }
+    }
+    let led: Vec<_> = groups.iter().filter(|it| it.is_leader()).collect();
+    // All hosts together have about so many.
+    let writers = (load.writers * led.len()).div_ceil(groups.len());
+    let command = Bytes::from(vec![7; load.bytes]);
+    let groups: Rc<[Replicated<Values>]> = led.into_iter().take(writers).cloned().collect();
     let writer = |number: usize| {
         let (groups, command) = (Rc::clone(&groups), command.clone());
         async move || {
@@ -79,7 +109,7 @@ fn writers_for(
             written.expect("the host runs");
         }
     };
-    (0..writers).map(writer).collect()
+    Ok((0..writers).map(writer).collect())
 }
 
 /// Opens further groups. Many at once share the round trips.

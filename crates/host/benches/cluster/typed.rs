@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::processes::{Hosts, Load, Report};
 use crate::service::KEYS;
-use crate::writers::{self, median};
+use crate::{median, writers};
 
 const KINDS: [&str; 3] = ["state-machine", "service", "service-without-digests"];
 /// The differences are small, so they need many rounds.

@@ -34,9 +34,3 @@ async fn repeat(write: impl AsyncFn(), end: Instant) -> Latencies {
     }
     latencies
 }
-
-/// Returns the middle of the values.
-pub(crate) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or_default()
-}

@@ -135,9 +135,8 @@ impl HostBuilder {
     /// And a running host must never be suspended, or moved to another machine. Otherwise, a read can miss recent writes for a
     /// moment when the leader changes.
     ///
-    /// Lease reads have two costs. First, the next election after a restart of the leader takes longer. Second, idle groups send
-    /// heartbeats at the normal rate. Without lease reads, the Raft clock of an idle group slows down. This saves messages and
-    /// processor time.
+    /// With lease reads, elections after a start, and in groups that sleep, take one more election timeout. A group sleeps only after three
+    /// election timeouts without reads. For one election timeout after its sleep, reads ask the other hosts.
     pub fn lease_reads(mut self) -> Self {
         self.settings.has_leases = true;
         self

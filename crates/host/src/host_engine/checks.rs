@@ -8,12 +8,12 @@
 
 mod stream;
 
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
 use almadia::{Membership, NodeId};
 use bytes::Bytes;
+use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
@@ -22,7 +22,7 @@ use crate::machine::{Agenda, Evidence, IsSame, Rules, Stamp};
 use crate::parts::items::Items;
 
 /// The numbers of ticks between two standings of a busy and of an idle group.
-pub(super) const BUSY_TICKS: u64 = 5;
+const BUSY_TICKS: u64 = 5;
 const IDLE_TICKS: u64 = ELECTION_TICKS;
 /// A standing is valid for this number of ticks.
 const FRESH_TICKS: u64 = 3 * IDLE_TICKS;
@@ -55,7 +55,7 @@ struct Standing {
     asks: bool,
     offers: [Offer; 2],
     /// The comparisons of the sender with each other replica.
-    verdicts: BTreeMap<u64, [Verdict; 2]>,
+    verdicts: LiteMap<u64, [Verdict; 2]>,
 }
 
 struct Peer {
@@ -142,7 +142,7 @@ pub(super) struct Checks {
     pub(super) divergence: Divergence,
     max_offset: u64,
     max_note_bytes: usize,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: LiteMap<NodeId, Peer>,
     streams: [Stream; 2],
     /// The tick at which the clock of this host last agreed with those of a majority, or could not be compared.
     clock_agreed: u64,
@@ -176,7 +176,7 @@ impl Checks {
                 .try_into()
                 .unwrap_or(u64::MAX),
             max_note_bytes: settings.max_message_bytes() as usize,
-            peers: BTreeMap::new(),
+            peers: LiteMap::new(),
             streams: [RESULT_LIMITS, STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
             clock_agreed: 0,
             sent: None,
@@ -264,7 +264,7 @@ impl Checks {
             .iter_mut()
             .for_each(|it| it.trim(&others, now.tick));
         let verdicts = |&id: &NodeId| (id.get(), self.streams.each_ref().map(|it| it.verdict(id)));
-        let verdicts: BTreeMap<_, _> = others.iter().map(verdicts).collect();
+        let verdicts: LiteMap<_, _> = others.iter().map(verdicts).collect();
         let mut has_asked = asks_all;
         for to in others {
             let asks = asks_all || self.is_open(to) && !is_lost(to);
@@ -302,11 +302,17 @@ impl Checks {
         self.streams.iter().any(|it| it.is_open(with))
     }
 
+    /// Returns the number of ticks until the next standings of a group that is not idle yet, or until the next look at an idle one.
+    pub(super) fn until_due(&self, tick: u64) -> u64 {
+        let passed = self.sent.map_or(BUSY_TICKS - 1, |it| tick - it);
+        BUSY_TICKS - passed % BUSY_TICKS
+    }
+
     /// Forgets the other replicas if everything is compared with them. Their next standings contain all that is needed.
     pub(super) fn shrink_to_fit(&mut self) {
         self.outbox.shrink_to_fit();
         if self.streams.iter().all(Stream::is_done) {
-            self.peers = BTreeMap::new();
+            self.peers = LiteMap::new();
             self.streams.iter_mut().for_each(Stream::forget_all);
         }
     }

@@ -89,8 +89,6 @@ pub struct Engine {
     /// The groups that have received an event, and whose output was not collected yet.
     touched: BTreeSet<GroupId>,
     timetable: Timetable,
-    /// The groups that have had a tick, and may sleep after this round.
-    drowsy: Vec<GroupId>,
     first_replica: Arc<dyn AnyReplica>,
     cluster: Cluster,
     changes: Changes,
@@ -144,7 +142,6 @@ impl Engine {
             groups: BTreeMap::new(),
             touched: BTreeSet::new(),
             timetable: Timetable::default(),
-            drowsy: Vec::new(),
             first_replica,
             cluster: Cluster::default(),
             changes: Changes::default(),
@@ -361,9 +358,6 @@ impl Engine {
         self.start_openings();
         self.begin_turns();
         self.work_of_groups();
-        while let Some(id) = self.drowsy.pop() {
-            self.try_sleep(id);
-        }
         self.needs_round |= self.timetable.turns.is_due(self.settings.turns);
         self.start_saves();
         // With several groups, the others would have to wait for the disk.

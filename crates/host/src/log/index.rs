@@ -2,10 +2,11 @@
 //!
 //! Each group has its own index, which also contains its hard state and its other small values. This code does not read files.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use almadia::{HardState, LogId, LogIndex, Term};
 use bytes::Bytes;
+use litemap::LiteMap;
 
 use super::record::{Record, RunHeader};
 
@@ -71,7 +72,7 @@ pub(super) struct GroupIndex {
     /// The last entry that was removed from the log, or zero if none was removed.
     pub(super) begins_after: LogId,
     pub(super) hard_state: HardState,
-    pub(super) values: BTreeMap<u8, Bytes>,
+    pub(super) values: LiteMap<u8, Bytes>,
     /// The runs of entries, in the order of their indexes. There can be gaps between them only while the log is being opened.
     pub(super) runs: VecDeque<Run>,
 }

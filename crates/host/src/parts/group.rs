@@ -67,6 +67,8 @@ pub struct Group<F: Files = Directory> {
     supporters: Option<Vec<NodeId>>,
     /// The tick from which leases are valid. The Raft node has missed ticks, so it would overestimate an earlier lease.
     leases_from: u64,
+    /// A leader does not sleep before this tick.
+    awake_until: u64,
     writes: Writes,
     forwarded: Forwarded,
     reads: Reads,
@@ -148,6 +150,7 @@ impl<F: Files> Group<F> {
             news: News::ToAsk,
             supporters: None,
             leases_from: 0,
+            awake_until: 0,
             peers: Peers::default(),
             requested_until: 0,
             pipeline: Pipeline::default(),
@@ -207,6 +210,8 @@ impl<F: Files> Group<F> {
     /// most ticks.
     pub(crate) fn wake(&mut self) {
         self.end_sleep();
+        // A group that is busy in each tick would otherwise sleep between its requests.
+        self.awake_until = self.awake_until.max(self.now + 2);
         self.pace.wake(self.now);
     }
 

@@ -62,11 +62,6 @@ impl Pace {
     pub(super) const fn until_due(&self, now: u64) -> u64 {
         SLOWNESS - now.wrapping_add(self.offset) % SLOWNESS
     }
-
-    /// Returns the number of ticks since the last request or message, other than heartbeats.
-    pub(super) const fn quiet_ticks(&self, now: u64) -> u64 {
-        now + IDLE_AFTER - self.busy_until
-    }
 }
 
 /// The information of a host about the other hosts: when the last message from each host arrived, and which disks are full.

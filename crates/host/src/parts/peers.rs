@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use almadia::{ConfState, LogIndex, NodeId};
+use litemap::LiteMap;
 
 use super::formation::{Member, ReplicaId};
 
@@ -21,7 +22,7 @@ const CAUGHT_UP_TICKS: usize = 10;
 pub(super) struct Peers {
     /// The tick at which the last message from each member arrived. For a member that has sent nothing yet, the tick at which the
     /// leader began to wait for it.
-    heard: BTreeMap<NodeId, u64>,
+    heard: LiteMap<NodeId, u64>,
     candidates: BTreeMap<ReplicaId, (Member, u64)>,
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,

@@ -7,10 +7,10 @@
 //! to delete a result. Instead, each command contains the number of the oldest write for which its host still waits. When a
 //! replica applies the command, it deletes the results of all earlier writes of that host.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::{Buf, BufMut, Bytes};
+use litemap::{Entry, LiteMap};
 
 /// Limits how far the writes of a host to a group can run ahead of the oldest unfinished one. For example, while write 0 is
 /// unfinished, the host accepts the writes 1 to 65535. Write 65536 has to wait, even if the writes 1 to 65535 are finished.
@@ -54,7 +54,7 @@ pub enum Admission {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Requests {
     /// The writes of each host, by the id of its replica.
-    origins: BTreeMap<u64, Session>,
+    origins: LiteMap<u64, Session>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,11 @@
 //! A replica keeps its recent items, and offers each peer the digest of those that the peer has not compared yet. If the peer has
 //! another digest for this range, it asks for the items themselves. Only items that also differ as decoded values count.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use almadia::NodeId;
 use bytes::Bytes;
+use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use crate::parts::items::{Contents, Items};
@@ -102,7 +103,7 @@ pub(super) struct Stream {
     base: u64,
     /// The oldest items are dropped beyond this size in bytes, except for the last one, and after this number of ticks.
     limits: (usize, u64),
-    peers: BTreeMap<NodeId, Peer>,
+    peers: LiteMap<NodeId, Peer>,
 }
 
 impl Stream {
@@ -114,7 +115,7 @@ impl Stream {
             span: (start, start),
             base: 0,
             limits,
-            peers: BTreeMap::new(),
+            peers: LiteMap::new(),
         }
     }
 
@@ -253,7 +254,7 @@ impl Stream {
     }
 
     pub(super) fn forget_all(&mut self) {
-        self.peers = BTreeMap::new();
+        self.peers = LiteMap::new();
     }
 
     pub(super) fn offered(&mut self, from: NodeId, offer: Offer, acknowledged: u64) {

@@ -81,6 +81,9 @@ impl Engine {
         let Some(hosted) = self.groups.get_mut(&id) else {
             return;
         };
+        if hosted.group.is_needless(&message) {
+            return;
+        }
         hosted.catch_up(self.ticks);
         if self.timetable.may_sleep(id) {
             // Otherwise this replica would ignore a request for its vote.
@@ -120,7 +123,7 @@ impl Engine {
         }
     }
 
-    fn work_of(&mut self, id: GroupId) {
+    pub(super) fn work_of(&mut self, id: GroupId) {
         let mut room = self.room_of(id).max(self.may_probe(id).into());
         let Some(mut hosted) = self.groups.get_mut(&id) else {
             return;

@@ -97,9 +97,7 @@ impl Engine {
         hosted.catch_up(self.ticks);
         let (key, tick) = (hosted.key(), hosted.group.now());
         hosted.is_checking = hosted.checks.is_some();
-        if hosted.place == Place::Asleep {
-            self.timetable.wake(id, hosted);
-        }
+        let was_asleep = hosted.place == Place::Asleep;
         let trial = hosted
             .checks
             .as_mut()
@@ -110,6 +108,9 @@ impl Engine {
             });
         }
         self.conclude(id);
+        if was_asleep {
+            self.plan_next_tick(id);
+        }
     }
 
     pub(super) fn judged(&mut self, key: ReplicaKey, judgement: Judgement) {

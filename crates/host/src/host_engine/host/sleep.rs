@@ -68,18 +68,22 @@ impl Engine {
         }
     }
 
-    /// Lets a leader sleep if it can, and tells its supporters.
-    pub(super) fn try_sleep(&mut self, id: GroupId) {
+    /// Lets a leader sleep if it can, and tells its supporters. Returns whether it has done so.
+    pub(super) fn try_sleep(&mut self, id: GroupId) -> bool {
         let hosted = self.groups.get_mut(&id).filter(|it| !it.is_held());
-        let Some(Hosted { group, .. }) = hosted.map(Box::as_mut) else {
-            return;
+        let Some(lull) = hosted.and_then(|it| it.group.sleep_as_leader(&self.cluster.hosts)) else {
+            return false;
         };
-        if let Some(lull) = group.sleep_as_leader(&self.cluster.hosts) {
-            for &to in group.supporters() {
-                let sign = Sign::Sleep(self.links.epoch(to), lull);
-                self.links.send(to, Frame::Sign(id, sign));
-            }
+        self.work_of(id);
+        for &to in self
+            .groups
+            .get(&id)
+            .map_or(&[][..], |it| it.group.supporters())
+        {
+            let sign = Sign::Sleep(self.links.epoch(to), lull);
+            self.links.send(to, Frame::Sign(id, sign));
         }
+        true
     }
 
     /// Tells the other replicas of a group that this one has ended.

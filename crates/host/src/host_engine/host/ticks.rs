@@ -227,15 +227,11 @@ impl Engine {
         if let Some(leader) = declines.then(|| hosted.other_leader()).flatten() {
             self.links.send(leader, Frame::Unfit(id));
         }
-        let shows = has_work || hosted.group.is_asleep();
+        let shows = has_work || hosted.place == Place::Awake;
         if hosted.is_checking {
             self.tick_checks(id);
         }
-        if has_work && may_sleep {
-            // Its last heartbeats have to leave before the leader sleeps.
-            self.touched.insert(id);
-            self.drowsy.push(id);
-        }
+        let has_work = has_work && !(may_sleep && self.try_sleep(id));
         let is_resting = self.plan_next_tick(id);
         if shows {
             self.publish(id);
@@ -246,7 +242,7 @@ impl Engine {
     }
 
     /// Returns whether the group does not get the next tick.
-    fn plan_next_tick(&mut self, id: GroupId) -> bool {
+    pub(super) fn plan_next_tick(&mut self, id: GroupId) -> bool {
         let Some(hosted) = self.groups.get_mut(&id) else {
             return false;
         };

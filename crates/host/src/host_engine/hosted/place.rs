@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Hosted;
-use crate::host_engine::checks::{BUSY_TICKS, Checks};
+use crate::host_engine::checks::Checks;
 use crate::parts::pace::Liveness;
 
 /// The place of a group in the timetable of the engine.
@@ -38,9 +38,11 @@ pub(in crate::host_engine) enum Rest {
 impl Hosted {
     /// Returns `None` if the group needs the next tick.
     pub(in crate::host_engine) fn rest(&self, hosts: &Liveness) -> Option<Rest> {
+        let checks = self.checks.as_deref().filter(|_| self.is_checking);
         let rest = match self.group.is_asleep() {
-            true if self.is_checking => Rest::Ticks(BUSY_TICKS),
-            true => Rest::Sleep,
+            true => checks.map_or(Rest::Sleep, |it| {
+                Rest::Ticks(it.until_due(self.group.now()))
+            }),
             // The members cannot change during the rest.
             false if self.place != Place::Resting && !self.group.is_member() => return None,
             false => Rest::Ticks(self.group.rest(hosts)?),
@@ -71,6 +73,7 @@ impl Hosted {
 
     /// Frees the memory that a sleeping group does not need.
     pub(in crate::host_engine) fn shrink_to_fit(&mut self) {
+        self.group.shrink_to_fit();
         self.readers = BTreeMap::new();
         self.waiting.shrink_to_fit();
         self.applier.callers.shrink_to_fit();

@@ -117,6 +117,7 @@ impl<F: Files> Group<F> {
     /// number.
     pub fn read(&mut self) -> u64 {
         self.wake();
+        self.note_read();
         self.reads.add()
     }
 

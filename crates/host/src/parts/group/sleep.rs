@@ -4,15 +4,15 @@
 //! *supporters*, to sleep too. A follower never falls asleep by itself. So a replica that has missed something keeps its ticks, and
 //! asks for news. Every request and every message wakes a replica, except for late answers to heartbeats.
 
-use almadia::{Body, LogIndex, Message, NodeId, RoleKind, Term};
+use almadia::{Body, LogIndex, Message, NodeId, RoleKind, Term, Token};
 use bytes::BytesMut;
 
 use super::{Group, MOMENT};
 use crate::log::Files;
 use crate::parts::pace::Liveness;
 
-/// A leader sleeps after this number of ticks without work. It has sent at least one heartbeat in this time.
-const SETTLE_TICKS: u64 = 3;
+/// After a read, a leader with leases stays awake for this number of ticks, so that further reads can use the lease.
+const LEASE_TICKS: u64 = 60;
 /// A leader sleeps without a replica that has not answered for this number of ticks.
 const ABSENT_TICKS: u64 = 2 * MOMENT;
 /// A follower that is awake asks its leader for news after this number of ticks without any.
@@ -55,11 +55,12 @@ impl<F: Files> Group<F> {
         (self.node.commit_index() == last && !self.is_busy()).then_some(Lull { term, last })
     }
 
-    /// Makes this node sleep if it leads, and needs no ticks. Returns what its [supporters](Self::supporters) have to learn.
+    /// Makes this node sleep if it leads, and needs no ticks. Returns what its [supporters](Self::supporters) have to learn after its
+    /// last heartbeats, which contain the commit index.
     pub(crate) fn sleep_as_leader(&mut self, hosts: &Liveness) -> Option<Lull> {
         let is_calm = self.node.role() == RoleKind::Leader
             && !self.is_asleep()
-            && self.pace.quiet_ticks(self.now) >= SETTLE_TICKS
+            && self.now >= self.awake_until
             && !self.has_to_yield();
         let lull = self
             .lull()
@@ -67,9 +68,7 @@ impl<F: Files> Group<F> {
         let (me, members) = (self.node.id(), self.node.membership());
         let mut supporters = Vec::new();
         for &peer in members.incoming().iter().filter(|&&it| it != me) {
-            let progress = self.node.progress(peer)?;
-            let has_all =
-                progress.match_index() == lull.last && progress.commit_index() == lull.last;
+            let has_all = self.node.progress(peer)?.match_index() == lull.last;
             if hosts.is_lost(peer) || self.peers.is_silent(peer, self.now, ABSENT_TICKS) {
                 continue;
             }
@@ -81,6 +80,7 @@ impl<F: Files> Group<F> {
         if !self.has_quorum(&supporters) || self.node.status().transferee.is_some() {
             return None;
         }
+        self.node.ping();
         self.sleep(supporters);
         Some(lull)
     }
@@ -94,6 +94,16 @@ impl<F: Files> Group<F> {
 
     fn sleep(&mut self, supporters: Vec<NodeId>) {
         (self.supporters, self.news) = (Some(supporters), News::Known);
+    }
+
+    pub(super) fn note_read(&mut self) {
+        if self.node.config().lease_reads() {
+            self.awake_until = self.now + LEASE_TICKS;
+        }
+    }
+
+    /// Frees the memory that a sleeping group does not need.
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.chunk = BytesMut::new();
         self.node.shrink_to_fit();
         self.writes.shrink_to_fit();
@@ -106,12 +116,21 @@ impl<F: Files> Group<F> {
         self.node.membership().has_quorum(is_there)
     }
 
+    fn is_late_answer(&self, message: &Message) -> bool {
+        matches!(message.body, Body::HeartbeatResponse(_))
+            && self.supporters().contains(&message.from)
+            && message.term == self.node.current_term()
+    }
+
+    /// Returns whether this is the answer to the last heartbeat of a sleeping leader, and no read waits for it.
+    pub(crate) fn is_needless(&self, message: &Message) -> bool {
+        matches!(&message.body, Body::HeartbeatResponse(it) if it.token == Token::None)
+            && self.is_late_answer(message)
+    }
+
     /// Notes a message before the Raft node gets it.
     pub(super) fn note_news(&mut self, message: &Message) {
-        let is_late_answer = matches!(message.body, Body::HeartbeatResponse(_))
-            && message.term == self.node.current_term()
-            && self.supporters().contains(&message.from);
-        if !is_late_answer {
+        if !self.is_late_answer(message) {
             self.end_sleep();
         }
         self.news = News::Known;

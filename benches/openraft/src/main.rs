@@ -1,0 +1,112 @@
+//! One node of openraft. `cargo bench -p almadia-host --bench cluster -- openraft` builds this program, and starts it three times.
+//!
+//! It has the arguments, the input and the output of a host of that benchmark. openraft itself joins the writes that wait into
+//! batches, and sends them as a stream.
+
+mod log;
+mod machine;
+mod network;
+#[path = "../../../crates/host/benches/cluster/writers.rs"]
+mod writers;
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use openraft::{BasicNode, Config, SnapshotPolicy};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Write(Bytes);
+
+impl fmt::Display for Write {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+openraft::declare_raft_types!(Types: D = Write, R = ());
+
+type Raft = openraft::Raft<Types, machine::Values>;
+
+fn knob(name: &str) -> bool {
+    std::env::var("KNOBS").is_ok_and(|it| it.contains(name))
+}
+
+fn config() -> Config {
+    Config {
+        heartbeat_interval: 100,
+        election_timeout_min: 1000,
+        election_timeout_max: 2000,
+        max_payload_entries: 4096,
+        // About as many entries as fit into the default log of almadia-host.
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(1_500_000),
+        max_in_snapshot_log_to_keep: 100_000,
+        broadcast_submitted_on_append: Some(knob("early")),
+        ..Config::default()
+    }
+}
+
+async fn start(
+    directory: &str,
+    address: &str,
+    cluster: &[String],
+) -> Result<(u64, Raft), Box<dyn Error>> {
+    let nodes: BTreeMap<u64, _> = (0..).zip(cluster.iter().map(BasicNode::new)).collect();
+    let own = nodes.iter().find(|it| it.1.addr == address);
+    let id = *own.ok_or("the address is not in the cluster")?.0;
+    let (log, values) = (log::Log::open(directory)?, machine::Values::new(directory));
+    let config = Arc::new(config().validate()?);
+    let raft = Raft::new(id, config, network::Network, log, values).await?;
+    let listener = tokio::net::TcpListener::bind(address).await?;
+    tokio::spawn(network::serve(listener, raft.clone()));
+    if id == 0 {
+        raft.initialize(nodes).await?;
+    }
+    Ok((id, raft))
+}
+
+/// Measures one round if this node leads.
+async fn measure(id: u64, raft: &Raft, line: &str) -> Result<writers::Latencies, Box<dyn Error>> {
+    let numbers: Result<Vec<usize>, _> = line.split(' ').map(str::parse).collect();
+    let [1, count, bytes] = numbers?[..] else {
+        return Err("an unknown load".into());
+    };
+    let waiting = raft.wait(None);
+    let metrics = waiting
+        .metrics(|it| it.current_leader.is_some(), "a leader")
+        .await?;
+    let count = if metrics.current_leader == Some(id) {
+        count
+    } else {
+        0
+    };
+    let write = Write(vec![7; bytes].into());
+    let writer = |_| {
+        let (raft, write) = (raft.clone(), write.clone());
+        async move || drop(raft.client_write(write.clone()).await.expect("it leads"))
+    };
+    Ok(writers::run((0..count).map(writer).collect()).await)
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let arguments: Vec<String> = std::env::args().collect();
+    let [_, _kind, directory, address, cluster @ ..] = &*arguments else {
+        return Err("run `cargo bench -p almadia-host --bench cluster -- openraft`".into());
+    };
+    let mut runtime = match knob("multi") {
+        true => tokio::runtime::Builder::new_multi_thread(),
+        false => tokio::runtime::Builder::new_current_thread(),
+    };
+    runtime.enable_all().build()?.block_on(async {
+        let (id, raft) = start(directory, address, cluster).await?;
+        while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
+            let latencies = measure(id, &raft, &line?).await?;
+            let latencies: Vec<String> = latencies.iter().map(u64::to_string).collect();
+            println!("{}", latencies.join(" "));
+        }
+        Ok(())
+    })
+}
