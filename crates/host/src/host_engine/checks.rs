@@ -584,14 +584,14 @@ mod tests {
             with_state(1, 2, 2),
         );
         let at = now.instant;
-        first.tick(&members, now, own);
+        first.tick(&members, now, own, &|_| false);
         deliver(&mut first, &mut asking, at);
         deliver(&mut asking, &mut first, at);
         deliver(&mut first, &mut asking, at);
         deliver(&mut asking, &mut second, at);
         assert!(deliver(&mut second, &mut asking, at).is_none());
 
-        second.tick(&members, now, own);
+        second.tick(&members, now, own, &|_| false);
         let mut trial = deliver(&mut second, &mut asking, at);
         while trial.is_none() {
             deliver(&mut asking, &mut second, at);

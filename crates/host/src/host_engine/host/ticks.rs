@@ -177,8 +177,14 @@ impl Engine {
         for id in due {
             self.tick_group(id, ticks, knows_members);
         }
+        let is_served = |(id, hosted)| self.touched.contains(id) || Hosted::may_stay_asleep(hosted);
         debug_assert!(
-            self.groups.len() > 16 || self.groups.values().all(|it| it.may_stay_asleep()),
+            self.groups.len() > 16
+                || self
+                    .groups
+                    .iter()
+                    .map(|(id, it)| (id, &**it))
+                    .all(is_served),
             "a sleeping group has work"
         );
     }
