@@ -40,8 +40,9 @@ fn every_method_that_changes_a_node_is_recorded_and_was_called_here() {
     );
     // Another way to do what `tick` does, for tests.
     assert!(methods.remove("tick_in_full"));
-    // Returns memory, and changes nothing else.
+    // These return or free memory, and change nothing else.
     assert!(methods.remove("recycle"));
+    assert!(methods.remove("shrink_to_fit"));
     assert_eq!(changing_methods(&read("src/recorder.rs")), methods);
     // What is written to the storage is no input; what it answers is recorded.
     assert!(methods.remove("storage_mut"));
