@@ -238,6 +238,7 @@ pub fn check_services(seed: u64) -> Totals {
                 course,
             );
         }
+        _ if number % 20 == 19 => ((None, declared), Course::OfServices(12)),
         _ => (
             ((number % 10 == 6).then_some(first), declared),
             Course::OfServices(number % 10),

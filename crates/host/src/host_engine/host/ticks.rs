@@ -165,7 +165,6 @@ impl Engine {
             self.timetable.conditions = conditions;
             self.wake_groups();
         }
-        self.watch_hosts();
         self.timetable.turns.tick(self.ticks);
         let resting = self.timetable.resting.remove(&self.ticks);
         let is_resting = |id: &GroupId| {
@@ -177,16 +176,22 @@ impl Engine {
         for id in due {
             self.tick_group(id, ticks, knows_members);
         }
-        let is_served = |(id, hosted)| self.touched.contains(id) || Hosted::may_stay_asleep(hosted);
+        // This advances the clocks of all groups, so they must have had their tick.
+        self.watch_hosts();
         debug_assert!(
-            self.groups.len() > 16
-                || self
-                    .groups
-                    .iter()
-                    .map(|(id, it)| (id, &**it))
-                    .all(is_served),
-            "a sleeping group has work"
+            self.groups.len() > 16 || self.groups.iter().all(|(id, it)| self.is_planned(id, it)),
+            "a group lacks the ticks that it needs"
         );
+    }
+
+    fn is_planned(&self, id: &GroupId, hosted: &Hosted) -> bool {
+        let mut resting = self.timetable.resting.values().flatten();
+        match hosted.place {
+            Place::Awake => self.timetable.awake.contains(id),
+            Place::Resting => resting.any(|it| it == id),
+            Place::Asleep => self.touched.contains(id) || hosted.may_stay_asleep(),
+            Place::InLine(_) => true,
+        }
     }
 
     /// Doubts each member that has fallen silent, or has come back.

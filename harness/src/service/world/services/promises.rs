@@ -27,8 +27,30 @@ impl<const DISK: bool> World<'_, DISK> {
             8 => self.keys_stay_within_their_memory(),
             9 => self.stuck_timer_is_reported(),
             10 => self.idle_state_machine_reports_divergence(),
+            12 => self.idle_services_outlive_a_host(),
             _ => self.unknown_command_pauses_state_machine(),
         }
+    }
+
+    /// Writes need the standings of a majority, which has to go on sending them while its Raft nodes sleep.
+    fn idle_services_outlive_a_host(&mut self) {
+        (0..4).for_each(|_| self.create_group());
+        for lost in 0..3 {
+            self.calm();
+            let pause = self.dice.below(SECOND);
+            self.pass(pause);
+            self.end_process(lost, false);
+            self.machines[lost].starts_at = Some(self.now + 60 * SECOND);
+            self.pass(6 * SECOND);
+            for group in self.group_ids() {
+                let leads = |&at: &usize| self.handle(at, group).is_some_and(|it| it.is_leader());
+                self.write((0..3).find(leads).unwrap_or((lost + 1) % 3), group, 0);
+            }
+            self.wait_until("an idle service takes no write", 15 * SECOND, |world| {
+                !world.is_calling("write")
+            });
+        }
+        self.heal();
     }
 
     fn state_of(&self, at: usize) -> Option<State> {
