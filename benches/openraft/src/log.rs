@@ -84,11 +84,11 @@ impl raft_log::Types for Records {
 pub(crate) struct Log(Arc<RwLock<RaftLog<Records>>>);
 
 impl Log {
-    pub(crate) fn open(directory: &str) -> io::Result<Self> {
+    pub(crate) fn open(directory: &str, waits: bool) -> io::Result<Self> {
         let directory = format!("{directory}/log");
         std::fs::create_dir_all(&directory)?;
         let mut config = raft_log::Config::new(directory);
-        if !crate::knob("wait") {
+        if !waits {
             config.wal.flush_batch_wait = Some(Duration::ZERO);
         }
         Ok(Self(Arc::new(RwLock::new(RaftLog::open(Arc::new(

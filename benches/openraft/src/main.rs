@@ -1,7 +1,8 @@
 //! One node of openraft. `cargo bench -p almadia-host --bench cluster -- openraft` builds this program, and starts it three times.
 //!
 //! It has the arguments, the input and the output of a host of that benchmark. openraft itself joins the writes that wait into
-//! batches, and sends them as a stream.
+//! batches, and sends them as a stream. The first argument can contain `threads` for a runtime with several threads, and `wait` to
+//! let the log collect appends for a millisecond.
 
 mod log;
 mod machine;
@@ -12,6 +13,7 @@ mod writers;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -31,10 +33,6 @@ openraft::declare_raft_types!(Types: D = Write, R = ());
 
 type Raft = openraft::Raft<Types, machine::Values>;
 
-fn knob(name: &str) -> bool {
-    std::env::var("KNOBS").is_ok_and(|it| it.contains(name))
-}
-
 fn config() -> Config {
     Config {
         heartbeat_interval: 100,
@@ -44,7 +42,6 @@ fn config() -> Config {
         // About as many entries as fit into the default log of almadia-host.
         snapshot_policy: SnapshotPolicy::LogsSinceLast(1_500_000),
         max_in_snapshot_log_to_keep: 100_000,
-        broadcast_submitted_on_append: Some(knob("early")),
         ..Config::default()
     }
 }
@@ -53,11 +50,15 @@ async fn start(
     directory: &str,
     address: &str,
     cluster: &[String],
+    waits: bool,
 ) -> Result<(u64, Raft), Box<dyn Error>> {
     let nodes: BTreeMap<u64, _> = (0..).zip(cluster.iter().map(BasicNode::new)).collect();
     let own = nodes.iter().find(|it| it.1.addr == address);
     let id = *own.ok_or("the address is not in the cluster")?.0;
-    let (log, values) = (log::Log::open(directory)?, machine::Values::new(directory));
+    let (log, values) = (
+        log::Log::open(directory, waits)?,
+        machine::Values::new(directory),
+    );
     let config = Arc::new(config().validate()?);
     let raft = Raft::new(id, config, network::Network, log, values).await?;
     let listener = tokio::net::TcpListener::bind(address).await?;
@@ -84,6 +85,13 @@ async fn measure(id: u64, raft: &Raft, line: &str) -> Result<writers::Latencies,
         0
     };
     let write = Write(vec![7; bytes].into());
+    // A new leader refuses writes until a majority has answered it.
+    for _ in 0..if count > 0 { 100 } else { 0 } {
+        match raft.client_write(write.clone()).await {
+            Ok(_) => break,
+            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+        }
+    }
     let writer = |_| {
         let (raft, write) = (raft.clone(), write.clone());
         async move || drop(raft.client_write(write.clone()).await.expect("it leads"))
@@ -93,15 +101,15 @@ async fn measure(id: u64, raft: &Raft, line: &str) -> Result<writers::Latencies,
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().collect();
-    let [_, _kind, directory, address, cluster @ ..] = &*arguments else {
+    let [_, tuning, directory, address, cluster @ ..] = &*arguments else {
         return Err("run `cargo bench -p almadia-host --bench cluster -- openraft`".into());
     };
-    let mut runtime = match knob("multi") {
+    let mut runtime = match tuning.contains("threads") {
         true => tokio::runtime::Builder::new_multi_thread(),
         false => tokio::runtime::Builder::new_current_thread(),
     };
     runtime.enable_all().build()?.block_on(async {
-        let (id, raft) = start(directory, address, cluster).await?;
+        let (id, raft) = start(directory, address, cluster, tuning.contains("wait")).await?;
         while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
             let latencies = measure(id, &raft, &line?).await?;
             let latencies: Vec<String> = latencies.iter().map(u64::to_string).collect();

@@ -92,9 +92,6 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// Compares the hosts with their peers, with different numbers of writers.
 fn compare(directory: &Path, has_openraft: bool) -> Result<(), Box<dyn Error>> {
-    let mut openraft = has_openraft
-        .then(|| openraft::start(directory))
-        .transpose()?;
     let mut hosts = Hosts::start(directory)?;
     let mut etcd = Etcd::start(directory)?;
     for writers in [1, 64, 1024] {
@@ -103,6 +100,8 @@ fn compare(directory: &Path, has_openraft: bool) -> Result<(), Box<dyn Error>> {
             writers,
             bytes: 128,
         };
+        let openraft = has_openraft.then(|| openraft::start(directory, load));
+        let mut openraft = openraft.transpose()?;
         let (mut reports, mut syncs) = (Vec::new(), Vec::new());
         let mut peers = [("etcd", Vec::new()), ("openraft", Vec::new())];
         for _ in 0..ROUNDS {
