@@ -29,6 +29,8 @@ const SPARE: &str = "spare";
 const CHECKSUM_BYTES: usize = 4;
 /// A snapshot is read and written in pieces of this size, in bytes.
 const PIECE_BYTES: usize = 256 * 1024;
+/// A snapshot is made durable in steps of this size, in bytes. A single large fsync would delay those of the log.
+const SYNC_BYTES: u64 = 4 << 20;
 
 /// The snapshots in a directory. All clones use the same directory.
 #[derive(Clone, Debug)]
@@ -222,15 +224,19 @@ pub(crate) struct Partial<F: Files> {
 }
 
 impl<F: Files> Partial<F> {
-    /// Appends bytes to the file. If the disk is full, removes the spare file to make room.
+    /// Appends bytes to the file. If the disk is full, removes the spare file to make room. After an error, drop the file.
     pub(crate) fn append(&mut self, piece: &[u8]) -> io::Result<()> {
         let write = || self.file.write_at(piece, self.size_bytes);
         match write() {
             Err(error) if is_disk_full(&error) && self.files.remove(SPARE).is_ok() => write(),
             written => written,
         }?;
+        let steps = self.size_bytes / SYNC_BYTES;
         self.size_bytes += piece.len() as u64;
-        Ok(())
+        match self.size_bytes / SYNC_BYTES > steps {
+            true => self.file.sync(),
+            false => Ok(()),
+        }
     }
 
     /// Makes the file durable under its final name. It must contain the snapshot and its checksum.

@@ -15,6 +15,9 @@ pub(crate) const FIRST_GROUP: GroupId = GroupId(1);
 /// The number of ticks in one election timeout.
 pub(super) const ELECTION_TICKS: u64 = 20;
 
+/// The log grows in steps of this size. All writers wait while the zeros of a step are written.
+const ALLOCATION_BYTES: u64 = 256 << 10;
+
 /// What a host does about replicas whose results differ. See [`HostBuilder::on_divergence`](crate::HostBuilder::on_divergence).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -136,7 +139,7 @@ impl Settings {
         Options {
             segment_bytes,
             max_bytes: self.max_log_bytes,
-            allocation_bytes: default.allocation_bytes.min(segment_bytes / 4),
+            allocation_bytes: ALLOCATION_BYTES.min(segment_bytes / 4),
             salt,
         }
     }
