@@ -1,6 +1,6 @@
 //! The faults that `cargo xtask host-bugs` puts into the services of `almadia-host`. Runs with `--services` look for them.
 
-use super::plant::Change::{Always, Never, Skip, Use};
+use super::plant::Change::{Always, First, Never, Skip, Use};
 use super::plant::Fault;
 
 #[rustfmt::skip]

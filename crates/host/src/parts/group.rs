@@ -63,6 +63,8 @@ pub struct Group<F: Files = Directory> {
     /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
     is_removed: bool,
     news: News,
+    /// The number of ticks that this follower has had since it has heard a leader, or has searched for one.
+    unheard_ticks: u32,
     /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
     supporters: Option<Vec<NodeId>>,
     /// The tick from which leases are valid. The Raft node has missed ticks, so it would overestimate an earlier lease.
@@ -148,6 +150,7 @@ impl<F: Files> Group<F> {
             pace: Pace::new(id.0),
             rests: false,
             news: News::ToAsk,
+            unheard_ticks: 0,
             supporters: None,
             leases_from: 0,
             awake_until: 0,

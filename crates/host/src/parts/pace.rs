@@ -112,6 +112,11 @@ impl Liveness {
         self.full.union(&self.unfit).copied()
     }
 
+    /// Returns the hosts that are not [lost](Self::is_lost).
+    pub(crate) fn running(&self) -> impl Iterator<Item = NodeId> {
+        self.heard.keys().copied().filter(|&it| !self.is_lost(it))
+    }
+
     /// Returns whether a host has been silent for so long that its groups need other leaders.
     pub(crate) fn is_lost(&self, host: NodeId) -> bool {
         self.now - self.heard.get(&host).unwrap_or(&0) >= LOSS

@@ -133,7 +133,7 @@ impl Engine {
             hosted.group.replace_lost_leader(&self.cluster.hosts);
         }
         if id != FIRST_GROUP {
-            for to in hosted.group.take_askees() {
+            for to in hosted.group.take_askees(&self.cluster.hosts) {
                 self.links.send(to, Frame::Sign(id, Sign::Awake));
             }
         }

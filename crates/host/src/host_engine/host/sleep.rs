@@ -38,7 +38,7 @@ impl Engine {
                     self.links.send(from, not_leading);
                 }
                 // A leader never sends this sign.
-                group.answer_awake()
+                group.answer_awake(from)
                     || group.replace_leader(from, hosts)
                     || may_sleep && group.replace_lost_leader(hosts)
             }

@@ -17,12 +17,16 @@ const LEASE_TICKS: u64 = 60;
 const ABSENT_TICKS: u64 = 2 * MOMENT;
 /// A follower that is awake asks its leader for news after this number of ticks without any.
 const ASK_TICKS: u32 = 6;
+/// After this number of such ticks, it asks all hosts. It may know no leader or a former one, and may be unable to campaign.
+const SEARCH_TICKS: u32 = 20;
 
 /// Whether a replica knows what the other replicas do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum News {
     Known,
     ToAsk,
+    /// Any host can be the leader.
+    ToSearch,
     Asked,
 }
 
@@ -133,30 +137,39 @@ impl<F: Files> Group<F> {
         if !self.is_late_answer(message) {
             self.end_sleep();
         }
+        if matches!(message.body, Body::Heartbeat(_) | Body::AppendEntries(_))
+            && message.term >= self.node.current_term()
+        {
+            self.unheard_ticks = 0;
+        }
         self.news = News::Known;
     }
 
-    /// Makes a follower ask a leader that has been silent for some time. That leader may sleep.
+    /// Makes a follower ask for news if it has heard no leader for some time. That leader may sleep.
     pub(super) fn note_silence(&mut self) {
-        let elapsed = self.node.timers().election_elapsed_ticks;
-        let follows = self.node.role() == RoleKind::Follower && self.node.leader().is_some();
-        if follows && elapsed > 0 && elapsed % ASK_TICKS == 0 {
+        if self.node.role() != RoleKind::Follower || self.is_removed {
+            self.unheard_ticks = 0;
+            return;
+        }
+        self.unheard_ticks += 1;
+        if self.unheard_ticks == SEARCH_TICKS {
+            (self.news, self.unheard_ticks) = (News::ToSearch, 0);
+        } else if self.unheard_ticks % ASK_TICKS == 0 && self.node.leader().is_some() {
             self.news = News::ToAsk;
         }
     }
 
     /// Returns the replicas that have to learn now that this one is awake. A leader sends heartbeats instead.
-    pub(crate) fn take_askees(&mut self) -> Vec<NodeId> {
-        if self.news != News::ToAsk {
-            return Vec::new();
-        }
+    pub(crate) fn take_askees(&mut self, hosts: &Liveness) -> Vec<NodeId> {
+        let mut askees = match (self.news, self.node.leader()) {
+            (News::Known | News::Asked, _) => return Vec::new(),
+            (News::ToAsk, Some(leader)) => vec![leader],
+            (News::ToAsk, None) => self.node.membership().voters(),
+            (News::ToSearch, _) => hosts.running().collect(),
+        };
         let is_alone = self.node.membership().incoming() == [self.node.id()];
         self.news = if is_alone { News::Known } else { News::Asked };
         self.node.ping();
-        let mut askees = match self.node.leader() {
-            Some(leader) => vec![leader],
-            None => self.node.membership().voters(),
-        };
         askees.retain(|&it| it != self.node.id());
         askees
     }
@@ -167,8 +180,9 @@ impl<F: Files> Group<F> {
     }
 
     /// Notes that another replica is awake, and waits for a leader. Returns whether this replica has to act.
-    pub(crate) fn answer_awake(&mut self) -> bool {
+    pub(crate) fn answer_awake(&mut self, from: NodeId) -> bool {
         match self.node.role() {
+            _ if !self.node.membership().contains(from) => return false,
             RoleKind::Leader => self.node.ping(),
             // The other replica may have missed the request for its vote.
             RoleKind::PreCandidate => self.campaign(),
