@@ -240,3 +240,49 @@ impl<F: Files> Group<F> {
         lost.is_some_and(|it| self.replace_leader(it, hosts))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use almadia::{ConfState, Config};
+
+    use super::*;
+    use crate::log::{Directory, GroupId, Log, Options};
+    use crate::parts::requests::Origin;
+    use crate::parts::storage::GroupStorage;
+
+    /// Its membership is outdated: it has become a voter, and the leader is a replica that it does not know.
+    #[test]
+    fn a_replica_that_cannot_campaign_keeps_asking_all_hosts() {
+        let [me, former, leader] = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let log = Log::open(
+            Directory::open(directory.path()).unwrap(),
+            Options::default(),
+        )
+        .unwrap();
+        let members = ConfState {
+            voters: vec![former],
+            learners: vec![me],
+            ..ConfState::default()
+        };
+        let storage = GroupStorage::new(log.group(GroupId(2)), members);
+        let (config, origin) = (
+            Config::builder(me).build().unwrap(),
+            Origin {
+                replica: 1,
+                start: 1,
+            },
+        );
+        let mut group = Group::open(config, storage, origin, Arc::default(), 100).unwrap();
+        let mut hosts = Liveness::default();
+        hosts.heard(leader);
+        let mut asked = group.take_askees(&hosts);
+        for _ in 0..2 * SEARCH_TICKS {
+            group.tick(1, &hosts).unwrap();
+            asked.extend(group.take_askees(&hosts));
+        }
+        assert_eq!(asked, [former, leader, leader]);
+    }
+}
