@@ -45,6 +45,14 @@ fn the_other_fixed_courses_pass() {
     }
 }
 
+/// In these runs, a replica could not find its sleeping leader, or slept although it could not read its committed entries.
+#[test]
+fn sleep_ends_while_a_replica_lacks_something() {
+    for seed in [15_764, 21_306, 30_621] {
+        let _totals = check_engine(seed);
+    }
+}
+
 /// Its callers wait for the disk, and those of another leader do not.
 #[test]
 fn a_leader_whose_disk_hangs_lets_another_host_lead() {

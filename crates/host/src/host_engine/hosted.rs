@@ -422,6 +422,10 @@ impl Hosted {
         if !self.transfers.is_empty() {
             self.continue_transfers();
         }
+        if self.group.is_asleep() && self.group.node().commit_index() > self.handed {
+            // The Raft node needs ticks to read the committed entries again.
+            self.group.wake();
+        }
         if self.applied >= self.handed {
             self.progressed = now;
         }

@@ -64,7 +64,8 @@ impl Hosted {
         let is_alert = |it: &Checks| it.is_alert(self.is_leader(), self.group.now());
         let is_alert = self.is_checking && self.checks.as_deref().is_some_and(is_alert);
         let is_settled = !self.group.is_removed() && !self.group.declines_leadership();
-        let has_applied = self.applied >= self.handed && !self.is_machine_stuck();
+        let committed = self.group.node().commit_index();
+        let has_applied = self.applied >= self.handed.max(committed) && !self.is_machine_stuck();
         is_settled
             && has_applied
             && !(has_callers || has_failed || is_alert)
