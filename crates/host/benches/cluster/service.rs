@@ -98,7 +98,7 @@ fn writers_for(
         }
     }
     let led: Vec<_> = groups.iter().filter(|it| it.is_leader()).collect();
-    // All hosts together have about so many.
+    // Each host gets a share of the writers that matches its share of the groups.
     let writers = (load.writers * led.len()).div_ceil(groups.len());
     let command = Bytes::from(vec![7; load.bytes]);
     let groups: Rc<[Replicated<Values>]> = led.into_iter().take(writers).cloned().collect();
