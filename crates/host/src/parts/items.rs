@@ -2,68 +2,84 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 /// The memory that is counted for a block in addition to its bytes.
 const BLOCK_BYTES: usize = 80;
+/// The contents of small batches share a buffer of at most this size. So most batches need no allocation for them.
+const SHARED_BYTES: usize = 1024;
 
 /// Items in the order of their indexes. Their hashes are computed outside of the engine's thread.
 #[derive(Debug)]
 pub(crate) struct Items {
-    /// The index and the hash of each item.
-    pub(crate) hashes: Vec<(u64, u64)>,
-    /// The items themselves, if a replica can decode them. Otherwise different hashes already prove a difference.
-    pub(crate) contents: Option<Block>,
+    pub(crate) list: Vec<Summary>,
+    /// The items themselves, one after the other, if a replica can decode them. Otherwise different hashes already prove a difference.
+    contents: Option<BytesMut>,
 }
 
-/// The contents of several items in one buffer, because most of them have only a few bytes. A complete block has no unused capacity, which
-/// would not count for the limit.
-#[derive(Debug, Default)]
-pub(crate) struct Block {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
+#[derive(Debug)]
+pub(crate) struct Summary {
+    pub(crate) index: u64,
+    pub(crate) hash: u64,
+    size_bytes: usize,
+}
+
+impl Summary {
+    fn of(index: u64, content: &[u8]) -> Self {
+        Self {
+            index,
+            hash: hash(index, content),
+            size_bytes: content.len(),
+        }
+    }
+}
+
+/// Frees the unused capacity, which would not count for the limit of the queue.
+fn exact(bytes: Vec<u8>) -> BytesMut {
+    Bytes::from(bytes.into_boxed_slice()).into()
 }
 
 impl Items {
     pub(crate) fn new(are_decoded: bool) -> Self {
         Self {
-            hashes: Vec::new(),
-            contents: are_decoded.then(Block::default),
+            list: Vec::new(),
+            contents: are_decoded.then(BytesMut::new),
         }
     }
 
     /// Creates a single item without a copy of its bytes.
-    pub(crate) fn single(index: u64, mut bytes: Vec<u8>, is_decoded: bool) -> Self {
-        bytes.shrink_to_fit();
-        let ends = vec![bytes.len()];
+    pub(crate) fn single(index: u64, bytes: Vec<u8>, is_decoded: bool) -> Self {
         Self {
-            hashes: vec![(index, hash(index, &bytes))],
-            contents: is_decoded.then_some(Block { bytes, ends }),
+            list: vec![Summary::of(index, &bytes)],
+            contents: is_decoded.then(|| exact(bytes)),
         }
     }
 
     pub(crate) fn reserve(&mut self, count: usize) {
-        self.hashes.reserve(count);
-        if let Some(block) = &mut self.contents {
-            block.ends.reserve(count);
-            block.bytes.reserve(4 * count);
+        self.list.reserve(count);
+        let is_full = |it: &&mut BytesMut| it.is_empty() && it.capacity() < count;
+        if let Some(contents) = self.contents.as_mut().filter(is_full) {
+            *contents = BytesMut::with_capacity(SHARED_BYTES.min(32 * count));
         }
     }
 
     pub(crate) fn push(&mut self, index: u64, content: &[u8]) {
-        self.hashes.push((index, hash(index, content)));
-        if let Some(block) = &mut self.contents {
-            block.bytes.extend_from_slice(content);
-            block.ends.push(block.bytes.len());
+        self.list.push(Summary::of(index, content));
+        if let Some(contents) = &mut self.contents {
+            contents.extend_from_slice(content);
         }
     }
 
     /// Removes and returns all items.
     pub(crate) fn take(&mut self) -> Self {
-        if let Some(block) = &mut self.contents {
-            block.bytes.shrink_to_fit();
+        let take = |it: &mut BytesMut| match it.capacity() > SHARED_BYTES {
+            true => exact(std::mem::take(it).into()),
+            false => it.split(),
+        };
+        Self {
+            list: std::mem::take(&mut self.list),
+            contents: self.contents.as_mut().map(take),
         }
-        std::mem::replace(self, Self::new(self.contents.is_some()))
     }
 }
 
@@ -88,10 +104,17 @@ impl Contents {
         bytes as usize + self.ends.len() * size_of::<u64>() + self.blocks.len() * BLOCK_BYTES
     }
 
-    pub(crate) fn push(&mut self, Block { bytes, ends }: Block) {
-        let offset = self.offset(self.ends.len());
-        self.ends.extend(ends.iter().map(|&it| offset + it as u64));
-        self.blocks.push_back((offset, bytes.into()));
+    /// Adds the contents of these items as one block, if they have any.
+    pub(crate) fn push(&mut self, items: Items) {
+        let Some(block) = items.contents else {
+            return;
+        };
+        let mut end = self.offset(self.ends.len());
+        self.blocks.push_back((end, block.freeze()));
+        self.ends.extend(items.list.iter().map(|it| {
+            end += it.size_bytes as u64;
+            end
+        }));
     }
 
     pub(crate) fn get(&self, at: usize) -> Option<Bytes> {
@@ -134,13 +157,22 @@ mod tests {
 
     #[test]
     fn contents_come_back_from_their_blocks() {
-        let blocks: [&[&str]; 5] = [&["", "a", "bc", ""], &[""], &["def"], &["", "g"], &["", ""]];
+        let large = "h".repeat(SHARED_BYTES);
+        let blocks: [&[&str]; 6] = [
+            &["", "a", "bc", ""],
+            &[""],
+            &["def"],
+            &["i", &large],
+            &["", "g"],
+            &["", ""],
+        ];
         for step in 1..4 {
-            let mut contents = Contents::default();
+            let (mut contents, mut items) = (Contents::default(), Items::new(true));
             for block in blocks {
-                let mut items = Items::new(true);
+                items.reserve(block.len());
                 block.iter().for_each(|it| items.push(1, it.as_bytes()));
-                contents.push(items.contents.unwrap());
+                contents.push(items.take());
+                assert!(items.contents.as_ref().unwrap().capacity() <= SHARED_BYTES);
             }
             let all = blocks.concat();
             for dropped in (0..all.len()).step_by(step) {

@@ -125,18 +125,18 @@ impl Stream {
             return;
         }
         self.span.1 = last;
-        if items.hashes.is_empty() {
+        if items.list.is_empty() {
             return;
         }
         let mut sum = self.sum_of(self.items.len());
-        self.items
-            .extend(items.hashes.into_iter().map(|(index, hash)| {
-                sum = sum.wrapping_add(hash);
-                Item { index, sum }
-            }));
-        if let Some(block) = items.contents {
-            self.contents.push(block);
-        }
+        self.items.extend(items.list.iter().map(|it| {
+            sum = sum.wrapping_add(it.hash);
+            Item {
+                index: it.index,
+                sum,
+            }
+        }));
+        self.contents.push(items);
         match self.arrivals.back_mut().filter(|it| it.0 == tick) {
             Some(arrival) => arrival.1 = last,
             None => self.arrivals.push_back((tick, last)),

@@ -139,7 +139,7 @@ impl Engine {
             ..
         }) = self.touch_run(key)
         {
-            *is_checking |= items.as_ref().is_some_and(|it| !it.hashes.is_empty());
+            *is_checking |= items.as_ref().is_some_and(|it| !it.list.is_empty());
             checks.add(kind, items, last, group.now());
         }
     }
