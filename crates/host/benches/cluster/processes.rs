@@ -49,6 +49,18 @@ impl Report {
         Self { latencies, threads }
     }
 
+    /// Returns the round that consists of these parts.
+    pub(crate) fn sum_of(parts: Vec<Self>) -> Self {
+        let (mut latencies, mut threads) = (Latencies::new(), BTreeMap::new());
+        for part in parts {
+            latencies.extend(part.latencies);
+            for (name, time) in part.threads {
+                *threads.entry(name).or_default() += time;
+            }
+        }
+        Self::new(latencies, threads)
+    }
+
     /// Returns the round with the median speed.
     pub(crate) fn median_of(mut reports: Vec<Self>) -> Self {
         reports.sort_by_key(|it| it.latencies.len());

@@ -21,6 +21,10 @@ use crate::{median, writers};
 const KINDS: [&str; 3] = ["state-machine", "service", "service-without-digests"];
 /// The differences are small, so they need many rounds.
 const ROUNDS: usize = 15;
+/// The speed of a disk changes within seconds. So in each round, the clusters take this number of short turns.
+const TURNS: usize = 6;
+/// A cluster can be slightly faster than an equal one for as long as it runs. So new ones begin after this number of rounds.
+const ROUNDS_OF_CLUSTER: usize = 3;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Values(BTreeMap<u64, Bytes>);
@@ -87,7 +91,7 @@ pub(crate) fn serve(
     })
 }
 
-/// Writes for one round after each line of the input, if this host leads.
+/// Writes for one turn after each line of the input, if this host leads.
 fn answer<M: Machine>(
     host: &Replicated<M>,
     write: impl AsyncFn(&Replicated<M>, Bytes) -> bool + Copy + 'static,
@@ -103,7 +107,8 @@ fn answer<M: Machine>(
             async move || assert!(write(&host, value.clone()).await, "the host runs")
         };
         let count = if host.is_leader() { load.writers } else { 0 };
-        let latencies = runtime.block_on(writers::run((0..count).map(writer).collect()));
+        let (time, all) = (writers::ROUND / TURNS as u32, (0..count).map(writer));
+        let latencies = runtime.block_on(writers::run_for(time, all.collect()));
         println!(
             "{}",
             latencies
@@ -116,7 +121,8 @@ fn answer<M: Machine>(
     Ok(())
 }
 
-pub(crate) fn compare(directory: &Path) -> Result<(), Box<dyn Error>> {
+/// Starts a new cluster of each kind, and adds its rounds to the reports.
+fn measure(directory: &Path, reports: &mut [Vec<Report>]) -> Result<(), Box<dyn Error>> {
     let load = Load {
         groups: 1,
         writers: 64,
@@ -126,11 +132,28 @@ pub(crate) fn compare(directory: &Path) -> Result<(), Box<dyn Error>> {
         .iter()
         .map(|kind| Hosts::start_as("typed", &directory.join(kind)));
     let mut clusters = clusters.collect::<Result<Vec<_>, _>>()?;
-    let mut reports = KINDS.map(|_| Vec::new());
-    for round in 0..ROUNDS {
-        for at in (0..KINDS.len()).map(|it| (it + round) % KINDS.len()) {
-            reports[at].push(clusters[at].measure(load)?);
+    for cluster in &mut clusters {
+        // The first turn includes the election.
+        cluster.measure(load)?;
+    }
+    for _ in 0..ROUNDS_OF_CLUSTER {
+        let mut turns = KINDS.map(|_| Vec::new());
+        for turn in 0..TURNS {
+            for at in (0..KINDS.len()).map(|it| (it + turn) % KINDS.len()) {
+                turns[at].push(clusters[at].measure(load)?);
+            }
         }
+        for (reports, turns) in reports.iter_mut().zip(turns) {
+            reports.push(Report::sum_of(turns));
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn compare(directory: &Path) -> Result<(), Box<dyn Error>> {
+    let mut reports = KINDS.map(|_| Vec::new());
+    for number in 0..ROUNDS / ROUNDS_OF_CLUSTER {
+        measure(&directory.join(number.to_string()), &mut reports)?;
     }
     println!("64 writers, 128 bytes");
     for (kind, reports) in KINDS.iter().zip(&reports) {

@@ -7,9 +7,13 @@ pub(crate) const ROUND: Duration = Duration::from_secs(2);
 /// How long writes have taken, in microseconds.
 pub(crate) type Latencies = Vec<u64>;
 
-/// Runs each of the writers again and again, all on this thread.
+/// Runs each of the writers again and again for one round, all on this thread.
 pub(crate) async fn run<W: AsyncFn() + 'static>(writers: Vec<W>) -> Latencies {
-    let end = Instant::now() + ROUND;
+    run_for(ROUND, writers).await
+}
+
+pub(crate) async fn run_for<W: AsyncFn() + 'static>(time: Duration, writers: Vec<W>) -> Latencies {
+    let end = Instant::now() + time;
     let local = tokio::task::LocalSet::new();
     let measured = local.run_until(async {
         let tasks: Vec<_> = writers
