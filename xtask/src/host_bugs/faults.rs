@@ -119,7 +119,7 @@ pub(super) const IN_ENGINE: &[Fault] = &[
     ("status-late", "the status shows a new leader only at the next tick", "host_engine/host/routing.rs", "if «!hosted.shows_leader()» {", Never),
     ("sleep-never", "an idle group keeps sending heartbeats", "host_engine/host/ticks.rs", "!(«may_sleep» && self.try_sleep(id))", Never),
     ("sleep-crash", "a sleeping group misses a host that falls silent", "host_engine/host/ticks.rs", "«self.doubt(host);»", Skip),
-    ("sleep-restart", "a sleeping group misses a quick restart", "host_engine/links.rs", "«u64::from(self.start.count)» << 32", Use("0_u64")),
+    ("sleep-restart", "a sleeping group misses a quick restart", "host_engine/host/sleep.rs", "if «self.cluster.epochs.insert(host, epoch) != Some(epoch)» {", Use("self.cluster.epochs.insert(host, epoch).is_none_or(|it| it != epoch && it >> 32 == epoch >> 32)")),
     ("sleep-lost-frames", "a sleeping group misses news that was lost", "host_engine/links.rs", "or_default().has_lost = «true»;", Never),
     ("sleep-closed", "a sleeping group misses a closed replica", "host_engine/host/life_cycle.rs", "«self.announce_end(&hosted);»", Skip),
     ("sleep-lease", "a leader uses a lease from before its sleep", "parts/group.rs", "needs_majority || «has_no_lease» {", Never),

@@ -3,9 +3,10 @@
 //! Each replica regularly sends its [`Standing`] to all others: its clock, the version of its program, and how far it has compared. Only
 //! services need clocks and versions. So other replicas fall silent when they have compared everything.
 //!
-//! * The leader takes the time of its stamps from the clocks, and the version of the group from the versions.
+//! * `stamps` takes the time of a leader from the clocks, and the version of the group from the versions.
 //! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees.
 
+mod stamps;
 mod stream;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
 use super::settings::{Divergence, ELECTION_TICKS, Settings};
-use crate::machine::{Agenda, Evidence, IsSame, Rules, Stamp};
+use crate::machine::{Agenda, Evidence, IsSame, Rules};
 use crate::parts::items::Items;
 
 /// The numbers of ticks between two standings of a busy and of an idle group.
@@ -26,8 +27,6 @@ const BUSY_TICKS: u64 = 5;
 const IDLE_TICKS: u64 = ELECTION_TICKS;
 /// A standing is valid for this number of ticks.
 const FRESH_TICKS: u64 = 3 * IDLE_TICKS;
-/// A timer is reported if commands leave it due for this number of ticks.
-const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
 /// The limits of the items that wait for their comparison: bytes and ticks.
 const RESULT_LIMITS: (usize, u64) = (32 << 20, 30 * ELECTION_TICKS);
 const STATE_LIMITS: (usize, u64) = (0, 600 * ELECTION_TICKS);
@@ -204,30 +203,6 @@ impl Checks {
         self.outbox.push((to, bytes.into()));
     }
 
-    pub(super) fn set_agenda(&mut self, agenda: Agenda, tick: u64) {
-        let due = agenda
-            .timer
-            .as_ref()
-            .map(|it| it.0)
-            .filter(|&it| it <= agenda.time);
-        let since = self
-            .overdue
-            .filter(|it| Some(it.0) == due)
-            .map_or(tick, |it| it.1);
-        (self.overdue, self.agenda) = (due.map(|time| (time, since, tick)), agenda);
-    }
-
-    /// Returns what is wrong with the next timer.
-    pub(super) fn timer_fault(&self) -> Option<String> {
-        match (&self.agenda.timer, self.overdue) {
-            (Some((_, Err(error))), _) => Some(format!("the command of its timer is {error}")),
-            (_, Some((_, first, last))) if last - first > OVERDUE_TICKS => {
-                Some("its timer stays due, although the command was applied. That command must remove or postpone the timer".to_owned())
-            }
-            _ => None,
-        }
-    }
-
     /// Adds the evidence up to the index `last`. `None` if this replica lacks it.
     pub(super) fn add(&mut self, kind: Evidence, items: Option<Items>, last: u64, tick: u64) {
         let stream = &mut self.streams[kind as usize];
@@ -309,7 +284,7 @@ impl Checks {
     }
 
     /// Forgets the other replicas if everything is compared with them. Their next standings contain all that is needed.
-    pub(super) fn shrink_to_fit(&mut self) {
+    pub(super) fn forget_if_done(&mut self) {
         self.outbox.shrink_to_fit();
         if self.streams.iter().all(Stream::is_done) {
             self.peers = LiteMap::new();
@@ -459,69 +434,6 @@ impl Checks {
             } => Some(Likeness::Different),
             Verdict { compared, .. } if compared >= index => Some(Likeness::Same),
             Verdict { done, .. } => (done >= index || is_away).then_some(Likeness::Unknown),
-        }
-    }
-
-    /// Returns the latest time that the clocks of a majority have reached.
-    fn agreed_time(&self, members: &Membership, now: Moment) -> Option<u64> {
-        let clock = |id: NodeId| match id == self.me {
-            true => Some(now.clock),
-            false => self.fresh(id, now.tick).map(|it| {
-                let passed = now.instant.saturating_duration_since(it.received);
-                it.standing.clock.saturating_add(passed.as_millis() as u64)
-            }),
-        };
-        let clocks = self
-            .peers
-            .keys()
-            .chain([&self.me])
-            .filter_map(|&id| clock(id));
-        clocks
-            .filter(|&time| members.has_quorum(|id| clock(id) >= Some(time)))
-            .max()
-    }
-
-    pub(super) const fn has_wrong_clock(&self, tick: u64) -> bool {
-        self.is_service() && tick - self.clock_agreed > FRESH_TICKS
-    }
-
-    /// Returns the stamp for the next entries of this leader. `None` if they have to wait for the standings of other replicas.
-    pub(super) fn stamp(&self, members: &Membership, now: Moment) -> Option<Stamp> {
-        let agreed = self.agreed_time(members, now)?;
-        let time = now.clock.clamp(
-            agreed.saturating_sub(self.max_offset),
-            agreed.saturating_add(self.max_offset),
-        );
-        let mut version = self.agenda.version;
-        if version < self.version() {
-            let of = |id: NodeId| match id == self.me {
-                true => Some(self.version()),
-                false => self.fresh(id, now.tick).map(|it| it.standing.version),
-            };
-            match members.members().into_iter().map(of).min().flatten() {
-                Some(lowest) => version = lowest.min(self.version()).max(version),
-                // The first commands of a new group should have the version of its programs.
-                None if now.tick < ELECTION_TICKS / 2 => return None,
-                None => {}
-            }
-        }
-        Some(Stamp {
-            time,
-            version,
-            passed: 0,
-        })
-    }
-
-    /// Returns the command that a leader with this stamp has to append: a timer that is due, or the rise of the version.
-    pub(super) fn duty(&self, stamp: Stamp) -> Option<&Bytes> {
-        let now = stamp.time.max(self.agenda.time);
-        match &self.agenda.timer {
-            Some((time, Ok(command))) if *time <= now => Some(command),
-            Some(_) | None => self
-                .rules
-                .as_ref()
-                .filter(|_| stamp.version > self.agenda.version)
-                .map(|it| &it.stamp_command),
         }
     }
 }

@@ -8,12 +8,10 @@ use std::time::{Duration, Instant};
 
 use super::wire::Features;
 use crate::log::{GroupId, Options};
+pub(super) use crate::parts::pace::ELECTION_TICKS;
 
 /// The id of the first group. Every cluster has this group, and its voters are the members of the cluster.
 pub(crate) const FIRST_GROUP: GroupId = GroupId(1);
-
-/// The number of ticks in one election timeout.
-pub(super) const ELECTION_TICKS: u64 = 20;
 
 /// The log grows in steps of this size. All writers wait while the zeros of a step are written.
 const ALLOCATION_BYTES: u64 = 256 << 10;

@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::NodeId;
 
+/// The number of ticks in one election timeout.
+pub(crate) const ELECTION_TICKS: u64 = 20;
+
 /// A group becomes idle after this number of ticks without requests and without messages other than heartbeats.
 const IDLE_AFTER: u64 = 60;
 
@@ -19,8 +22,6 @@ const SLOWNESS: u64 = 10;
 /// A host may have failed if no message from it has arrived for this number of ticks. A host with several groups sends a
 /// keepalive message every [`ALIVE_TICKS`].
 const SILENCE: u64 = 7;
-/// A host counts as lost after this number of ticks without a message, which is one election timeout.
-const LOSS: u64 = 20;
 
 /// The number of ticks between two keepalive messages of a host with several groups.
 pub const ALIVE_TICKS: u32 = 2;
@@ -117,9 +118,9 @@ impl Liveness {
         self.heard.keys().copied().filter(|&it| !self.is_lost(it))
     }
 
-    /// Returns whether a host has been silent for so long that its groups need other leaders.
+    /// Returns whether a host has been silent for an election timeout, so that its groups need other leaders.
     pub(crate) fn is_lost(&self, host: NodeId) -> bool {
-        self.now - self.heard.get(&host).unwrap_or(&0) >= LOSS
+        self.now - self.heard.get(&host).unwrap_or(&0) >= ELECTION_TICKS
     }
 
     /// Returns whether the disk of a host is full.

@@ -21,6 +21,7 @@ use tokio::sync::oneshot::Sender;
 use super::Engine;
 use super::cluster::HAND_OVER_TICKS;
 use super::members::{Caller, OwnRequest};
+use super::ticks::is_time_for;
 use crate::error::{OpenError, WriteError};
 use crate::host_engine::apply::{Applier, MachineReport};
 use crate::host_engine::callers::reply;
@@ -336,7 +337,7 @@ impl Engine {
     }
 
     pub(super) fn tick_life_cycle(&mut self) {
-        if self.ticks % (1 + self.life_cycle.attempts.len() as u64 / 2000) == 0 {
+        if is_time_for(self.life_cycle.attempts.len(), 1, self.ticks) {
             self.drop_cancelled();
         }
         for id in self.life_cycle.closing.keys().copied().collect::<Vec<_>>() {

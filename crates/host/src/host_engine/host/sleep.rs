@@ -25,7 +25,7 @@ impl Engine {
         };
         hosted.catch_up(self.ticks);
         let (may_sleep, hosts) = (self.timetable.may_sleep(id), &self.cluster.hosts);
-        let group = &mut hosted.group;
+        let (is_leader, group) = (hosted.is_leader(), &mut hosted.group);
         let has_work = match sign {
             Sign::Sleep(_, lull) => {
                 if may_sleep {
@@ -34,7 +34,7 @@ impl Engine {
                 false
             }
             Sign::Awake => {
-                if group.node().leader() != Some(group.node().id()) {
+                if !is_leader {
                     self.links.send(from, not_leading);
                 }
                 // A leader never sends this sign.

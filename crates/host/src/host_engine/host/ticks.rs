@@ -21,6 +21,11 @@ const UNFIT_TICKS: u64 = 10;
 /// Regular work for all groups becomes rarer with each of these numbers of groups, so that its cost stays the same.
 const GROUPS_FOR_PERIOD: u64 = 2000;
 
+/// Returns whether work for this number of groups is due. With few groups, it has this period in ticks.
+pub(super) const fn is_time_for(groups: usize, period: u64, tick: u64) -> bool {
+    tick % (period * (1 + groups as u64 / GROUPS_FOR_PERIOD)) == 0
+}
+
 #[derive(Default)]
 pub(super) struct Timetable {
     awake: BTreeSet<GroupId>,
@@ -108,9 +113,8 @@ impl Engine {
         irregular.filter_map(|id| self.groups.get(id).map(Box::as_ref))
     }
 
-    /// Returns whether work for all groups is due. With few groups, it has this period in ticks.
     pub(super) fn is_time_for_all(&self, period: u64) -> bool {
-        self.ticks % (period * (1 + self.groups.len() as u64 / GROUPS_FOR_PERIOD)) == 0
+        is_time_for(self.groups.len(), period, self.ticks)
     }
 
     pub(super) fn wake_groups(&mut self) {

@@ -79,7 +79,7 @@ impl Hosted {
         self.waiting.shrink_to_fit();
         self.applier.callers.shrink_to_fit();
         if let Some(checks) = &mut self.checks {
-            checks.shrink_to_fit();
+            checks.forget_if_done();
         }
     }
 

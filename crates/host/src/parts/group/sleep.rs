@@ -9,7 +9,7 @@ use bytes::BytesMut;
 
 use super::{Group, MOMENT};
 use crate::log::Files;
-use crate::parts::pace::Liveness;
+use crate::parts::pace::{ELECTION_TICKS, Liveness};
 
 /// After a read, a leader with leases stays awake for this number of ticks, so that further reads can use the lease.
 const LEASE_TICKS: u64 = 60;
@@ -18,7 +18,7 @@ const ABSENT_TICKS: u64 = 2 * MOMENT;
 /// A follower that is awake asks its leader for news after this number of ticks without any.
 const ASK_TICKS: u32 = 6;
 /// After this number of such ticks, it asks all hosts. It may know no leader or a former one, and may be unable to campaign.
-const SEARCH_TICKS: u32 = 20;
+const SEARCH_TICKS: u32 = ELECTION_TICKS as u32;
 
 /// Whether a replica knows what the other replicas do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
