@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use almadia::LogId;
 use crc32fast::Hasher;
+use parking_lot::Mutex;
 
 use crate::files::{is_disk_full, remove_if_exists};
 use crate::log::{Directory, File, Files, GroupId};
@@ -30,7 +31,7 @@ const CHECKSUM_BYTES: usize = 4;
 /// A snapshot is read and written in pieces of this size, in bytes.
 const PIECE_BYTES: usize = 256 * 1024;
 /// A snapshot is made durable in steps of this size, in bytes. A single large fsync would delay those of the log.
-const SYNC_BYTES: u64 = 4 << 20;
+pub(crate) const SYNC_BYTES: u64 = 4 << 20;
 
 /// The snapshots in a directory. All clones use the same directory.
 #[derive(Clone, Debug)]
@@ -41,6 +42,8 @@ pub struct Snapshots<F: Files = Directory> {
     next: Arc<AtomicU64>,
     /// The number of snapshots that are being written.
     writing: Arc<AtomicUsize>,
+    /// The names of the complete files. Listing the directory for each new snapshot would take too long with many groups.
+    complete: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl<F: Files> Snapshots<F> {
@@ -55,9 +58,12 @@ impl<F: Files> Snapshots<F> {
 
     /// Like [`open`](Self::open). `random` becomes a part of the names of incomplete files.
     pub(crate) fn open_with(files: F, random: u64) -> io::Result<Self> {
+        let mut complete = BTreeSet::new();
         for name in files.names()? {
             if name.ends_with(INCOMPLETE) {
                 remove_if_exists(&files, &name)?;
+            } else if name.ends_with(COMPLETE) {
+                complete.insert(name);
             }
         }
         let next = Arc::new(AtomicU64::new(random));
@@ -65,6 +71,7 @@ impl<F: Files> Snapshots<F> {
             files,
             next,
             writing: Arc::default(),
+            complete: Arc::new(Mutex::new(complete)),
         })
     }
 
@@ -86,7 +93,7 @@ impl<F: Files> Snapshots<F> {
         let name = format!("{}{INCOMPLETE}", self.next.fetch_add(1, Ordering::Relaxed));
         Ok(Partial {
             file: self.files.create(&name)?,
-            files: self.files.clone(),
+            snapshots: self.clone(),
             name: Some(name),
             size_bytes: 0,
         })
@@ -167,6 +174,7 @@ impl<F: Files> Snapshots<F> {
                 // The spare file can be an older snapshot of the same group.
                 remove_if_exists(&self.files, SPARE)?;
                 remove_if_exists(&self.files, &name)?;
+                self.complete.lock().remove(&name);
             }
         }
         self.files.sync_names()
@@ -179,10 +187,26 @@ impl<F: Files> Snapshots<F> {
     ///
     /// If the directory cannot be read or changed.
     pub fn remove_older(&self, group: GroupId, than: LogId) -> io::Result<()> {
-        let (first, last) = (name_of(group, LogId::ZERO), name_of(group, than));
-        for name in self.files.names()? {
-            if name.ends_with(COMPLETE) && (&*first..&*last).contains(&&*name) {
-                self.give_up(&name)?;
+        let names = self.files.names()?.into_iter();
+        let complete = names.filter(|it| it.ends_with(COMPLETE));
+        self.complete.lock().extend(complete);
+        self.remove_replaced(group, than)
+    }
+
+    /// Like [`remove_older`](Self::remove_older), but misses files that someone else has added since the directory was opened.
+    pub(crate) fn remove_replaced(&self, group: GroupId, than: LogId) -> io::Result<()> {
+        let older = name_of(group, LogId::ZERO)..name_of(group, than);
+        let names: Vec<String> = self.complete.lock().range(older).cloned().collect();
+        for name in names {
+            // Another thread can write a file with this name again.
+            self.complete.lock().remove(&name);
+            let removed = self.give_up(&name);
+            if removed
+                .as_ref()
+                .is_err_and(|it| it.kind() != io::ErrorKind::NotFound)
+            {
+                self.complete.lock().insert(name);
+                return removed;
             }
         }
         Ok(())
@@ -216,7 +240,7 @@ impl Drop for Writing<'_> {
 
 /// A snapshot file that is not complete yet. Dropping it removes the file.
 pub(crate) struct Partial<F: Files> {
-    files: F,
+    snapshots: Snapshots<F>,
     file: F::File,
     /// `None` when the file has its final name.
     name: Option<String>,
@@ -228,7 +252,9 @@ impl<F: Files> Partial<F> {
     pub(crate) fn append(&mut self, piece: &[u8]) -> io::Result<()> {
         let write = || self.file.write_at(piece, self.size_bytes);
         match write() {
-            Err(error) if is_disk_full(&error) && self.files.remove(SPARE).is_ok() => write(),
+            Err(error) if is_disk_full(&error) && self.snapshots.files.remove(SPARE).is_ok() => {
+                write()
+            }
             written => written,
         }?;
         let steps = self.size_bytes / SYNC_BYTES;
@@ -243,10 +269,13 @@ impl<F: Files> Partial<F> {
     pub(crate) fn finish(mut self, group: GroupId, id: LogId) -> io::Result<()> {
         self.file.sync()?;
         if let Some(name) = &self.name {
-            self.files.rename(name, &name_of(group, id))?;
+            let renamed = self.snapshots.files.rename(name, &name_of(group, id));
+            // After an error, the file can have either name.
+            self.snapshots.complete.lock().insert(name_of(group, id));
+            renamed?;
         }
         self.name = None;
-        self.files.sync_names()
+        self.snapshots.files.sync_names()
     }
 }
 
@@ -254,7 +283,7 @@ impl<F: Files> Drop for Partial<F> {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
             // The next start tries to remove the file again.
-            drop(self.files.remove(name));
+            drop(self.snapshots.files.remove(name));
         }
     }
 }
@@ -440,5 +469,27 @@ mod tests {
         std::fs::write(directory.path().join("3.incomplete"), "x").unwrap();
         open(&directory);
         assert!(!directory.path().join("3.incomplete").exists());
+    }
+
+    #[test]
+    fn replaced_snapshots_are_found_without_a_listing() {
+        let directory = tempfile::tempdir().unwrap();
+        let ids = [1, 2, 3, 4, 5].map(|index| LogId::new(1, index));
+        let write = |to: &Snapshots, at: usize| to.write(GROUP, ids[at], &mut io::empty()).unwrap();
+        let (earlier, path) = (open(&directory), |at: usize| {
+            directory.path().join(name_of(GROUP, ids[at]))
+        });
+        write(&earlier, 0);
+        write(&earlier, 1);
+        let snapshots = open(&directory);
+        std::fs::remove_file(path(0)).unwrap();
+        write(&snapshots, 2);
+        write(&earlier, 3);
+        write(&snapshots, 4);
+        let left = || (0..5).filter(|&at| path(at).exists()).collect::<Vec<_>>();
+        snapshots.remove_replaced(GROUP, ids[4]).unwrap();
+        assert_eq!(left(), [3, 4]);
+        snapshots.remove_older(GROUP, ids[4]).unwrap();
+        assert_eq!(left(), [4]);
     }
 }
