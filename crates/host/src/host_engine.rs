@@ -30,6 +30,7 @@ mod mailbox;
 mod net;
 mod opening;
 mod recovery;
+mod saving;
 mod settings;
 mod shared;
 mod start;

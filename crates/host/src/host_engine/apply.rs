@@ -4,16 +4,18 @@
 //! disk of the state machine fails, the task stays in the queue until the engine starts another attempt.
 
 use std::collections::VecDeque;
-use std::io::{self, Read};
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use almadia::{Entries, Payload, Snapshot};
 use parking_lot::Mutex;
 
 use super::callers::{Callers, answer};
+use super::event::JobContext;
 use super::key::ReplicaKey;
+use super::saving::Saving;
 use super::shared::{AnyReplica, StateCopy, Summary, guarded};
 use crate::files::AnyFiles;
 use crate::parts::command::is_verify;
@@ -69,8 +71,7 @@ pub(super) struct Applier {
     is_stopped: AtomicBool,
     /// Whether the replica applies nothing any more. It can still save its state.
     is_paused: AtomicBool,
-    /// The number of pieces that were read from copies of the state.
-    pieces: AtomicU64,
+    pub(super) saving: Saving,
 }
 
 struct Progress {
@@ -103,7 +104,7 @@ impl Applier {
             }),
             is_stopped: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
-            pieces: AtomicU64::new(0),
+            saving: Saving::default(),
         }
     }
 
@@ -207,7 +208,10 @@ impl Applier {
             // The snapshot may contain writes of this host. Repeating them would make the log grow, and so need the next snapshot.
             writes.extend(self.replica.results_of(self.callers.origin));
             // The next snapshot also removes these files.
-            drop(self.snapshots.remove_older(group, snapshot.last_included));
+            drop(
+                self.snapshots
+                    .remove_replaced(group, snapshot.last_included),
+            );
         }
         let taken = self.callers.take(&writes);
         // The engine gets its report before any later call of these callers.
@@ -235,15 +239,14 @@ impl Applier {
         }
     }
 
-    /// Returns a number that increases while a copy is written.
-    pub(super) fn written_pieces(&self) -> u64 {
-        self.pieces.load(Ordering::Relaxed)
-    }
-
     /// Writes a copy into a snapshot file, while further commands are applied.
-    pub(super) fn write(&self, (snapshot, content): StateCopy) -> MachineReport {
+    pub(super) fn write(
+        &self,
+        (snapshot, content): StateCopy,
+        context: &dyn JobContext,
+    ) -> MachineReport {
         let written = guarded(|| {
-            let mut content = UntilStop(content, self);
+            let mut content = self.saving.reader(content, &self.is_stopped, context);
             self.snapshots
                 .write(self.key.group, snapshot.last_included, &mut content)
         });
@@ -270,17 +273,4 @@ fn next_task(tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
         }
     }
     Some(task)
-}
-
-/// A reader that returns an error when its group stops, so that the write of a large snapshot ends soon.
-struct UntilStop<'a>(Box<dyn Read + Send>, &'a Applier);
-
-impl Read for UntilStop<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.1.pieces.fetch_add(1, Ordering::Relaxed);
-        match self.1.is_stopped.load(Ordering::Relaxed) {
-            true => Err(io::Error::other("the group is stopping")),
-            false => self.0.read(buffer),
-        }
-    }
 }

@@ -85,6 +85,8 @@ pub enum Queue {
 pub trait JobContext {
     /// Returns the current time.
     fn now(&self) -> Instant;
+    /// Lets this time pass. Only jobs in [`Queue::Background`] do so.
+    fn pause(&self, time: Duration);
     /// Passes an event to the engine.
     fn send(&self, event: Event);
 }

@@ -82,6 +82,8 @@ pub(super) struct Storage {
     clean_failure: Option<LogError>,
     /// The tick at which the last job has ended, or at which the writer was last without work.
     progressed: u64,
+    /// The tick at which the last batch has become durable.
+    written_at: u64,
     is_cleaning: bool,
     is_checking: bool,
     /// Whether cleaning may achieve something, even if the log is small.
@@ -108,6 +110,7 @@ impl Storage {
             write_failure: None,
             clean_failure: None,
             progressed: 0,
+            written_at: 0,
             is_cleaning: false,
             is_checking: false,
             is_untidy: true,
@@ -182,6 +185,11 @@ impl Storage {
         self.jobs.drain(..)
     }
 
+    /// Returns whether the log has been written since the last tick, or is being written.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.now - self.written_at <= 1 || !self.unwritten.is_empty()
+    }
+
     fn is_idle(&self) -> bool {
         self.unwritten.is_empty() && !self.is_cleaning && !self.is_checking
     }
@@ -240,6 +248,7 @@ impl Storage {
     }
 
     fn written(&mut self, count: usize, took: Duration) -> Consequence {
+        self.written_at = self.now;
         let mut all = Vec::new();
         for (bytes, reports) in self.unwritten.drain(..count) {
             self.unwritten_bytes -= bytes;

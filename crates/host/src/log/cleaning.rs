@@ -13,6 +13,8 @@ use crate::files::{Files, remove_if_exists};
 
 /// Entries that are copied out of an old file are written whenever they reach this size, in bytes.
 const MOVED_BYTES: usize = 1024 * 1024;
+/// One cleaning begins no further kept file after it has kept this number of bytes. All writes wait meanwhile.
+const MAX_KEPT_BYTES: u64 = 32 << 20;
 
 impl<F: Files> Log<F> {
     /// Removes the log files that no group needs.
@@ -40,7 +42,7 @@ impl<F: Files> Log<F> {
     ) -> Result<Vec<Need>, LogError> {
         self.tidy_kept()?;
         // Each entry moves at most once. If that is not enough, the groups need too much space.
-        let first_new = self.next_number;
+        let (first_new, mut kept_bytes) = (self.next_number, 0);
         while let Some((&oldest, _)) = self.sizes.first_key_value() {
             let is_small = self.size_bytes() <= max_bytes;
             if self.sizes.len() == 1 {
@@ -66,6 +68,10 @@ impl<F: Files> Log<F> {
                 return Ok(users);
             }
             let moved = if bytes(&users) > few_bytes {
+                if kept_bytes >= MAX_KEPT_BYTES {
+                    return Ok(users);
+                }
+                kept_bytes += bytes(&stuck);
                 self.keep(oldest, &groups(&stuck))?;
                 others
             } else {
@@ -154,6 +160,40 @@ impl<F: Files> Log<F> {
         match batch.is_empty() {
             true => Ok(()),
             false => write(self, &batch),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use almadia::{Entry, LogId, Payload};
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::log::{Directory, Options};
+
+    #[test]
+    fn one_cleaning_keeps_a_limited_number_of_bytes() {
+        const ENTRY_BYTES: u64 = MAX_KEPT_BYTES / 2;
+        let directory = tempfile::tempdir().unwrap();
+        let options = Options {
+            segment_bytes: ENTRY_BYTES,
+            ..Options::default()
+        };
+        let mut log = Log::open(Directory::open(directory.path()).unwrap(), options).unwrap();
+        for index in 1..=3 {
+            let entry = Entry {
+                id: LogId::new(1, index),
+                payload: Payload::Data(vec![0; ENTRY_BYTES as usize].into()),
+                context: Bytes::new(),
+            };
+            let mut batch = Batch::default();
+            batch.append(GroupId(2), &[entry].into_iter().collect());
+            log.write(&batch).unwrap();
+        }
+        for kept in [2, 3] {
+            log.clean_to(1 << 20, &|_| true).unwrap();
+            assert_eq!(log.kept.len(), kept);
         }
     }
 }

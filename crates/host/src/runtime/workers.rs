@@ -3,7 +3,7 @@
 use std::io;
 use std::num::NonZero;
 use std::thread::{Builder, JoinHandle, available_parallelism};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
@@ -23,6 +23,10 @@ struct Context(UnboundedSender<Event>);
 impl JobContext for Context {
     fn now(&self) -> Instant {
         Instant::now()
+    }
+
+    fn pause(&self, time: Duration) {
+        std::thread::sleep(time);
     }
 
     fn send(&self, event: Event) {

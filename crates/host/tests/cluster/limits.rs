@@ -59,6 +59,40 @@ fn writers_wait_for_compaction_and_the_log_shrinks_without_them() {
     wait_until(|| log_bytes(directory.path()) <= MIB);
 }
 
+/// A counter whose snapshots have 8 MiB, and take four election timeouts.
+#[derive(Default)]
+struct Huge(Counter);
+
+impl StateMachine for Huge {
+    type Output = u64;
+
+    fn apply(&mut self, command: &Command<'_>) -> u64 {
+        self.0.apply(command)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        let all: Box<dyn Read + Send> = Box::new(io::repeat(0).take(8 * MIB));
+        Ok((0..10).fold(all, |all, _| Box::new(all.chain(Pause))))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        unreachable!("the host starts only once")
+    }
+}
+
+#[test]
+fn the_log_waits_for_a_large_snapshot_instead_of_moving_its_entries() {
+    let directory = TempDir::new().unwrap();
+    let host = alone(&directory).open(Huge::default()).unwrap();
+    while files(&directory, "snapshot").is_empty() {
+        if files(&directory, "incomplete").is_empty() {
+            host.write_blocking(vec![1; 64 << 10]).unwrap();
+        }
+        assert!(files(&directory, "kept").is_empty());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
 #[test]
 fn a_closed_group_keeps_its_entries_outside_the_shared_log() {
     let directory = TempDir::new().unwrap();

@@ -51,6 +51,10 @@ impl JobContext for Context<'_> {
         self.0.replace(self.0.get() + self.1)
     }
 
+    fn pause(&self, time: Duration) {
+        self.0.set(self.0.get() + time);
+    }
+
     fn send(&self, event: Event) {
         drop(self.2.sender.send(event));
     }

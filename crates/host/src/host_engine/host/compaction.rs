@@ -3,7 +3,7 @@
 //! Cleaning reports the groups that keep the oldest file in the log. Each of them removes these entries, after saving its state if
 //! necessary. A group that has not done so after two election timeouts counts as stuck, whatever the cause is: it may be closed,
 //! slow or broken. The log then moves its entries into kept files, so that the other groups continue. The kept entries still count
-//! against the room of the stuck group itself.
+//! against the room of the stuck group itself. The log waits for a large snapshot that makes progress, until other groups need the room.
 //!
 //! A leader also holds the entries after a snapshot while another replica catches up. These are kept too, but delay no writes.
 
@@ -14,17 +14,18 @@ use std::sync::Arc;
 use almadia::{LogId, LogIndex, NodeId};
 use metrics::counter;
 
-use super::Engine;
+use super::{Engine, job};
 use crate::host_engine::apply::{Applier, Purpose, Saved};
 use crate::host_engine::event::{Outcome, Queue};
 use crate::host_engine::hosted::{HANGING_TICKS, Hosted};
 use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::settings::ELECTION_TICKS;
 use crate::host_engine::shared::StateCopy;
-use crate::host_engine::storage::Written;
+use crate::host_engine::storage::{Storage, Written};
 use crate::host_engine::wire::Features;
 use crate::log::{GroupId, Need};
 use crate::problem::{Operation, Problem};
+use crate::snapshots::SYNC_BYTES;
 
 /// A group counts as stuck if it keeps the same entries for this number of ticks.
 const STUCK_TICKS: u64 = 2 * ELECTION_TICKS;
@@ -48,12 +49,29 @@ struct Save {
     applier: Arc<Applier>,
     purpose: Purpose,
     since: u64,
-    /// The last value of [`Applier::written_pieces`], and the tick at which it has changed.
-    pieces: u64,
+    /// The first and the last value of `Saving::read_bytes`, and the tick at which it has changed.
+    first_bytes: u64,
+    last_bytes: u64,
     progressed: u64,
+    /// Whether the log waits for this save, because moving its entries would delay all writers.
+    is_awaited: bool,
 }
 
 impl Save {
+    fn tick(&mut self, now: u64, storage: &Storage, is_only_group: bool) {
+        let bytes = self.applier.saving.read_bytes();
+        if std::mem::replace(&mut self.last_bytes, bytes) != bytes {
+            self.progressed = now;
+        }
+        let has_room = storage.room() > storage.state.max_bytes / 16;
+        let is_large = bytes - self.first_bytes > SYNC_BYTES;
+        let delays_others = !has_room && !is_only_group;
+        self.is_awaited = !delays_others && is_large && now - self.progressed < STUCK_TICKS;
+        self.applier
+            .saving
+            .set_yielding(has_room && storage.is_in_use());
+    }
+
     const fn is_hanging(&self, now: u64) -> bool {
         now - self.progressed > HANGING_TICKS
     }
@@ -115,7 +133,8 @@ impl Compaction {
         let stuck = self
             .demands
             .iter()
-            .filter(|(_, it)| now - it.since >= STUCK_TICKS);
+            .filter(|(_, it)| now - it.since >= STUCK_TICKS)
+            .filter(|(id, _)| !self.saves.get(id).is_some_and(|it| it.is_awaited));
         let all = stuck.map(|(id, _)| id).chain(&self.held);
         all.copied().filter(|_| self.may_keep).collect()
     }
@@ -243,10 +262,7 @@ impl Engine {
 
     pub(super) fn tick_compaction(&mut self) {
         for save in self.compaction.saves.values_mut() {
-            let pieces = save.applier.written_pieces();
-            if std::mem::replace(&mut save.pieces, pieces) != pieces {
-                save.progressed = self.ticks;
-            }
+            save.tick(self.ticks, &self.storage, self.groups.len() == 1);
         }
         if self.is_time_for_all(CHECK_TICKS) && !self.storage.is_hanging() {
             self.check_snapshots();
@@ -373,13 +389,16 @@ impl Engine {
                 continue;
             };
             let applier = Arc::clone(&hosted.applier);
+            let bytes = applier.saving.read_bytes();
             saves.insert(
                 id,
                 Save {
                     applier: Arc::clone(&applier),
                     purpose,
                     since: self.ticks,
-                    pieces: applier.written_pieces(),
+                    first_bytes: bytes,
+                    last_bytes: bytes,
+                    is_awaited: false,
                     progressed: self.ticks,
                 },
             );
@@ -396,9 +415,9 @@ impl Engine {
             .get(&key.group)
             .map(|it| Arc::clone(&it.applier))
         {
-            self.run(Queue::Background, move || {
-                Some(Outcome::machine(key, applier.write(copy)))
-            });
+            self.jobs.push(job(Queue::Background, move |context| {
+                context.send(Outcome::machine(key, applier.write(copy, context)).into());
+            }));
         }
     }
 
@@ -454,7 +473,7 @@ impl Engine {
             let snapshots = self.snapshots.clone();
             // After an error, the next snapshot removes these files.
             self.run(Queue::Background, move || {
-                snapshots.remove_older(group, last).ok().and(None)
+                snapshots.remove_replaced(group, last).ok().and(None)
             });
         }
     }
