@@ -24,7 +24,7 @@ const FIRST_SEEDS: &str = "6";
 const CONTROL_SEEDS: &str = "200";
 
 /// The faults that the simulator does not find in a few hundred runs. Each would take minutes, so they run only if they are named.
-const MISSED: [&str; 9] = [
+const MISSED: [&str; 8] = [
     "batches-forgotten",
     "broken-chosen",
     "conditions-stale",
@@ -32,7 +32,6 @@ const MISSED: [&str; 9] = [
     "groups-unlisted",
     "removal-unconfirmed",
     "service-tick-lost",
-    "sleep-restart",
     "two-clusters",
 ];
 

@@ -141,6 +141,9 @@ pub enum OpenError {
     /// The cluster has deleted the group with this id.
     #[error("group {0} was deleted, and its id cannot be used again. Use another id")]
     GroupDeleted(u64),
+    /// [`close_group`](crate::Replicated::close_group) was called while the group waited to be opened.
+    #[error("group {0} was closed before it had opened. Open it again if you need it")]
+    GroupClosed(u64),
     /// A [`Config`](crate::Config) contains only some of the three files for TLS.
     #[error(
         "the TLS settings are incomplete. Set `tls_certificate`, `tls_key` and `tls_authority`"
@@ -178,7 +181,7 @@ pub enum WriteError {
     DiskHasFilled,
     /// This host has stopped, or was removed from its cluster, before it had received the result.
     #[error(
-        "the command may have been applied: this host has stopped, or was removed from its cluster"
+        "the command may have been applied: this host has stopped, or was removed from its cluster, or the group is closed"
     )]
     Stopped,
     /// The result of the command is lost or cannot be read. The command may have been applied.
@@ -286,7 +289,7 @@ pub struct ReadError {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 enum Cause {
-    #[error("this host has stopped, or was removed from its cluster")]
+    #[error("this host has stopped, or was removed from its cluster, or the group is closed")]
     Stopped,
     #[error(
         "this host lacks the latest writes, because its disk is full. Free some space, or read on another host"

@@ -32,6 +32,7 @@ pub(super) const IN_SERVICES: &[Fault] = &[
     ("service-early-version", "the version rises before all members have it", "host_engine/checks/stamps.rs", "version = «lowest.min(self.version()).max(version)»,", Use("self.version()")),
     ("service-idle-version", "the version of an idle group does not rise", "host_engine/checks/stamps.rs", "filter(|_| «stamp.version > self.agenda.version»)", Never),
     ("service-tick-lost", "the loss of a host ends the standings of idle services", "host_engine/host/ticks.rs", "«self.timetable.turns.tick(self.ticks);»", First("self.watch_hosts();")),
+    ("service-removed-clock", "a removed host reports a wrong clock", "host_engine/hosted/services.rs", "filter(|_| «!self.group.is_removed()») else", Always),
     ("service-no-timer", "the leader proposes no timers", "host_engine/checks/stamps.rs", "if «*time <= now» =>", Never),
     ("service-one-witness", "one other replica counts as a majority", "host_engine/checks.rs", "|| «differs(id).is_some() && agrees(id)»)", Always),
     ("service-witnesses-differ", "a replica stops although the others differ too", "host_engine/checks.rs", "is_some() && «agrees(id)»)", Always),

@@ -38,7 +38,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// # Errors
     ///
-    /// If the group is open already, if it was deleted, if its state cannot be restored, or if this host stops.
+    /// If the group is open already, if it was deleted, if it is closed meanwhile, if its state cannot be restored, or if this host stops.
     pub async fn group<N: Machine>(&self, id: u64, machine: N) -> Result<Replicated<N>, OpenError> {
         self.open(id, machine, Beginning::Empty).await
     }
@@ -131,7 +131,7 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Closes a group on this host. Its data stays in the directory, and [`group`](Self::group) opens it again. The other hosts
-    /// continue, if they are a majority. Does nothing if the group is not open.
+    /// continue, if they are a majority. Ends a call that still waits to open the group, and otherwise does nothing if the group is not open.
     ///
     /// If this host leads the group, it first hands over, for at most two election timeouts. Then all calls of the group's handles
     /// end with an error. When this call returns, the host has dropped the state machine.

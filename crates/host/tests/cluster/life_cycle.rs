@@ -138,7 +138,7 @@ fn cancelled_and_refused_openings_drop_their_state_machines() {
     let directories = [(); 2].map(|()| TempDir::new().unwrap());
     let open = |at: usize| open(directories[at].path(), &sockets[at], &addresses);
     let (host, witness) = (open(0), Arc::new(()));
-    let cancel = || {
+    let cancel = |closes: bool| {
         let mut opening = Box::pin(host.group(2, Owner(Counter(0), Arc::clone(&witness))));
         assert!(
             opening
@@ -146,17 +146,22 @@ fn cancelled_and_refused_openings_drop_their_state_machines() {
                 .poll(&mut Context::from_waker(Waker::noop()))
                 .is_pending()
         );
-        drop(opening);
-        wait_until(|| Arc::strong_count(&witness) == 1);
+        if closes {
+            block_on(host.close_group(2)).unwrap();
+            assert_eq!(Arc::strong_count(&witness), 1);
+            assert!(matches!(block_on(opening), Err(OpenError::GroupClosed(2))));
+        } else {
+            drop(opening);
+            wait_until(|| Arc::strong_count(&witness) == 1);
+        }
     };
     // First there is no cluster, and then no majority.
-    cancel();
+    [false, true].into_iter().for_each(cancel);
     let other = open(1);
     other.write_blocking("x").unwrap();
     host.write_blocking("x").unwrap();
     drop(other);
-    cancel();
-    cancel();
+    [false, false, true].into_iter().for_each(cancel);
     let _other = open(1);
     let _group = host.group_blocking(2, Counter::default()).unwrap();
     let refused = host.group_blocking(2, Owner(Counter(0), Arc::clone(&witness)));

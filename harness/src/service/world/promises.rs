@@ -8,9 +8,10 @@ mod storage;
 use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::host_engine::Features;
-use almadia_host::{Problem, Status, WriteError};
+use almadia_host::{OpenError, Problem, Status, WriteError};
 
 use super::clients::Outcome;
+use super::operator::Presence;
 use super::{FIRST, SMALL_LOG_BYTES, World, name};
 use crate::service::network::{MACHINES, SECOND, Time};
 
@@ -262,6 +263,31 @@ impl<const DISK: bool> World<'_, DISK> {
             running.groups.clear();
         }
         self.pass(SECOND);
+        self.create_group();
+        let group = self.group_ids()[2];
+        self.is_patient = true;
+        self.set_presence(0, group, Presence::Closed(FOREVER));
+        // The second call waits behind the first attempt.
+        for _ in 0..2 {
+            let host = self.handle(0, FIRST).cloned().expect("the host runs");
+            let (closer, state) = (host.clone(), self.state_machine(0, group));
+            self.call(0, ("open in vain", group), async move {
+                let error = host.group(group, state).await.err();
+                assert!(
+                    matches!(error, Some(OpenError::GroupClosed(_))),
+                    "{error:?}"
+                );
+                Outcome::Nothing
+            });
+            self.pass(SECOND / 10);
+            self.call(0, ("close", group), async move {
+                closer.close_group(group).await.expect("the host runs");
+                Outcome::Nothing
+            });
+            self.wait_until("closing waits for an opening", SECOND, |world| {
+                !world.is_calling("close") && !world.is_calling("open in vain")
+            });
+        }
     }
 
     fn old_hosts_get_no_new_formats(&mut self) {

@@ -112,7 +112,7 @@ impl Engine {
     pub(super) fn defer_until_formed(&mut self, request: Request) -> Option<Request> {
         let is_independent = matches!(
             request,
-            Request::CallHost(_) | Request::HandOver(_) | Request::Stop(_)
+            Request::CallHost(_) | Request::Close(..) | Request::HandOver(_) | Request::Stop(_)
         );
         match self.cluster.backlog.as_mut().filter(|_| !is_independent) {
             Some(backlog) => backlog.push(request),

@@ -47,6 +47,7 @@ struct Attempt {
     beginning: Option<Beginning>,
     caller: Sender<Result<Opened, OpenError>>,
     start: u32,
+    /// Zero until a job has it.
     weight: usize,
     voters: Bytes,
 }
@@ -172,6 +173,9 @@ impl Engine {
         if id <= FIRST_GROUP {
             return reply(caller, Err(WriteError::NoSuchGroup));
         }
+        let Some(caller) = self.cancel_openings(id, caller) else {
+            return;
+        };
         self.life_cycle
             .closing
             .entry(id)

@@ -120,7 +120,8 @@ impl Hosted {
 
     pub(super) fn problems_of_checks(&self) -> Vec<Problem> {
         let (group, mut problems) = (self.key().group.0, Vec::from_iter(self.worst_problem()));
-        let Some(checks) = &self.checks else {
+        // A removed replica exchanges no notes, so its checks are outdated.
+        let Some(checks) = self.checks.as_ref().filter(|_| !self.group.is_removed()) else {
             return problems;
         };
         let differences = checks.differences().filter(|_| self.diverged.is_none());

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia_host::host_engine;
 use almadia_host::{OpenError, Problem, ReplicaError, State};
 
+use super::super::clients::Outcome;
 use super::super::{FIRST, World};
 use super::MAX_OFFSET;
 use crate::service::ledger::Skew;
@@ -275,6 +276,26 @@ impl<const DISK: bool> World<'_, DISK> {
             "a wrong clock is not reported"
         );
         self.totals.wrong_clocks += 1;
+        self.removed_host_reports_no_clock((leader + 1) % 3);
+    }
+
+    fn removed_host_reports_no_clock(&mut self, at: usize) {
+        let host = self.handle(at, FIRST).cloned().expect("the host runs");
+        // The operator would take the machine out of service.
+        self.next_look = self.now + 10 * SECOND;
+        self.reset_clocks_and_keys();
+        self.call(at, ("change", FIRST), async move {
+            let _stopped = host.remove_member(super::name(at)).await;
+            Outcome::Nothing
+        });
+        self.pass(8 * SECOND);
+        assert_eq!(self.state_of(at), Some(State::Removed));
+        assert!(
+            !self.reports(at, |it| *it == Problem::Clock),
+            "a correct clock is reported"
+        );
+        self.members.remove(&at);
+        self.retire(at);
     }
 
     fn stuck_timer_is_reported(&mut self) {

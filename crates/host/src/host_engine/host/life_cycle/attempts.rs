@@ -7,7 +7,7 @@ use std::sync::Arc;
 use almadia::{ConfState, LogIndex};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::oneshot::Sender;
+use tokio::sync::oneshot::{self, Sender};
 
 use super::Attempt;
 use crate::error::OpenError;
@@ -16,7 +16,7 @@ use crate::host_engine::apply::Applier;
 use crate::host_engine::callers::{Callers, reply};
 use crate::host_engine::checks::Checks;
 use crate::host_engine::event::{OpenRequest, Opened, Outcome, Queue};
-use crate::host_engine::host::members::OwnRequest;
+use crate::host_engine::host::members::{Caller, OwnRequest};
 use crate::host_engine::host::{Engine, job};
 use crate::host_engine::hosted::{Hosted, Line};
 use crate::host_engine::key::ReplicaKey;
@@ -188,6 +188,46 @@ impl Engine {
                 None
             });
         }
+    }
+
+    /// Refuses the calls that wait to open a group, which can take until the cluster has a leader. Returns `closer`, unless these
+    /// calls were all that there is to close.
+    pub(super) fn cancel_openings(&mut self, id: GroupId, closer: Caller) -> Option<Caller> {
+        let life = &mut self.life_cycle;
+        let (mut waiting, others): (Vec<_>, _) = std::mem::take(&mut life.deferred)
+            .into_iter()
+            .partition(|it| it.group == id);
+        life.deferred = others;
+        waiting.extend(self.cluster.take_openings(|it| it.group == id));
+        let mut calls: Vec<_> = waiting
+            .into_iter()
+            .map(|it| (it.replica, it.caller))
+            .collect();
+        let is_open = match life.attempts.get_mut(&id) {
+            Some(attempt) if attempt.weight == 0 => {
+                // It then ends like an attempt whose caller has given up.
+                attempt.beginning = None;
+                let caller = std::mem::replace(&mut attempt.caller, oneshot::channel().0);
+                calls.push((Arc::clone(&attempt.replica), caller));
+                false
+            }
+            Some(_) => true,
+            None => self.groups.contains_key(&id) || life.ended.contains_key(&id),
+        };
+        if calls.is_empty() {
+            return Some(closer);
+        }
+        let mut closer = Some(closer);
+        let answered = closer.take_if(|_| !is_open);
+        self.run(Queue::Background, move || {
+            for (replica, caller) in calls {
+                replica.release();
+                reply(caller, Err(OpenError::GroupClosed(id.0)));
+            }
+            answered.into_iter().for_each(|it| reply(it, Ok(())));
+            None
+        });
+        closer
     }
 
     fn begin_attempt(
