@@ -14,13 +14,13 @@ use crate::machine::Machine;
 use crate::runtime::block_on;
 
 /// Waits for a group that is being opened. If the caller gives up after the group has opened, closes the group again.
-struct Awaited<'a>(&'a Host, GroupId, Receiver<Result<Opened, OpenError>>);
+struct Awaited<'a>(&'a Host, Receiver<Result<Opened, OpenError>>);
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
-        self.2.close();
-        if let Ok(Ok(_)) = self.2.try_recv() {
-            self.0.ask(|caller| Request::Close(self.1, caller));
+        self.1.close();
+        if let Ok(Ok((key, _))) = self.1.try_recv() {
+            self.0.ask(|caller| Request::Abandon(key, caller));
         }
     }
 }
@@ -38,7 +38,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// # Errors
     ///
-    /// If the group is open already, if it was deleted, if it is closed meanwhile, if its state cannot be restored, or if this host stops.
+    /// If the group is open already, if it was deleted, if it is closed while this call waits for a leader, if its state cannot be restored, or if this host stops.
     pub async fn group<N: Machine>(&self, id: u64, machine: N) -> Result<Replicated<N>, OpenError> {
         self.open(id, machine, Beginning::Empty).await
     }
@@ -120,8 +120,8 @@ impl<M: Machine> Replicated<M> {
                 caller,
             }))
         };
-        let mut awaited = Awaited(&self.host, group, self.host.ask(open));
-        let (key, status) = (&mut awaited.2).await.unwrap_or(Err(OpenError::Stopped))?;
+        let mut awaited = Awaited(&self.host, self.host.ask(open));
+        let (key, status) = (&mut awaited.1).await.unwrap_or(Err(OpenError::Stopped))?;
         Ok(Replicated::new(
             Arc::clone(&self.host),
             Some(key),
@@ -131,7 +131,8 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Closes a group on this host. Its data stays in the directory, and [`group`](Self::group) opens it again. The other hosts
-    /// continue, if they are a majority. Ends a call that still waits to open the group, and otherwise does nothing if the group is not open.
+    /// continue, if they are a majority. Does nothing if the group is not open, but ends a call that waits for a leader to open
+    /// it.
     ///
     /// If this host leads the group, it first hands over, for at most two election timeouts. Then all calls of the group's handles
     /// end with an error. When this call returns, the host has dropped the state machine.

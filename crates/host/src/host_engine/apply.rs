@@ -13,9 +13,8 @@ use almadia::{Entries, Payload, Snapshot};
 use parking_lot::Mutex;
 
 use super::callers::{Callers, answer};
-use super::event::JobContext;
 use super::key::ReplicaKey;
-use super::saving::Saving;
+use super::saving::{Saving, Timer};
 use super::shared::{AnyReplica, StateCopy, Summary, guarded};
 use crate::files::AnyFiles;
 use crate::parts::command::is_verify;
@@ -240,13 +239,9 @@ impl Applier {
     }
 
     /// Writes a copy into a snapshot file, while further commands are applied.
-    pub(super) fn write(
-        &self,
-        (snapshot, content): StateCopy,
-        context: &dyn JobContext,
-    ) -> MachineReport {
+    pub(super) fn write(&self, (snapshot, content): StateCopy, timer: Timer<'_>) -> MachineReport {
         let written = guarded(|| {
-            let mut content = self.saving.reader(content, &self.is_stopped, context);
+            let mut content = self.saving.reader(content, &self.is_stopped, timer);
             self.snapshots
                 .write(self.key.group, snapshot.last_included, &mut content)
         });

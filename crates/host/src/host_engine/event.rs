@@ -145,6 +145,8 @@ pub(crate) enum Request {
     CallHost(String),
     Open(Box<OpenRequest>),
     Close(GroupId, Sender<Result<(), WriteError>>),
+    /// Closes this run of a group, whose caller has given up before it took the handle.
+    Abandon(ReplicaKey, Sender<Result<(), WriteError>>),
     Delete(GroupId, Sender<Result<(), WriteError>>),
     /// Transfer leadership of all groups to other hosts. Answer when this is done, or when it takes too long.
     HandOver(Sender<()>),

@@ -232,6 +232,7 @@ impl Engine {
             Request::CallHost(address) => self.links.call(address),
             Request::Open(request) => self.open(*request),
             Request::Close(group, caller) => self.close(group, caller),
+            Request::Abandon(key, caller) => self.abandon(key, caller),
             Request::Delete(group, caller) => self.delete(group, caller),
             Request::HandOver(caller) => self.hand_over(Some(caller)),
             Request::Stop(true) => self.hand_over(None),

@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Waker};
 use std::thread;
+use std::time::Duration;
 
 use almadia_host::{Command, Obstacle, OpenError, State, StateMachine, WriteError};
 use pollster::block_on;
@@ -167,6 +168,56 @@ fn cancelled_and_refused_openings_drop_their_state_machines() {
     let refused = host.group_blocking(2, Owner(Counter(0), Arc::clone(&witness)));
     assert!(matches!(refused, Err(OpenError::GroupInUse(2))));
     assert_eq!(Arc::strong_count(&witness), 1);
+}
+
+/// Tells when it is being dropped, and takes long for that.
+struct Slow(mpsc::Sender<()>);
+
+impl Drop for Slow {
+    fn drop(&mut self) {
+        self.0.send(()).unwrap();
+        thread::sleep(Duration::from_millis(300));
+        self.0.send(()).unwrap();
+    }
+}
+
+#[test]
+fn closing_waits_until_the_state_machine_of_a_cancelled_opening_is_dropped() {
+    let ((sockets, addresses), directory) = (sockets(2), TempDir::new().unwrap());
+    let (host, (sender, steps)) = (
+        open(directory.path(), &sockets[0], &addresses),
+        mpsc::channel(),
+    );
+    let mut opening = Box::pin(host.group(2, Owner(Counter(0), Mutex::new(Slow(sender)))));
+    assert!(
+        opening
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+    );
+    drop(opening);
+    steps.recv().unwrap();
+    block_on(host.close_group(2)).unwrap();
+    assert_eq!(steps.try_recv(), Ok(()));
+}
+
+#[test]
+fn a_forgotten_opening_does_not_close_a_later_one() {
+    let directory = TempDir::new().unwrap();
+    let host = alone(&directory).open(Counter::default()).unwrap();
+    let mut opening = Box::pin(host.group(2, Counter::default()));
+    drop(
+        opening
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop())),
+    );
+    // The groups are opened in order, and a write to the later one takes longer than an opening.
+    let later = host.group_blocking(3, Counter::default()).unwrap();
+    later.write_blocking("x").unwrap();
+    block_on(host.close_group(2)).unwrap();
+    let group = host.group_blocking(2, Counter::default()).unwrap();
+    drop(opening);
+    assert_eq!(group.write_blocking("x"), Ok(1));
 }
 
 #[test]

@@ -72,7 +72,7 @@ impl StateMachine for Huge {
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
         let all: Box<dyn Read + Send> = Box::new(io::repeat(0).take(8 * MIB));
-        Ok((0..10).fold(all, |all, _| Box::new(all.chain(Pause))))
+        Ok((0..10).fold(all, |all, _| Box::new(all.chain(Pause).chain(&[0][..]))))
     }
 
     fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
@@ -84,13 +84,13 @@ impl StateMachine for Huge {
 fn the_log_waits_for_a_large_snapshot_instead_of_moving_its_entries() {
     let directory = TempDir::new().unwrap();
     let host = alone(&directory).open(Huge::default()).unwrap();
-    while files(&directory, "snapshot").is_empty() {
+    wait_until(|| {
         if files(&directory, "incomplete").is_empty() {
             host.write_blocking(vec![1; 64 << 10]).unwrap();
         }
         assert!(files(&directory, "kept").is_empty());
-        std::thread::sleep(Duration::from_millis(10));
-    }
+        !files(&directory, "snapshot").is_empty()
+    });
 }
 
 #[test]

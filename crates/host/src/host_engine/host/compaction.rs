@@ -19,6 +19,7 @@ use crate::host_engine::apply::{Applier, Purpose, Saved};
 use crate::host_engine::event::{Outcome, Queue};
 use crate::host_engine::hosted::{HANGING_TICKS, Hosted};
 use crate::host_engine::key::ReplicaKey;
+use crate::host_engine::saving::Timer;
 use crate::host_engine::settings::ELECTION_TICKS;
 use crate::host_engine::shared::StateCopy;
 use crate::host_engine::storage::{Storage, Written};
@@ -58,18 +59,18 @@ struct Save {
 }
 
 impl Save {
-    fn tick(&mut self, now: u64, storage: &Storage, is_only_group: bool) {
+    fn tick(&mut self, now: u64, storage: &Storage, kept_bytes: u64, is_only_group: bool) {
         let bytes = self.applier.saving.read_bytes();
         if std::mem::replace(&mut self.last_bytes, bytes) != bytes {
             self.progressed = now;
         }
-        let has_room = storage.room() > storage.state.max_bytes / 16;
+        let has_room = |bytes| storage.room() > storage.state.max_bytes / 16 + bytes;
         let is_large = bytes - self.first_bytes > SYNC_BYTES;
-        let delays_others = !has_room && !is_only_group;
+        let delays_others = !has_room(0) && !is_only_group;
         self.is_awaited = !delays_others && is_large && now - self.progressed < STUCK_TICKS;
-        self.applier
-            .saving
-            .set_yielding(has_room && storage.is_in_use());
+        let is_urgent = !has_room(kept_bytes) || !storage.is_limited || storage.state.is_disk_full;
+        let yields = !is_urgent && storage.is_in_use();
+        self.applier.saving.set_yielding(yields);
     }
 
     const fn is_hanging(&self, now: u64) -> bool {
@@ -261,8 +262,18 @@ impl Engine {
     }
 
     pub(super) fn tick_compaction(&mut self) {
-        for save in self.compaction.saves.values_mut() {
-            save.tick(self.ticks, &self.storage, self.groups.len() == 1);
+        for (id, save) in &mut self.compaction.saves {
+            let kept_bytes = self
+                .compaction
+                .demands
+                .get(id)
+                .map_or(0, |it| it.kept_bytes);
+            save.tick(
+                self.ticks,
+                &self.storage,
+                kept_bytes,
+                self.groups.len() == 1,
+            );
         }
         if self.is_time_for_all(CHECK_TICKS) && !self.storage.is_hanging() {
             self.check_snapshots();
@@ -416,7 +427,11 @@ impl Engine {
             .map(|it| Arc::clone(&it.applier))
         {
             self.jobs.push(job(Queue::Background, move |context| {
-                context.send(Outcome::machine(key, applier.write(copy, context)).into());
+                let timer = Timer {
+                    now: &|| context.now(),
+                    pause: &|time| context.pause(time),
+                };
+                context.send(Outcome::machine(key, applier.write(copy, timer)).into());
             }));
         }
     }

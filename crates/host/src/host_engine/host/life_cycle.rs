@@ -11,7 +11,7 @@
 mod attempts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use almadia::NodeId;
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use crate::error::{OpenError, WriteError};
 use crate::host_engine::apply::{Applier, MachineReport};
 use crate::host_engine::callers::reply;
 use crate::host_engine::event::{OpenRequest, Opened, Outcome, Queue};
+use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::opening::Beginning;
 use crate::host_engine::settings::FIRST_GROUP;
 use crate::host_engine::shared::AnyReplica;
@@ -69,6 +70,8 @@ pub(super) struct LifeCycle {
     first_members: Arc<Members>,
     /// Requests that wait until their group is closed, or until a cancelled attempt has ended.
     deferred: Vec<OpenRequest>,
+    /// The state machines of cancelled openings. Jobs may still be dropping them.
+    cancelled: Vec<(GroupId, Weak<dyn AnyReplica>)>,
     /// The groups that were open in this process.
     used: BTreeSet<GroupId>,
     /// The groups that have to be closed: the tick of the request, and the callers.
@@ -173,9 +176,20 @@ impl Engine {
         if id <= FIRST_GROUP {
             return reply(caller, Err(WriteError::NoSuchGroup));
         }
-        let Some(caller) = self.cancel_openings(id, caller) else {
-            return;
-        };
+        if let Some(caller) = self.cancel_openings(id, caller) {
+            self.begin_closing(id, caller);
+        }
+    }
+
+    pub(super) fn abandon(&mut self, key: ReplicaKey, caller: Caller) {
+        let running = self.groups.get(&key.group).map(|it| it.key());
+        let ended = self.life_cycle.ended.get(&key.group);
+        if running.or(ended.map(|it| it.applier.key)) == Some(key) {
+            self.begin_closing(key.group, caller);
+        }
+    }
+
+    fn begin_closing(&mut self, id: GroupId, caller: Caller) {
         self.life_cycle
             .closing
             .entry(id)

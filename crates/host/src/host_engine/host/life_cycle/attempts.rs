@@ -175,16 +175,19 @@ impl Engine {
         let cancelled = cancelled
             .into_iter()
             .chain(self.cluster.take_openings(|it| it.caller.is_closed()));
-        let mut replicas: Vec<_> = cancelled.map(|it| it.replica).collect();
-        for attempt in self.life_cycle.attempts.values_mut() {
+        let mut replicas: Vec<_> = cancelled.map(|it| (it.group, it.replica)).collect();
+        for (&id, attempt) in &mut self.life_cycle.attempts {
             // The attempt itself stays until its requests are answered.
             if attempt.caller.is_closed() && attempt.beginning.take().is_some() {
-                replicas.push(Arc::clone(&attempt.replica));
+                replicas.push((id, Arc::clone(&attempt.replica)));
             }
         }
+        let cancelled = &mut self.life_cycle.cancelled;
+        cancelled.retain(|it| it.1.strong_count() > 0);
+        cancelled.extend(replicas.iter().map(|(id, it)| (*id, Arc::downgrade(it))));
         if !replicas.is_empty() {
             self.run(Queue::Background, move || {
-                replicas.iter().for_each(|it| it.release());
+                replicas.iter().for_each(|it| it.1.release());
                 None
             });
         }
@@ -214,14 +217,18 @@ impl Engine {
             Some(_) => true,
             None => self.groups.contains_key(&id) || life.ended.contains_key(&id),
         };
-        if calls.is_empty() {
+        life.cancelled
+            .extend(calls.iter().map(|it| (id, Arc::downgrade(&it.0))));
+        let cancelled = life.cancelled.iter().filter(|it| it.0 == id);
+        let replicas: Vec<_> = cancelled.filter_map(|it| it.1.upgrade()).collect();
+        if calls.is_empty() && (is_open || replicas.is_empty()) {
             return Some(closer);
         }
         let mut closer = Some(closer);
         let answered = closer.take_if(|_| !is_open);
         self.run(Queue::Background, move || {
-            for (replica, caller) in calls {
-                replica.release();
+            replicas.iter().for_each(|it| it.release_and_wait());
+            for (_, caller) in calls {
                 reply(caller, Err(OpenError::GroupClosed(id.0)));
             }
             answered.into_iter().for_each(|it| reply(it, Ok(())));
