@@ -127,6 +127,7 @@ pub(super) const IN_ENGINE: &[Fault] = &[
     ("new-group-late", "a new group waits for an election timeout", "parts/group/sleep.rs", "RoleKind::PreCandidate => «self.campaign()»,", Use("()")),
     ("failover-late", "the followers of a lost host wait for a second timeout", "parts/group/sleep.rs", "== me) { «self.campaign();»", Skip),
     ("close-waits", "closing a group waits for an opening that needs a leader", "host_engine/host/life_cycle/attempts.rs", "Some(attempt) if «attempt.weight == 0» =>", Never),
+    ("refusal-outdated", "an outdated list of members refuses a replacement", "host_engine/host/members.rs", "true => «OwnRequest::Recheck(change, caller)»,", Use("return reply(caller, Err(WriteError::AlreadyMember))")),
     ("second-cluster", "a backup starts a second cluster", "host_engine/start.rs", "find(|(_, it)| «it.identity.has_started»)", Never),
     ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", "host_engine/inquiry.rs", "«log.write(&batch) .map_err(|error| FetchError::Other(error.into()))?;»", Skip),
     ("groups-unrecovered", "further groups keep their old members after a recovery", "host_engine/start.rs", "«write_to_recover(&mut batch, group, true);»", Skip),

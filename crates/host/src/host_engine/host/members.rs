@@ -32,6 +32,8 @@ pub(super) type Caller = Sender<Result<(), WriteError>>;
 pub(super) enum OwnRequest {
     /// Changes the wanted members. Without a caller, this host changes its own name.
     Change(NamesChange, Option<Caller>),
+    /// An empty change, after which this host knows whether it has to refuse this one.
+    Recheck(NamesChange, Caller),
     Create(GroupId),
     Delete(GroupId, Caller),
 }
@@ -113,6 +115,7 @@ impl Engine {
         while let Some(request) = self.changes.unsent.pop_front() {
             let number = match &request {
                 OwnRequest::Change(change, _) => first.group.change_names(change),
+                OwnRequest::Recheck(..) => first.group.change_names(&NamesChange::default()),
                 OwnRequest::Create(group) => first.group.create_group(*group),
                 OwnRequest::Delete(group, _) => first.group.delete_group(*group),
             };
@@ -148,12 +151,18 @@ impl Engine {
                         obstacle: None,
                     });
                 }
+                Some(OwnRequest::Recheck(change, caller)) if self.replaces_by_member(&change) => {
+                    reply(caller, Err(WriteError::AlreadyMember));
+                }
+                Some(OwnRequest::Recheck(change, caller)) if !caller.is_closed() => {
+                    self.request(OwnRequest::Change(change, Some(caller)));
+                }
                 Some(OwnRequest::Create(group)) => self.created(group, result),
                 Some(OwnRequest::Delete(_, caller)) if is_refused() => {
                     reply(caller, Err(WriteError::NoSuchGroup))
                 }
                 Some(OwnRequest::Delete(group, caller)) => self.answer_when_removed(group, caller),
-                Some(OwnRequest::Change(_, None)) | None => {}
+                Some(OwnRequest::Change(_, None) | OwnRequest::Recheck(..)) | None => {}
             }
         }
     }
@@ -162,14 +171,17 @@ impl Engine {
         if change.add.as_ref().is_some_and(String::is_empty) {
             return reply(caller, Err(WriteError::NoSuchMember));
         }
+        // The list of this host can be outdated, for example while it applies its log after a start.
+        self.request(match self.replaces_by_member(&change) {
+            true => OwnRequest::Recheck(change, caller),
+            false => OwnRequest::Change(change, Some(caller)),
+        });
+    }
+
+    fn replaces_by_member(&self, change: &NamesChange) -> bool {
         let wanted = &self.cluster.members.wanted;
         let both = change.add.as_ref().zip(change.remove.as_ref());
-        match both
-            .is_some_and(|(new, old)| new != old && wanted.contains(new) && wanted.contains(old))
-        {
-            true => reply(caller, Err(WriteError::AlreadyMember)),
-            false => self.request(OwnRequest::Change(change, Some(caller))),
-        }
+        both.is_some_and(|(new, old)| new != old && wanted.contains(new) && wanted.contains(old))
     }
 
     pub(super) fn tick_changes(&mut self) {

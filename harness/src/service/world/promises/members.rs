@@ -2,12 +2,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::{Obstacle, Problem, State};
+use almadia_host::{Obstacle, Problem, State, WriteError};
 
 use super::FOREVER;
 use crate::service::network::SECOND;
+use crate::service::world::clients::Outcome;
 use crate::service::world::operator::Presence;
-use crate::service::world::{FIRST, SMALL_LOG_BYTES, World};
+use crate::service::world::{FIRST, SMALL_LOG_BYTES, World, name};
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(super) fn a_removal_waits_for_closed_groups(&mut self) {
@@ -100,6 +101,23 @@ impl<const DISK: bool> World<'_, DISK> {
         self.machines[0].alias = None;
         self.end_process(0, false);
         self.next_look = self.now;
+        self.a_replacement_is_refused_only_with_current_members();
+    }
+
+    fn a_replacement_is_refused_only_with_current_members(&mut self) {
+        self.calm();
+        (1..3).for_each(|at| self.stop_for_long(at));
+        let host = self.handle(0, FIRST).cloned().expect("the host runs");
+        self.call(0, ("replace", FIRST), async move {
+            let result = host.replace_member(name(1), name(2)).await;
+            assert_eq!(result, Err(WriteError::AlreadyMember));
+            Outcome::Nothing
+        });
+        self.pass(SECOND);
+        assert!(
+            self.is_calling("replace"),
+            "a host refuses a change although its members may be outdated"
+        );
     }
 
     /// The host that has lost its directory does not open a group again.
