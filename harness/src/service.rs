@@ -151,7 +151,8 @@ fn run<const DISK: bool>(
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| match course {
         Course::Promise(number) => world.check_promise(number),
         Course::OfServices(number) => world.check_promise_of_services(number),
-        Course::Random => world.run(),
+        Course::Random => world.run(false),
+        Course::Recovery => world.run(true),
     })) {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let message = text
@@ -177,10 +178,10 @@ fn run<const DISK: bool>(
 pub fn check_engine(seed: u64) -> Totals {
     formation::check(seed);
     let repetition = &format!("run `almadia-harness host --seeds 1 --from {seed}`");
-    let course = if seed % 5 == 3 {
-        Course::Promise((seed / 5) as usize)
-    } else {
-        Course::Random
+    let course = match seed % 5 {
+        0 => Course::Recovery,
+        3 => Course::Promise((seed / 5) as usize),
+        _ => Course::Random,
     };
     run_chain(seed, (seed % 4 == 1, false), repetition, course)
 }

@@ -13,6 +13,8 @@ use almadia_harness::service::{
 use almadia_host::{Command, Context, Service, StateMachine};
 
 const SEEDS: u64 = 50;
+/// The same test of commit 2f2ccf8 has only this number of seeds.
+const RELEASED_SEEDS: u64 = 30;
 
 #[test]
 fn services_keep_their_promises() {
@@ -21,8 +23,14 @@ fn services_keep_their_promises() {
         // The test runner shows this only after a failure.
         println!("seed {seed}");
         totals.add(check_engine(seed));
+        if [RELEASED_SEEDS, SEEDS].contains(&(seed + 1)) {
+            check_variety(&totals, seed + 1);
+        }
     }
-    // Otherwise the runs do not show much.
+}
+
+/// Without enough events of each kind, the runs do not show much.
+fn check_variety(totals: &Totals, seeds: u64) {
     let rare = [
         totals.repeated,
         totals.restarts,
@@ -33,8 +41,8 @@ fn services_keep_their_promises() {
         totals.backups,
         totals.recovered * 3,
     ];
-    assert!(rare.iter().all(|&it| it * 3 > SEEDS), "{totals:?}");
-    assert!(totals.reads > 10 * SEEDS, "{totals:?}");
+    assert!(rare.iter().all(|&it| it * 3 > seeds), "{totals:?}");
+    assert!(totals.reads > 10 * seeds, "{totals:?}");
 }
 
 /// Every fifth seed has a fixed course. The test above reaches only the first ones.

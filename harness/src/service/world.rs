@@ -65,6 +65,8 @@ pub(super) struct Service<'a> {
 #[derive(Clone, Copy)]
 pub(super) enum Course {
     Random,
+    /// A random run that ends with the loss of a majority. So even a few seeds in a row contain recoveries.
+    Recovery,
     /// The fixed course for the promise with this number.
     Promise(usize),
     OfServices(usize),
@@ -237,7 +239,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
     }
 
     /// Makes a whole run: faults under load, and then a time without either. Sometimes the cluster is then lost and replaced.
-    pub(super) fn run(&mut self) {
+    pub(super) fn run(&mut self, loses_majority: bool) {
         if self.dice.chance(150) && self.service.programs.is_none() {
             self.begin_with_older_release();
         }
@@ -255,6 +257,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             self.verify_at_the_end();
         }
         match self.dice.below(10) {
+            _ if loses_majority => self.lose_majority(),
             0..3 => self.lose_majority(),
             3 => self.restore_backups(),
             4..9 => return self.lose_in_turn(),
