@@ -38,7 +38,8 @@ impl<M: Machine> Replicated<M> {
     ///
     /// # Errors
     ///
-    /// If the group is open already, if it was deleted, if it is closed while this call waits for a leader, if its state cannot be restored, or if this host stops.
+    /// If the group is open already, if it was deleted, if it is closed while this call waits for a leader, if its state cannot be
+    /// restored, or if this host stops.
     pub async fn group<N: Machine>(&self, id: u64, machine: N) -> Result<Replicated<N>, OpenError> {
         self.open(id, machine, Beginning::Empty).await
     }
