@@ -54,10 +54,6 @@ impl JobContext for Inline {
         Instant::now()
     }
 
-    fn pause(&self, time: Duration) {
-        std::thread::sleep(time);
-    }
-
     fn send(&self, event: Event) {
         self.0.borrow_mut().push(event);
     }

@@ -29,7 +29,7 @@ const SPARE: &str = "spare";
 /// The size of the checksum, in bytes.
 const CHECKSUM_BYTES: usize = 4;
 /// A snapshot is read and written in pieces of this size, in bytes.
-const PIECE_BYTES: usize = 256 * 1024;
+pub(crate) const PIECE_BYTES: usize = 256 * 1024;
 /// A snapshot is made durable in steps of this size, in bytes. A single large fsync would delay those of the log.
 pub(crate) const SYNC_BYTES: u64 = 4 << 20;
 
@@ -40,6 +40,7 @@ pub struct Snapshots<F: Files = Directory> {
     /// The number in the name of the next incomplete file. The first number is random, so that the names also differ from those
     /// of an earlier process.
     next: Arc<AtomicU64>,
+    sync_bytes: u64,
     /// The number of snapshots that are being written.
     writing: Arc<AtomicUsize>,
     /// The names of the complete files. Listing the directory for each new snapshot would take too long with many groups.
@@ -53,11 +54,12 @@ impl<F: Files> Snapshots<F> {
     ///
     /// If the directory cannot be read or changed.
     pub fn open(files: F) -> io::Result<Self> {
-        Self::open_with(files, RandomState::new().build_hasher().finish())
+        let random = RandomState::new().build_hasher().finish();
+        Self::open_with(files, random, SYNC_BYTES)
     }
 
     /// Like [`open`](Self::open). `random` becomes a part of the names of incomplete files.
-    pub(crate) fn open_with(files: F, random: u64) -> io::Result<Self> {
+    pub(crate) fn open_with(files: F, random: u64, sync_bytes: u64) -> io::Result<Self> {
         let mut complete = BTreeSet::new();
         for name in files.names()? {
             if name.ends_with(INCOMPLETE) {
@@ -70,6 +72,7 @@ impl<F: Files> Snapshots<F> {
         Ok(Self {
             files,
             next,
+            sync_bytes,
             writing: Arc::default(),
             complete: Arc::new(Mutex::new(complete)),
         })
@@ -82,7 +85,7 @@ impl<F: Files> Snapshots<F> {
     ///
     /// If the snapshot cannot be read or written completely. In this case, no file remains.
     pub fn write(&self, group: GroupId, id: LogId, content: &mut dyn Read) -> io::Result<()> {
-        let _writing = Writing::new(&self.writing);
+        let _writing = self.writing();
         let mut partial = self.begin()?;
         write_checked(content, |piece| partial.append(piece))?;
         partial.finish(group, id)
@@ -97,6 +100,11 @@ impl<F: Files> Snapshots<F> {
             name: Some(name),
             size_bytes: 0,
         })
+    }
+
+    pub(crate) fn writing(&self) -> Writing {
+        self.writing.fetch_add(1, Ordering::Relaxed);
+        Writing(Arc::clone(&self.writing))
     }
 
     /// Returns whether a snapshot is being written now.
@@ -223,16 +231,9 @@ impl<F: Files> Snapshots<F> {
 }
 
 /// Counts a snapshot as being written until it is dropped, also by a panic of the state machine.
-struct Writing<'a>(&'a AtomicUsize);
+pub(crate) struct Writing(Arc<AtomicUsize>);
 
-impl<'a> Writing<'a> {
-    fn new(count: &'a AtomicUsize) -> Self {
-        count.fetch_add(1, Ordering::Relaxed);
-        Self(count)
-    }
-}
-
-impl Drop for Writing<'_> {
+impl Drop for Writing {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -248,6 +249,14 @@ pub(crate) struct Partial<F: Files> {
 }
 
 impl<F: Files> Partial<F> {
+    pub(crate) const fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
+    pub(crate) const fn bytes_until_sync(&self) -> u64 {
+        self.snapshots.sync_bytes - self.size_bytes % self.snapshots.sync_bytes
+    }
+
     /// Appends bytes to the file. If the disk is full, removes the spare file to make room. After an error, drop the file.
     pub(crate) fn append(&mut self, piece: &[u8]) -> io::Result<()> {
         let write = || self.file.write_at(piece, self.size_bytes);
@@ -257,9 +266,9 @@ impl<F: Files> Partial<F> {
             }
             written => written,
         }?;
-        let steps = self.size_bytes / SYNC_BYTES;
+        let needs_sync = piece.len() as u64 >= self.bytes_until_sync();
         self.size_bytes += piece.len() as u64;
-        match self.size_bytes / SYNC_BYTES > steps {
+        match needs_sync {
             true => self.file.sync(),
             false => Ok(()),
         }
@@ -288,22 +297,58 @@ impl<F: Files> Drop for Partial<F> {
     }
 }
 
-/// Passes content and then its checksum to `write`, in pieces. [`Checked`] can read the result.
+/// A reader for some content and then its checksum. [`Checked`] can read the result.
+pub(crate) struct WithChecksum<R> {
+    content: R,
+    hasher: Hasher,
+    /// The number of bytes of the checksum that were read. `None` before the end of the content.
+    end: Option<usize>,
+}
+
+impl<R> WithChecksum<R> {
+    pub(crate) fn new(content: R) -> Self {
+        Self {
+            content,
+            hasher: Hasher::new(),
+            end: None,
+        }
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.end == Some(CHECKSUM_BYTES)
+    }
+}
+
+impl<R: Read> Read for WithChecksum<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.end.is_none() {
+            let length = self.content.read(buffer)?;
+            self.hasher.update(&buffer[..length]);
+            if length > 0 || buffer.is_empty() {
+                return Ok(length);
+            }
+        }
+        let checksum = self.hasher.clone().finalize().to_le_bytes();
+        let read = self.end.get_or_insert(0);
+        let length = (&checksum[*read..]).read(buffer)?;
+        *read += length;
+        Ok(length)
+    }
+}
+
+/// Passes content and then its checksum to `write`, in pieces.
 pub(crate) fn write_checked(
     content: &mut dyn Read,
     mut write: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut hasher = Hasher::new();
-    let mut piece = Vec::new();
-    loop {
+    let (mut content, mut piece) = (WithChecksum::new(content), Vec::new());
+    while !content.is_finished() {
         piece.clear();
-        content.take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-        if piece.is_empty() {
-            return write(&hasher.finalize().to_le_bytes());
-        }
-        hasher.update(&piece);
+        let mut limited = content.by_ref().take(PIECE_BYTES as u64);
+        limited.read_to_end(&mut piece)?;
         write(&piece)?;
     }
+    Ok(())
 }
 
 fn named(name: &str, error: &io::Error) -> io::Error {

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 
 use super::callers::{Callers, answer};
 use super::key::ReplicaKey;
-use super::saving::{Saving, Timer};
-use super::shared::{AnyReplica, StateCopy, Summary, guarded};
+use super::saving::{Saving, Step};
+use super::shared::{AnyReplica, Summary, guarded};
 use crate::files::AnyFiles;
 use crate::parts::command::is_verify;
 use crate::parts::pipeline::Task;
@@ -35,8 +35,8 @@ pub(crate) enum MachineReport {
     Stuck(Operation, io::Error),
     /// The state machine cannot continue.
     Failed(ReplicaError),
-    /// The state was copied, and the copy has to be written.
-    Copied(Box<StateCopy>),
+    /// A copy of the state needs a further step. The last one has taken this time.
+    Saving(Box<Saving>, Duration),
     /// The state was saved, or could not be saved.
     Saved(Result<Saved, (Operation, io::Error)>),
     /// The state machine was dropped.
@@ -70,7 +70,6 @@ pub(super) struct Applier {
     is_stopped: AtomicBool,
     /// Whether the replica applies nothing any more. It can still save its state.
     is_paused: AtomicBool,
-    pub(super) saving: Saving,
 }
 
 struct Progress {
@@ -103,7 +102,6 @@ impl Applier {
             }),
             is_stopped: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
-            saving: Saving::default(),
         }
     }
 
@@ -233,20 +231,31 @@ impl Applier {
             }
         }
         match self.replica.copy() {
-            Ok(copy) => MachineReport::Copied(Box::new(copy)),
+            Ok(copy) => MachineReport::Saving(Saving::new(copy), Duration::ZERO),
             Err(error) => MachineReport::Saved(Err((Operation::Snapshot, error))),
         }
     }
 
-    /// Writes a copy into a snapshot file, while further commands are applied.
-    pub(super) fn write(&self, (snapshot, content): StateCopy, timer: Timer<'_>) -> MachineReport {
-        let written = guarded(|| {
-            let mut content = self.saving.reader(content, &self.is_stopped, timer);
-            self.snapshots
-                .write(self.key.group, snapshot.last_included, &mut content)
+    /// Writes the next step of a copy, while further commands are applied. A slow state machine gets about the time `limit`.
+    pub(super) fn write(
+        &self,
+        saving: Box<Saving>,
+        limit: Duration,
+        clock: &dyn Fn() -> Instant,
+    ) -> MachineReport {
+        let start = clock();
+        let step = guarded(|| {
+            if self.is_stopped.load(Ordering::Relaxed) {
+                return Err(io::Error::other("the group is stopping"));
+            }
+            let is_over = || self.is_stopped.load(Ordering::Relaxed) || clock() - start >= limit;
+            saving.step((self.key.group, &self.snapshots), &is_over)
         });
-        let saved = written.map(|()| Saved::File(snapshot));
-        MachineReport::Saved(saved.map_err(|error| (Operation::Snapshot, error)))
+        match step {
+            Ok(Step::Unfinished(saving)) => MachineReport::Saving(saving, clock() - start),
+            Ok(Step::Finished(snapshot)) => MachineReport::Saved(Ok(Saved::File(snapshot))),
+            Err(error) => MachineReport::Saved(Err((Operation::Snapshot, error))),
+        }
     }
 }
 

@@ -79,7 +79,9 @@ impl HostDirectory {
             error,
         };
         let mut random = Random(Xoshiro256PlusPlus::seed_from_u64(settings.seed));
-        let snapshots = Snapshots::open_with(files.clone(), random.id()).map_err(failed)?;
+        let snapshots =
+            Snapshots::open_with(files.clone(), random.id(), settings.limits.step_bytes)
+                .map_err(failed)?;
         let log = Log::open(files, settings.log_options(random.0.next_u64()))?;
         let mut about: About = match log.group(HOST).value(ABOUT) {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| failed(error.into()))?,

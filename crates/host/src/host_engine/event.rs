@@ -79,14 +79,14 @@ pub enum Queue {
     Apply(u64),
     /// Run the job at any time.
     Background,
+    /// Run the job at any time after this pause.
+    After(Duration),
 }
 
 /// What a job needs from its surroundings.
 pub trait JobContext {
     /// Returns the current time.
     fn now(&self) -> Instant;
-    /// Lets this time pass. Only jobs in [`Queue::Background`] do so.
-    fn pause(&self, time: Duration);
     /// Passes an event to the engine.
     fn send(&self, event: Event);
 }
@@ -105,6 +105,8 @@ pub(super) enum Outcome {
     ),
     /// The snapshots of these deleted groups were removed (true), or could not be removed.
     Removed(Vec<GroupId>, bool),
+    /// The state machines of openings of these groups were dropped.
+    Refused(Vec<GroupId>),
     Judged(ReplicaKey, Judgement),
     /// The state at this index was read for a comparison, or could not be read.
     State(ReplicaKey, u64, Option<Items>),

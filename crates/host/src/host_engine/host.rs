@@ -130,13 +130,13 @@ impl Engine {
         Self {
             clock: Clock::new(now, tick, settings.has_leases),
             link_clock: (tick > MAX_LINK_TICK).then(|| Clock::new(now, MAX_LINK_TICK, false)),
-            settings,
             about,
             random,
             now,
             ticks: 0,
             log: log.group(FIRST_GROUP),
-            storage: Storage::new(log, snapshots.clone()),
+            storage: Storage::new(log, snapshots.clone(), settings.limits.kept_bytes),
+            settings,
             snapshots,
             links,
             groups: BTreeMap::new(),
@@ -261,6 +261,7 @@ impl Engine {
             Outcome::Machine(key, report) => self.machine_reported(key, *report),
             Outcome::Link(result) => self.links.finished(*result),
             Outcome::Opened(key, opened) => self.opened(key, *opened),
+            Outcome::Refused(groups) => self.refused(&groups),
             Outcome::Judged(key, judgement) => self.judged(key, judgement),
             Outcome::State(key, index, state) => {
                 self.add_evidence(key, Evidence::States, state, index)
@@ -359,13 +360,14 @@ impl Engine {
         self.start_openings();
         self.begin_turns();
         self.work_of_groups();
-        self.needs_round |= self.timetable.turns.is_due(self.settings.turns);
+        self.needs_round |= self.timetable.turns.is_due(self.settings.limits.turns);
         self.start_saves();
         // With several groups, the others would have to wait for the disk.
         let has_time = self.groups.len() == 1
             && self.groups.values().all(|it| it.has_time())
             && !self.snapshots.is_writing();
-        let stuck = || self.compaction.stuck(self.ticks);
+        let can_wait = self.groups.len() == 1 || self.storage.has_spare_room(0);
+        let stuck = || self.compaction.stuck(self.ticks, can_wait);
         let log_jobs: Vec<LogJob> = self.storage.jobs(has_time, stuck).collect();
         // The disk takes the longest, so it begins first. A write on this thread delays everything else, so it comes last.
         let mut inline = None;

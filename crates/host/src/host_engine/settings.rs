@@ -9,12 +9,59 @@ use std::time::{Duration, Instant};
 use super::wire::Features;
 use crate::log::{GroupId, Options};
 pub(super) use crate::parts::pace::ELECTION_TICKS;
+use crate::snapshots::SYNC_BYTES;
 
 /// The id of the first group. Every cluster has this group, and its voters are the members of the cluster.
 pub(crate) const FIRST_GROUP: GroupId = GroupId(1);
 
-/// The log grows in steps of this size. All writers wait while the zeros of a step are written.
-const ALLOCATION_BYTES: u64 = 256 << 10;
+/// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach them too.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The number of sleeping groups that wake at the same time for the same kind of reason.
+    pub turns: usize,
+    /// Regular work for all groups becomes rarer with each of these numbers of groups, so that its cost stays the same.
+    pub groups_for_period: usize,
+    /// The number of groups without any state that are opened at the same time.
+    pub openings: usize,
+    /// The log grows in steps of this size. All writers wait while the zeros of a step are written.
+    pub allocation_bytes: u64,
+    /// One cleaning begins no further kept file after it has kept this number of bytes. All writers wait meanwhile.
+    pub kept_bytes: u64,
+    /// The size of the steps in which a snapshot is made durable.
+    pub step_bytes: u64,
+    /// The size of all frames that wait in one lane. Further frames are dropped.
+    pub queued_bytes: u64,
+    /// A message with more entries than this, in bytes, is not repeated while it waits in a lane.
+    pub large_bytes: u64,
+    /// The number of incoming connections.
+    pub accepted: usize,
+    /// The number of snapshots that arrive at the same time, and of the interrupted ones that are kept.
+    pub receiving: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            turns: 512,
+            groups_for_period: 2000,
+            openings: 256,
+            allocation_bytes: 256 << 10,
+            kept_bytes: 32 << 20,
+            step_bytes: SYNC_BYTES,
+            queued_bytes: 64 << 20,
+            large_bytes: 1 << 20,
+            accepted: 1024,
+            receiving: 16,
+        }
+    }
+}
+
+impl Limits {
+    /// Returns whether work for this number of groups is due. With few groups, it has this period in ticks.
+    pub(super) const fn is_time_for(&self, groups: usize, period: u64, tick: u64) -> bool {
+        tick % (period * (1 + groups / self.groups_for_period) as u64) == 0
+    }
+}
 
 /// What a host does about replicas whose results differ. See [`HostBuilder::on_divergence`](crate::HostBuilder::on_divergence).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
@@ -65,7 +112,8 @@ pub struct Settings {
     pub max_log_bytes: u64,
     pub(crate) snapshot_bytes_per_second: u64,
     pub(crate) has_leases: bool,
-    pub(crate) has_tls: bool,
+    /// Whether the connections use TLS, whose files can change.
+    pub has_tls: bool,
     pub(crate) divergence: Option<Divergence>,
     pub(crate) max_clock_offset: Duration,
     /// The time for which the keys of calls are kept, and their memory in bytes.
@@ -74,8 +122,8 @@ pub struct Settings {
     pub clock: WallClock,
     /// The features that the host announces and uses.
     pub features: Features,
-    /// The number of sleeping groups that wake at the same time for the same kind of reason.
-    pub turns: usize,
+    /// The limits that users cannot change.
+    pub limits: Limits,
     /// The seed of all random numbers of the engine.
     pub seed: u64,
 }
@@ -103,7 +151,7 @@ impl Settings {
             key_limits: (Self::KEY_TIME, 64 << 20),
             clock: WallClock(Arc::new(|_| 0)),
             features: Features::ALL,
-            turns: 512,
+            limits: Limits::default(),
             seed: 0,
         }
     }
@@ -137,7 +185,7 @@ impl Settings {
         Options {
             segment_bytes,
             max_bytes: self.max_log_bytes,
-            allocation_bytes: ALLOCATION_BYTES.min(segment_bytes / 4),
+            allocation_bytes: self.limits.allocation_bytes.min(segment_bytes / 4),
             salt,
         }
     }

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use almadia::{LogIndex, Snapshot};
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::opening::Opening;
@@ -79,16 +78,12 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn seal(&self);
     /// Drops the state machine, so that the user can open its data again.
     fn release(&self);
-    /// Like [`release`](Self::release), but also waits if another thread is dropping the state machine.
-    fn release_and_wait(&self);
 }
 
 /// The replica of a group on this host.
 pub struct SharedReplica<M> {
     slot: StateLock<Slot<M>>,
     is_sealed: AtomicBool,
-    /// Locked while the state machine is being dropped.
-    dropping: Mutex<()>,
     /// Wakes the callers that wait for a change of the state.
     pub(crate) changed: Notify,
 }
@@ -224,7 +219,6 @@ impl<M: Machine> SharedReplica<M> {
                 is_service: false,
             }),
             is_sealed: AtomicBool::new(false),
-            dropping: Mutex::new(()),
             changed: Notify::new(),
         }
     }
@@ -351,14 +345,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     }
 
     fn release(&self) {
-        let take = |slot: &mut Slot<M>| Some((slot.replica.take()?, self.dropping.lock()));
-        if let Some((replica, _dropping)) = self.slot.change(take) {
-            drop(catch_unwind(AssertUnwindSafe(|| drop(replica))));
-        }
-    }
-
-    fn release_and_wait(&self) {
-        self.release();
-        drop(self.dropping.lock());
+        let replica = self.slot.change(|slot| slot.replica.take());
+        drop(catch_unwind(AssertUnwindSafe(|| drop(replica))));
     }
 }

@@ -117,7 +117,11 @@ pub fn found<M: Machine>(
 }
 
 /// Returns the cluster of a listed host that was founded with one of the `known` members.
-pub(crate) fn find_cluster(
+///
+/// # Errors
+///
+/// If the environment fails.
+pub fn find_cluster(
     listed: &[String],
     known: &BTreeMap<u64, String>,
     environment: &mut dyn Environment,

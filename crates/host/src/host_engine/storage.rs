@@ -95,10 +95,10 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    pub(super) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>) -> Self {
+    pub(super) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>, kept_bytes: u64) -> Self {
         Self {
             state: LogState::of(&log),
-            writer: Arc::new(Writer::new(log, snapshots)),
+            writer: Arc::new(Writer::new(log, snapshots, kept_bytes)),
             batch: Batch::default(),
             reports: Vec::new(),
             unwritten: VecDeque::new(),
@@ -136,6 +136,11 @@ impl Storage {
             .saturating_sub(self.state.size_bytes);
         // Entries can take up to twice their size, because each new file begins with the values of all groups.
         (free / 2).saturating_sub(waiting)
+    }
+
+    /// Returns whether writes would not have to wait soon, even if the log had `bytes` more.
+    pub(super) fn has_spare_room(&self, bytes: u64) -> bool {
+        self.room() > self.state.max_bytes / 16 + bytes
     }
 
     /// Returns the size of the log together with the changes that are not written yet, in bytes.

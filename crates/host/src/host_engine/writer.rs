@@ -69,14 +69,16 @@ pub(super) struct Writer {
     log: Mutex<Log<AnyFiles>>,
     waiting: Mutex<VecDeque<Batch>>,
     snapshots: Snapshots<AnyFiles>,
+    kept_bytes: u64,
 }
 
 impl Writer {
-    pub(super) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>) -> Self {
+    pub(super) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>, kept_bytes: u64) -> Self {
         Self {
             log: Mutex::new(log),
             waiting: Mutex::default(),
             snapshots,
+            kept_bytes,
         }
     }
 
@@ -162,8 +164,12 @@ impl Writer {
     fn clean(&self, log: &mut Log<AnyFiles>, stuck: &BTreeSet<GroupId>) -> LogOutcome {
         let blocking = match log.is_disk_full() {
             // Every file that can go helps. Moving entries into kept files would free nothing.
-            true => log.clean_to(2 * log.reserve_bytes(), &|_| false),
-            false => log.clean_to(log.max_bytes(), &|group| stuck.contains(&group)),
+            true => log.clean_to(2 * log.reserve_bytes(), &|_| false, 0),
+            false => log.clean_to(
+                log.max_bytes(),
+                &|group| stuck.contains(&group),
+                self.kept_bytes,
+            ),
         };
         // A snapshot frees more space than it takes, but only when it is complete.
         if !self.snapshots.is_writing() {

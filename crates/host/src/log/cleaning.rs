@@ -13,8 +13,6 @@ use crate::files::{Files, remove_if_exists};
 
 /// Entries that are copied out of an old file are written whenever they reach this size, in bytes.
 const MOVED_BYTES: usize = 1024 * 1024;
-/// One cleaning begins no further kept file after it has kept this number of bytes. All writes wait meanwhile.
-const MAX_KEPT_BYTES: u64 = 32 << 20;
 
 impl<F: Files> Log<F> {
     /// Removes the log files that no group needs.
@@ -29,16 +27,17 @@ impl<F: Files> Log<F> {
     ///
     /// If the disk fails. The log still contains all entries.
     pub fn clean(&mut self) -> Result<Vec<GroupId>, LogError> {
-        let needs = self.clean_to(self.options.max_bytes, &|_| false)?;
+        let needs = self.clean_to(self.options.max_bytes, &|_| false, 0)?;
         Ok(needs.into_iter().map(|need| need.group).collect())
     }
 
     /// Like [`clean`](Self::clean), with another limit. Does not wait for the groups for which `is_stuck` returns true, but moves
-    /// their entries into kept files.
+    /// their entries into kept files. Begins no further kept file after `max_kept_bytes`.
     pub(crate) fn clean_to(
         &mut self,
         max_bytes: u64,
         is_stuck: &dyn Fn(GroupId) -> bool,
+        max_kept_bytes: u64,
     ) -> Result<Vec<Need>, LogError> {
         self.tidy_kept()?;
         // Each entry moves at most once. If that is not enough, the groups need too much space.
@@ -68,7 +67,7 @@ impl<F: Files> Log<F> {
                 return Ok(users);
             }
             let moved = if bytes(&users) > few_bytes {
-                if kept_bytes >= MAX_KEPT_BYTES {
+                if kept_bytes >= max_kept_bytes {
                     return Ok(users);
                 }
                 kept_bytes += bytes(&stuck);
@@ -174,7 +173,7 @@ mod tests {
 
     #[test]
     fn one_cleaning_keeps_a_limited_number_of_bytes() {
-        const ENTRY_BYTES: u64 = MAX_KEPT_BYTES / 2;
+        const ENTRY_BYTES: u64 = 64 << 10;
         let directory = tempfile::tempdir().unwrap();
         let options = Options {
             segment_bytes: ENTRY_BYTES,
@@ -192,7 +191,7 @@ mod tests {
             log.write(&batch).unwrap();
         }
         for kept in [2, 3] {
-            log.clean_to(1 << 20, &|_| true).unwrap();
+            log.clean_to(1 << 10, &|_| true, 2 * ENTRY_BYTES).unwrap();
             assert_eq!(log.kept.len(), kept);
         }
     }

@@ -25,10 +25,6 @@ impl JobContext for Context {
         Instant::now()
     }
 
-    fn pause(&self, time: Duration) {
-        std::thread::sleep(time);
-    }
-
     fn send(&self, event: Event) {
         // The engine may have ended.
         drop(self.0.send(event));
@@ -84,11 +80,17 @@ impl Workers {
             Queue::Apply(group) => {
                 self.queues[1 + group as usize % (self.queues.len() - 1)].send(job)
             }
-            Queue::Background => {
-                let context = self.context.clone();
-                self.runtime.spawn_blocking(move || (job.run)(&context));
-            }
+            Queue::Background => self.run_after(Duration::ZERO, job),
+            Queue::After(pause) => self.run_after(pause, job),
         }
+    }
+
+    fn run_after(&self, pause: Duration, job: Job) {
+        let context = self.context.clone();
+        self.runtime.spawn_blocking(move || {
+            std::thread::sleep(pause);
+            (job.run)(&context);
+        });
     }
 }
 

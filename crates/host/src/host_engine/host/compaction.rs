@@ -5,11 +5,15 @@
 //! slow or broken. The log then moves its entries into kept files, so that the other groups continue. The kept entries still count
 //! against the room of the stuck group itself. The log waits for a large snapshot that makes progress, until other groups need the room.
 //!
+//! A large snapshot would take the whole disk, and the writes of the log would wait behind it. So it pauses after each fsync, as long as
+//! the log is in use and has room.
+//!
 //! A leader also holds the entries after a snapshot while another replica catches up. These are kept too, but delay no writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use almadia::{LogId, LogIndex, NodeId};
 use metrics::counter;
@@ -19,14 +23,12 @@ use crate::host_engine::apply::{Applier, Purpose, Saved};
 use crate::host_engine::event::{Outcome, Queue};
 use crate::host_engine::hosted::{HANGING_TICKS, Hosted};
 use crate::host_engine::key::ReplicaKey;
-use crate::host_engine::saving::Timer;
+use crate::host_engine::saving::Saving;
 use crate::host_engine::settings::ELECTION_TICKS;
-use crate::host_engine::shared::StateCopy;
-use crate::host_engine::storage::{Storage, Written};
+use crate::host_engine::storage::Written;
 use crate::host_engine::wire::Features;
 use crate::log::{GroupId, Need};
 use crate::problem::{Operation, Problem};
-use crate::snapshots::SYNC_BYTES;
 
 /// A group counts as stuck if it keeps the same entries for this number of ticks.
 const STUCK_TICKS: u64 = 2 * ELECTION_TICKS;
@@ -34,6 +36,10 @@ const STUCK_TICKS: u64 = 2 * ELECTION_TICKS;
 const MAX_SAVES: usize = 4;
 /// Saves that hang do not count at all, up to this total number. Each of them occupies a thread.
 const MAX_HANGING_SAVES: usize = 64;
+/// A pause takes this many times as long as the work since the last one.
+const PAUSE_FACTOR: f64 = 1.5;
+/// A slow state machine does not occupy the disk, so longer pauses would not help.
+const MAX_PAUSE_TICKS: u32 = 2;
 /// The number of ticks between two checks that the snapshot files still exist.
 const CHECK_TICKS: u64 = 5 * ELECTION_TICKS;
 
@@ -50,27 +56,17 @@ struct Save {
     applier: Arc<Applier>,
     purpose: Purpose,
     since: u64,
-    /// The first and the last value of `Saving::read_bytes`, and the tick at which it has changed.
-    first_bytes: u64,
-    last_bytes: u64,
+    /// The tick at which the last step has ended.
     progressed: u64,
-    /// Whether the log waits for this save, because moving its entries would delay all writers.
-    is_awaited: bool,
+    /// The number of fsyncs of the file, and the time of the steps since the last one.
+    syncs: u64,
+    work: Duration,
 }
 
 impl Save {
-    fn tick(&mut self, now: u64, storage: &Storage, kept_bytes: u64, is_only_group: bool) {
-        let bytes = self.applier.saving.read_bytes();
-        if std::mem::replace(&mut self.last_bytes, bytes) != bytes {
-            self.progressed = now;
-        }
-        let has_room = |bytes| storage.room() > storage.state.max_bytes / 16 + bytes;
-        let is_large = bytes - self.first_bytes > SYNC_BYTES;
-        let delays_others = !has_room(0) && !is_only_group;
-        self.is_awaited = !delays_others && is_large && now - self.progressed < STUCK_TICKS;
-        let is_urgent = !has_room(kept_bytes) || !storage.is_limited || storage.state.is_disk_full;
-        let yields = !is_urgent && storage.is_in_use();
-        self.applier.saving.set_yielding(yields);
+    /// Returns whether the log should wait for this save, because moving its entries would delay all writers.
+    const fn is_worth_waiting(&self, now: u64) -> bool {
+        self.syncs > 0 && now - self.progressed < STUCK_TICKS
     }
 
     const fn is_hanging(&self, now: u64) -> bool {
@@ -129,13 +125,23 @@ impl Compaction {
         self.saves.contains_key(&id)
     }
 
-    /// Returns the groups whose entries the log has to move into kept files.
-    pub(super) fn stuck(&self, now: u64) -> BTreeSet<GroupId> {
+    fn kept_bytes(&self, id: GroupId) -> u64 {
+        self.demands.get(&id).map_or(0, |it| it.kept_bytes)
+    }
+
+    /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if other groups need the room.
+    pub(super) fn stuck(&self, now: u64, can_wait: bool) -> BTreeSet<GroupId> {
+        let is_awaited = |id| {
+            can_wait
+                && self
+                    .saves
+                    .get(id)
+                    .is_some_and(|it| it.is_worth_waiting(now))
+        };
         let stuck = self
             .demands
             .iter()
-            .filter(|(_, it)| now - it.since >= STUCK_TICKS)
-            .filter(|(id, _)| !self.saves.get(id).is_some_and(|it| it.is_awaited));
+            .filter(|(id, it)| now - it.since >= STUCK_TICKS && !is_awaited(*id));
         let all = stuck.map(|(id, _)| id).chain(&self.held);
         all.copied().filter(|_| self.may_keep).collect()
     }
@@ -176,15 +182,9 @@ impl Engine {
     /// Returns whether a leader may append one write although it has no room. Each failed attempt to save its state allows one,
     /// until its entries are close to twice the limit. A command can remove the cause of the failure, for example by deleting data.
     pub(super) fn may_probe(&self, id: GroupId) -> bool {
-        self.compaction.probes.contains(&id) && {
-            let kept_bytes = self
-                .compaction
-                .demands
-                .get(&id)
-                .map_or(0, |it| it.kept_bytes);
-            self.storage.used_bytes() + kept_bytes
+        self.compaction.probes.contains(&id)
+            && self.storage.used_bytes() + self.compaction.kept_bytes(id)
                 < self.storage.state.max_bytes.saturating_mul(15) / 8
-        }
     }
 
     /// Decides whether a follower takes entries with users' writes from its leader.
@@ -262,19 +262,6 @@ impl Engine {
     }
 
     pub(super) fn tick_compaction(&mut self) {
-        for (id, save) in &mut self.compaction.saves {
-            let kept_bytes = self
-                .compaction
-                .demands
-                .get(id)
-                .map_or(0, |it| it.kept_bytes);
-            save.tick(
-                self.ticks,
-                &self.storage,
-                kept_bytes,
-                self.groups.len() == 1,
-            );
-        }
         if self.is_time_for_all(CHECK_TICKS) && !self.storage.is_hanging() {
             self.check_snapshots();
         }
@@ -400,16 +387,14 @@ impl Engine {
                 continue;
             };
             let applier = Arc::clone(&hosted.applier);
-            let bytes = applier.saving.read_bytes();
             saves.insert(
                 id,
                 Save {
                     applier: Arc::clone(&applier),
                     purpose,
                     since: self.ticks,
-                    first_bytes: bytes,
-                    last_bytes: bytes,
-                    is_awaited: false,
+                    syncs: 0,
+                    work: Duration::ZERO,
                     progressed: self.ticks,
                 },
             );
@@ -419,21 +404,31 @@ impl Engine {
         }
     }
 
-    pub(super) fn copied(&mut self, key: ReplicaKey, copy: StateCopy) {
-        if let Some(applier) = self
-            .compaction
-            .saves
-            .get(&key.group)
-            .map(|it| Arc::clone(&it.applier))
-        {
-            self.jobs.push(job(Queue::Background, move |context| {
-                let timer = Timer {
-                    now: &|| context.now(),
-                    pause: &|time| context.pause(time),
-                };
-                context.send(Outcome::machine(key, applier.write(copy, timer)).into());
-            }));
+    /// Starts the next step of a snapshot. The last one has taken the time `took`.
+    pub(super) fn continue_save(&mut self, key: ReplicaKey, saving: Box<Saving>, took: Duration) {
+        let yields = self.storage.is_in_use()
+            && self.storage.is_limited
+            && !self.storage.state.is_disk_full
+            && self
+                .storage
+                .has_spare_room(self.compaction.kept_bytes(key.group));
+        let Some(save) = self.compaction.saves.get_mut(&key.group) else {
+            return;
+        };
+        (save.progressed, save.work) = (self.ticks, save.work + took);
+        let (tick, mut queue) = (self.settings.tick(), Queue::Background);
+        let syncs = saving.written_bytes() / self.settings.limits.step_bytes;
+        if std::mem::replace(&mut save.syncs, syncs) < syncs {
+            let pause = std::mem::take(&mut save.work).mul_f64(PAUSE_FACTOR);
+            if yields {
+                queue = Queue::After(pause.min(MAX_PAUSE_TICKS * tick));
+            }
         }
+        let applier = Arc::clone(&save.applier);
+        self.jobs.push(job(queue, move |context| {
+            let report = applier.write(saving, tick, &|| context.now());
+            context.send(Outcome::machine(key, report).into());
+        }));
     }
 
     /// Removes old entries from the log after the state of a group was saved.

@@ -11,7 +11,7 @@
 mod attempts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use almadia::NodeId;
 use bytes::Bytes;
@@ -21,7 +21,6 @@ use tokio::sync::oneshot::Sender;
 use super::Engine;
 use super::cluster::HAND_OVER_TICKS;
 use super::members::{Caller, OwnRequest};
-use super::ticks::is_time_for;
 use crate::error::{OpenError, WriteError};
 use crate::host_engine::apply::{Applier, MachineReport};
 use crate::host_engine::callers::reply;
@@ -70,8 +69,8 @@ pub(super) struct LifeCycle {
     first_members: Arc<Members>,
     /// Requests that wait until their group is closed, or until a cancelled attempt has ended.
     deferred: Vec<OpenRequest>,
-    /// The state machines of cancelled openings. Jobs may still be dropping them.
-    cancelled: Vec<(GroupId, Weak<dyn AnyReplica>)>,
+    /// The number of refused openings whose state machines jobs are dropping, and the callers of `close` that wait for this.
+    refusing: BTreeMap<GroupId, (usize, Vec<Caller>)>,
     /// The groups that were open in this process.
     used: BTreeSet<GroupId>,
     /// The groups that have to be closed: the tick of the request, and the callers.
@@ -99,6 +98,20 @@ impl LifeCycle {
             .map(|it| &it.replica)
             .chain(self.deferred.iter().map(|it| &it.replica));
         ended.chain(waiting).for_each(|it| it.release());
+    }
+
+    fn take_deferred(&mut self, is_taken: impl Fn(&OpenRequest) -> bool) -> Vec<OpenRequest> {
+        let deferred = std::mem::take(&mut self.deferred).into_iter();
+        let (taken, others) = deferred.partition(is_taken);
+        self.deferred = others;
+        taken
+    }
+
+    fn answer_closer(&mut self, id: GroupId, caller: Caller) {
+        match self.refusing.get_mut(&id) {
+            Some((_, callers)) => callers.push(caller),
+            None => reply(caller, Ok(())),
+        }
     }
 
     /// Returns the groups that were created before this replica has joined the cluster.
@@ -176,8 +189,12 @@ impl Engine {
         if id <= FIRST_GROUP {
             return reply(caller, Err(WriteError::NoSuchGroup));
         }
-        if let Some(caller) = self.cancel_openings(id, caller) {
-            self.begin_closing(id, caller);
+        self.cancel_openings(id);
+        let life = &mut self.life_cycle;
+        let is_opening = life.attempts.get(&id).is_some_and(|it| it.weight > 0);
+        match is_opening || self.groups.contains_key(&id) || life.ended.contains_key(&id) {
+            true => self.begin_closing(id, caller),
+            false => life.answer_closer(id, caller),
         }
     }
 
@@ -224,10 +241,9 @@ impl Engine {
                 return self.release(id);
             }
             let callers = self.life_cycle.closing.remove(&id).map(|it| it.1);
-            callers
-                .into_iter()
-                .flatten()
-                .for_each(|caller| reply(caller, Ok(())));
+            for caller in callers.into_iter().flatten() {
+                self.life_cycle.answer_closer(id, caller);
+            }
         }
         if is_removed {
             // The user may now remove the data of the state machine.
@@ -235,11 +251,9 @@ impl Engine {
             self.storage.batch.remove(id);
             self.storage.report(Written::Removal(id));
         }
-        let (waiting, others) = std::mem::take(&mut self.life_cycle.deferred)
-            .into_iter()
-            .partition(|it| it.group == id);
-        self.life_cycle.deferred = others;
-        Vec::into_iter(waiting).for_each(|request| self.open(request));
+        for request in self.life_cycle.take_deferred(|it| it.group == id) {
+            self.open(request);
+        }
     }
 
     /// Drops the state machine of a group that has ended, after its other jobs.
@@ -355,7 +369,11 @@ impl Engine {
     }
 
     pub(super) fn tick_life_cycle(&mut self) {
-        if is_time_for(self.life_cycle.attempts.len(), 1, self.ticks) {
+        if self
+            .settings
+            .limits
+            .is_time_for(self.life_cycle.attempts.len(), 1, self.ticks)
+        {
             self.drop_cancelled();
         }
         for id in self.life_cycle.closing.keys().copied().collect::<Vec<_>>() {

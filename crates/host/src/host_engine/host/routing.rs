@@ -271,7 +271,7 @@ impl Engine {
                 let failed = self.touch_run(key).map(|_| Err(error));
                 self.check(key.group, failed);
             }
-            MachineReport::Copied(copy) => self.copied(key, *copy),
+            MachineReport::Saving(saving, took) => self.continue_save(key, saving, took),
             MachineReport::Saved(saved) => self.saved(key, saved),
             MachineReport::Released => self.released(key.group),
         }

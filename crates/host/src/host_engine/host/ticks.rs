@@ -18,13 +18,6 @@ use crate::status::State;
 
 /// A replica that must not lead repeats this to its leader after this number of ticks.
 const UNFIT_TICKS: u64 = 10;
-/// Regular work for all groups becomes rarer with each of these numbers of groups, so that its cost stays the same.
-const GROUPS_FOR_PERIOD: u64 = 2000;
-
-/// Returns whether work for this number of groups is due. With few groups, it has this period in ticks.
-pub(super) const fn is_time_for(groups: usize, period: u64, tick: u64) -> bool {
-    tick % (period * (1 + groups as u64 / GROUPS_FOR_PERIOD)) == 0
-}
 
 #[derive(Default)]
 pub(super) struct Timetable {
@@ -114,7 +107,9 @@ impl Engine {
     }
 
     pub(super) fn is_time_for_all(&self, period: u64) -> bool {
-        is_time_for(self.groups.len(), period, self.ticks)
+        self.settings
+            .limits
+            .is_time_for(self.groups.len(), period, self.ticks)
     }
 
     pub(super) fn wake_groups(&mut self) {
@@ -126,7 +121,7 @@ impl Engine {
 
     pub(super) fn begin_turns(&mut self) {
         let Timetable { turns, awake, .. } = &mut self.timetable;
-        turns.begin(self.settings.turns, self.ticks, |id| {
+        turns.begin(self.settings.limits.turns, self.ticks, |id| {
             let waiting = self.groups.get_mut(&id);
             let Some(hosted) = waiting.filter(|it| matches!(it.place, Place::InLine(_))) else {
                 return false;

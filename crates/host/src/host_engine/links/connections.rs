@@ -10,13 +10,12 @@ use bytes::{Bytes, BytesMut};
 
 use super::names::Names;
 use crate::host_engine::net::{ConnectionId, Link, NetEffect, NetEvent};
+use crate::host_engine::settings::Limits;
 use crate::host_engine::wire::{Answer, Hello, MAX_HELLO_BYTES, read_frame, write_json};
 use crate::problem::Problem;
 
 /// The time limit for connecting to one address and for the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of incoming connections. Further ones are closed at once.
-const MAX_ACCEPTED: usize = 1024;
 /// The network is asked to report its progress after this number of bytes.
 const RECEIPT_BYTES: u64 = 64 << 10;
 /// A problem is forgotten if it does not occur again within this time.
@@ -39,6 +38,7 @@ pub(super) enum Notice {
 
 #[derive(Default)]
 pub(super) struct Connections {
+    pub(super) limits: Limits,
     /// The time for which the host has run. A pause of the process does not count, because the host could not read during it.
     pub(super) now: Duration,
     pub(super) effects: VecDeque<NetEffect>,
@@ -86,6 +86,13 @@ fn json(value: &impl serde::Serialize) -> Bytes {
 }
 
 impl Connections {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            ..Self::default()
+        }
+    }
+
     /// Opens a link, which tries these addresses in their order.
     pub(super) fn dial(&mut self, hello: &Hello, addresses: VecDeque<String>) -> Link {
         self.dialed += 1;
@@ -257,7 +264,7 @@ impl Connections {
         match event {
             NetEvent::Resolved(address, sockets) => self.resolved(&address, sockets),
             NetEvent::Accepted(id)
-                if self.all.range(Link::Accepted(0)..).count() >= MAX_ACCEPTED =>
+                if self.all.range(Link::Accepted(0)..).count() >= self.limits.accepted =>
             {
                 self.effects.push_back(NetEffect::Close(id));
             }

@@ -16,8 +16,6 @@ use crate::host_engine::net::Link;
 use crate::host_engine::wire::{Features, Frame};
 use crate::log::GroupId;
 
-/// The maximum size of all frames that wait in one lane, in bytes. Further frames are dropped.
-const MAX_QUEUED_BYTES: u64 = 64 << 20;
 /// The time between two confirmations of the receiver.
 pub(super) const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 /// A lane counts as dead if its bytes are not confirmed within this time.
@@ -102,7 +100,7 @@ impl Lane {
     /// Adds a frame. Returns false if the frame is dropped, because too many bytes wait.
     pub(super) fn push(&mut self, frame: &Frame, connections: &Connections) -> bool {
         let backlog = self.link.map_or(0, |link| connections.backlog(link));
-        if backlog + self.pending.len() as u64 > MAX_QUEUED_BYTES {
+        if backlog + self.pending.len() as u64 > connections.limits.queued_bytes {
             return false;
         }
         if let Frame::Message(
@@ -117,7 +115,7 @@ impl Lane {
             if backlog > 0 && self.large == id {
                 return true;
             }
-            if append.entries.size_bytes() > 1 << 20 {
+            if append.entries.size_bytes() > connections.limits.large_bytes {
                 self.large = id;
             }
         }

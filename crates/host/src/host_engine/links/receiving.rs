@@ -21,8 +21,6 @@ use crate::log::GroupId;
 use crate::snapshots::{Partial, Snapshots, damaged};
 use crate::status::SnapshotTransfer;
 
-/// The maximum number of snapshots that are received at the same time, and of interrupted ones that are kept.
-const MAX_RECEIVING: usize = 16;
 /// The time for which the file of an interrupted transfer is kept.
 const KEEP_TIME: Duration = Duration::from_secs(60);
 
@@ -130,6 +128,7 @@ pub(super) struct Receiving {
     snapshots: Snapshots<AnyFiles>,
     /// The link is not read while more bytes than this wait for the disk.
     buffer_bytes: usize,
+    max_transfers: usize,
     transfers: BTreeMap<Link, Transfer>,
     /// The interrupted transfers, and the time until which they are kept.
     interrupted: BTreeMap<GroupId, (Download, Duration)>,
@@ -138,10 +137,15 @@ pub(super) struct Receiving {
 }
 
 impl Receiving {
-    pub(super) const fn new(snapshots: Snapshots<AnyFiles>, buffer_bytes: usize) -> Self {
+    pub(super) const fn new(
+        snapshots: Snapshots<AnyFiles>,
+        buffer_bytes: usize,
+        max_transfers: usize,
+    ) -> Self {
         Self {
             snapshots,
             buffer_bytes,
+            max_transfers,
             transfers: BTreeMap::new(),
             interrupted: BTreeMap::new(),
             jobs: Vec::new(),
@@ -156,7 +160,7 @@ impl Receiving {
         features: Features,
         connections: &mut Connections,
     ) {
-        if self.transfers.len() >= MAX_RECEIVING {
+        if self.transfers.len() >= self.max_transfers {
             return connections.close(link);
         }
         let transfer = Transfer {
@@ -307,7 +311,7 @@ impl Receiving {
             return;
         }
         if let Some(download) = self.transfers.remove(&link).and_then(|it| it.download) {
-            match self.interrupted.len() < MAX_RECEIVING {
+            match self.interrupted.len() < self.max_transfers {
                 true => drop(
                     self.interrupted
                         .insert(download.name.group, (download, now + KEEP_TIME)),

@@ -2,6 +2,7 @@
 //!
 //! An attempt asks the first group for the first voters, unless the log has them, and then restores the state in a job.
 
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use almadia::{ConfState, LogIndex};
@@ -16,7 +17,7 @@ use crate::host_engine::apply::Applier;
 use crate::host_engine::callers::{Callers, reply};
 use crate::host_engine::checks::Checks;
 use crate::host_engine::event::{OpenRequest, Opened, Outcome, Queue};
-use crate::host_engine::host::members::{Caller, OwnRequest};
+use crate::host_engine::host::members::OwnRequest;
 use crate::host_engine::host::{Engine, job};
 use crate::host_engine::hosted::{Hosted, Line};
 use crate::host_engine::key::ReplicaKey;
@@ -36,8 +37,38 @@ use crate::status::published::GroupStatus;
 
 /// The weight of an opening that reads or writes a state. All others have the weight 1, and share jobs.
 const HEAVY: usize = 64;
-/// The maximum weight of the openings that run at the same time.
-const MAX_WEIGHT: usize = 4 * HEAVY;
+
+/// An opening that ends with an error.
+struct Refusal {
+    group: GroupId,
+    replica: Arc<dyn AnyReplica>,
+    caller: Sender<Result<Opened, OpenError>>,
+    error: OpenError,
+}
+
+impl Refusal {
+    fn of(request: OpenRequest, error: OpenError) -> Self {
+        Self {
+            group: request.group,
+            replica: request.replica,
+            caller: request.caller,
+            error,
+        }
+    }
+}
+
+impl Attempt {
+    /// Takes the caller away, unless a job has the attempt. The attempt itself stays until its requests are answered.
+    fn cancel(&mut self, group: GroupId) -> Option<Refusal> {
+        self.beginning.take()?;
+        Some(Refusal {
+            group,
+            replica: Arc::clone(&self.replica),
+            caller: std::mem::replace(&mut self.caller, oneshot::channel().0),
+            error: OpenError::GroupClosed(group.0),
+        })
+    }
+}
 
 impl Engine {
     fn opening(
@@ -150,91 +181,65 @@ impl Engine {
         } else {
             return self.begin_attempt(request);
         };
-        self.refuse(request.replica, request.caller, error);
+        self.refuse(vec![Refusal::of(request, error)]);
     }
 
-    /// Drops a state machine, and then answers. The caller may open its data again as soon as it has the error.
-    fn refuse(
-        &mut self,
-        replica: Arc<dyn AnyReplica>,
-        caller: Sender<Result<Opened, OpenError>>,
-        error: OpenError,
-    ) {
+    /// Drops state machines, and then answers. A caller may open its data again as soon as it has the error.
+    fn refuse(&mut self, refusals: Vec<Refusal>) {
+        if refusals.is_empty() {
+            return;
+        }
+        for refusal in &refusals {
+            self.life_cycle.refusing.entry(refusal.group).or_default().0 += 1;
+        }
         self.run(Queue::Background, move || {
-            replica.release();
-            reply(caller, Err(error));
-            None
+            let groups = refusals.into_iter().map(|it| {
+                it.replica.release();
+                reply(it.caller, Err(it.error));
+                it.group
+            });
+            Some(Outcome::Refused(groups.collect()))
         });
+    }
+
+    pub(in crate::host_engine::host) fn refused(&mut self, groups: &[GroupId]) {
+        for &id in groups {
+            if let Entry::Occupied(mut refusing) = self.life_cycle.refusing.entry(id) {
+                refusing.get_mut().0 -= 1;
+                if refusing.get().0 == 0 {
+                    let (_, closers) = refusing.remove();
+                    closers.into_iter().for_each(|it| reply(it, Ok(())));
+                }
+            }
+        }
+    }
+
+    /// Removes requests that have no attempt yet.
+    fn cancel_requests(&mut self, is_taken: impl Fn(&OpenRequest) -> bool) -> Vec<Refusal> {
+        let mut requests = self.life_cycle.take_deferred(&is_taken);
+        requests.extend(self.cluster.take_openings(is_taken));
+        let refusal = |request: OpenRequest| {
+            let error = OpenError::GroupClosed(request.group.0);
+            Refusal::of(request, error)
+        };
+        requests.into_iter().map(refusal).collect()
     }
 
     /// Drops the state machines whose callers have given up. Without a leader, their requests could wait for a long time.
     pub(super) fn drop_cancelled(&mut self) {
-        let deferred = std::mem::take(&mut self.life_cycle.deferred).into_iter();
-        let (cancelled, waiting): (Vec<_>, _) = deferred.partition(|it| it.caller.is_closed());
-        self.life_cycle.deferred = waiting;
-        let cancelled = cancelled
-            .into_iter()
-            .chain(self.cluster.take_openings(|it| it.caller.is_closed()));
-        let mut replicas: Vec<_> = cancelled.map(|it| (it.group, it.replica)).collect();
-        for (&id, attempt) in &mut self.life_cycle.attempts {
-            // The attempt itself stays until its requests are answered.
-            if attempt.caller.is_closed() && attempt.beginning.take().is_some() {
-                replicas.push((id, Arc::clone(&attempt.replica)));
-            }
-        }
-        let cancelled = &mut self.life_cycle.cancelled;
-        cancelled.retain(|it| it.1.strong_count() > 0);
-        cancelled.extend(replicas.iter().map(|(id, it)| (*id, Arc::downgrade(it))));
-        if !replicas.is_empty() {
-            self.run(Queue::Background, move || {
-                replicas.iter().for_each(|it| it.1.release());
-                None
-            });
-        }
+        let mut refusals = self.cancel_requests(|it| it.caller.is_closed());
+        let attempts = self.life_cycle.attempts.iter_mut();
+        let given_up = attempts.filter(|(_, it)| it.caller.is_closed());
+        refusals.extend(given_up.filter_map(|(&id, it)| it.cancel(id)));
+        self.refuse(refusals);
     }
 
-    /// Refuses the calls that wait to open a group, which can take until the cluster has a leader. Returns `closer`, unless these
-    /// calls were all that there is to close.
-    pub(super) fn cancel_openings(&mut self, id: GroupId, closer: Caller) -> Option<Caller> {
-        let life = &mut self.life_cycle;
-        let (mut waiting, others): (Vec<_>, _) = std::mem::take(&mut life.deferred)
-            .into_iter()
-            .partition(|it| it.group == id);
-        life.deferred = others;
-        waiting.extend(self.cluster.take_openings(|it| it.group == id));
-        let mut calls: Vec<_> = waiting
-            .into_iter()
-            .map(|it| (it.replica, it.caller))
-            .collect();
-        let is_open = match life.attempts.get_mut(&id) {
-            Some(attempt) if attempt.weight == 0 => {
-                // It then ends like an attempt whose caller has given up.
-                attempt.beginning = None;
-                let caller = std::mem::replace(&mut attempt.caller, oneshot::channel().0);
-                calls.push((Arc::clone(&attempt.replica), caller));
-                false
-            }
-            Some(_) => true,
-            None => self.groups.contains_key(&id) || life.ended.contains_key(&id),
-        };
-        life.cancelled
-            .extend(calls.iter().map(|it| (id, Arc::downgrade(&it.0))));
-        let cancelled = life.cancelled.iter().filter(|it| it.0 == id);
-        let replicas: Vec<_> = cancelled.filter_map(|it| it.1.upgrade()).collect();
-        if calls.is_empty() && (is_open || replicas.is_empty()) {
-            return Some(closer);
-        }
-        let mut closer = Some(closer);
-        let answered = closer.take_if(|_| !is_open);
-        self.run(Queue::Background, move || {
-            replicas.iter().for_each(|it| it.release_and_wait());
-            for (_, caller) in calls {
-                reply(caller, Err(OpenError::GroupClosed(id.0)));
-            }
-            answered.into_iter().for_each(|it| reply(it, Ok(())));
-            None
-        });
-        closer
+    /// Refuses the calls that wait to open a group, which can take until the cluster has a leader.
+    pub(super) fn cancel_openings(&mut self, id: GroupId) {
+        let mut refusals = self.cancel_requests(|it| it.group == id);
+        let attempt = self.life_cycle.attempts.get_mut(&id);
+        refusals.extend(attempt.and_then(|it| it.cancel(id)));
+        self.refuse(refusals);
     }
 
     fn begin_attempt(
@@ -311,14 +316,19 @@ impl Engine {
             replica, caller, ..
         }) = self.life_cycle.attempts.remove(&id)
         {
-            self.refuse(replica, caller, error);
+            self.refuse(vec![Refusal {
+                group: id,
+                replica,
+                caller,
+                error,
+            }]);
         }
         self.settle(id);
     }
 
     pub(in crate::host_engine::host) fn start_openings(&mut self) {
         let mut light = Vec::new();
-        while self.life_cycle.weight + light.len() < MAX_WEIGHT {
+        while self.life_cycle.weight + light.len() < self.settings.limits.openings {
             let Some(group) = self.life_cycle.ready.pop_front() else {
                 break;
             };
