@@ -153,6 +153,7 @@ fn run<const DISK: bool>(
         Course::OfServices(number) => world.check_promise_of_services(number),
         Course::Random => world.run(false),
         Course::Recovery => world.run(true),
+        Course::Cramped => world.run_cramped(),
     })) {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let message = text
@@ -180,6 +181,7 @@ pub fn check_engine(seed: u64) -> Totals {
     let repetition = &format!("run `almadia-harness host --seeds 1 --from {seed}`");
     let course = match seed % 5 {
         0 => Course::Recovery,
+        2 => Course::Cramped,
         3 => Course::Promise((seed / 5) as usize),
         _ => Course::Random,
     };

@@ -7,7 +7,7 @@ use std::any::Any;
 use std::io::{self, Cursor, Read};
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use almadia_host::host_engine::{Agenda, Evidence, Rules, Stamp};
 use almadia_host::{Command, Machine, Output};
@@ -15,6 +15,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::history::History;
 use super::ledger::{MACHINE, SKEW, Skew};
+
+pub(super) const PANIC: &str = "the simulated command has panicked";
 
 /// A state machine of any type.
 pub(super) trait Subject: Send + Sync {
@@ -94,10 +96,14 @@ pub(super) struct Breakdown {
     /// The readers of snapshots return an error, or panic.
     pub(super) snapshot_error: AtomicBool,
     pub(super) snapshot_panic: AtomicBool,
+    /// The next command panics.
+    pub(super) apply_panic: AtomicBool,
     /// The host cannot read its own files.
     pub(super) reads: AtomicBool,
     pub(super) skew: Mutex<Skew>,
     pub(super) machine: usize,
+    /// The groups of the state machines that exist.
+    pub(super) groups: Mutex<Vec<u64>>,
 }
 
 impl Breakdown {
@@ -106,10 +112,19 @@ impl Breakdown {
             &self.disk,
             &self.snapshot_error,
             &self.snapshot_panic,
+            &self.apply_panic,
             &self.reads,
         ] {
             flag.store(false, Relaxed);
         }
+    }
+
+    fn groups(&self) -> MutexGuard<'_, Vec<u64>> {
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn has_machine(&self, group: u64) -> bool {
+        self.groups().contains(&group)
     }
 
     /// Lets the service on this thread behave like the program of this host. Returns whether that is correct.
@@ -176,6 +191,7 @@ impl<const DISK: bool> Observed<DISK> {
             .position()
             .expect("the state machine must return its position");
         let count = position.map_or(0, |mut it| it.get_u64_le());
+        breakdown.groups().push(group);
         Self {
             subject,
             count,
@@ -207,6 +223,15 @@ impl<const DISK: bool> Observed<DISK> {
             let advice =
                 "`position` must return the position that the last transaction has received";
             self.history.lock().violate(advice.to_owned());
+        }
+    }
+}
+
+impl<const DISK: bool> Drop for Observed<DISK> {
+    fn drop(&mut self) {
+        let mut groups = self.breakdown.groups();
+        if let Some(position) = groups.iter().position(|&it| it == self.group) {
+            groups.swap_remove(position);
         }
     }
 }
@@ -276,6 +301,9 @@ impl<const DISK: bool> Machine for Observed<DISK> {
         finish: impl FnOnce(Vec<Bytes>) -> Bytes,
     ) -> io::Result<()> {
         self.breakdown.check_disk(DISK)?;
+        if !commands.is_empty() && self.breakdown.apply_panic.swap(false, Relaxed) {
+            resume_unwind(Box::new(PANIC));
+        }
         let is_correct = self.breakdown.enter();
         let (numbers, commands): (Vec<_>, Vec<_>) = commands.iter().map(decode).unzip();
         let (mut finish, mut position) = (Some(finish), Bytes::new());
@@ -367,8 +395,10 @@ impl Read for LateReader {
             return Err(io::Error::other("the simulated snapshot is out of order"));
         }
         self.breakdown.enter();
-        let length = self.reader.read(buffer)?;
-        self.read.extend_from_slice(&buffer[..length]);
+        // Each read takes simulated time, so a reader with tiny pieces would be very slow.
+        let mut limited = self.reader.by_ref().take(buffer.len() as u64);
+        let length = limited.read_to_end(&mut self.read)?;
+        buffer[..length].copy_from_slice(&self.read[self.read.len() - length..]);
         if length == 0
             && !buffer.is_empty()
             && self.expected.as_ref().is_some_and(|it| *it != self.read)

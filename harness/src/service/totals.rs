@@ -118,6 +118,14 @@ totals! {
     old_copies: "old copies",
     /// The number of hosts that have moved entries of a stuck group out of their log.
     kept_files: "hosts with kept files",
+    /// The number of pauses that large snapshots have made for writers.
+    snapshot_pauses: "pauses of snapshots",
+    /// The number of calls that open a group, and for which nobody has waited.
+    openings_given_up: "openings given up",
+    /// The number of times that a state machine was made to panic in its next command.
+    panics: "panicking state machines",
+    /// The number of times that the certificate of a host became invalid.
+    expired_certificates: "expired certificates",
     ;
     /// The number of calls that were repeated with their keys.
     retries: "calls repeated with a key",

@@ -27,8 +27,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use almadia_host::host_engine::{Features, NetEffect, NetEvent};
-use almadia_host::{Replicated, Verification};
+use almadia_host::host_engine::{Features, Limits, NetEffect, NetEvent};
+use almadia_host::{HostBuilder, Replicated, Verification};
 
 use self::disasters::Backups;
 use self::operator::{Change, Group};
@@ -67,6 +67,8 @@ pub(super) enum Course {
     Random,
     /// A random run that ends with the loss of a majority. So even a few seeds in a row contain recoveries.
     Recovery,
+    /// A random run with low limits, TLS, panics of state machines, and callers that give up openings.
+    Cramped,
     /// The fixed course for the promise with this number.
     Promise(usize),
     OfServices(usize),
@@ -92,8 +94,8 @@ struct Machine<const DISK: bool> {
     starts_at: Option<Time>,
     /// Whether the host may form the cluster with an empty directory. Otherwise it only joins.
     may_form: bool,
-    /// The name in the settings of the host, if it is not that of the machine.
-    alias: Option<&'static str>,
+    /// Changes the usual settings of the host.
+    adjust: fn(HostBuilder) -> HostBuilder,
     socket: SocketAddr,
     features: Features,
     /// The speed of the clock, in thousandths of the true speed.
@@ -105,6 +107,8 @@ struct Machine<const DISK: bool> {
     fails_until: Time,
     slow_until: Time,
     broken_until: Time,
+    /// The time until which the certificates are invalid.
+    expired_until: Time,
     breakdown: Arc<Breakdown>,
     /// The numbers of the background jobs that do not end.
     hanging_jobs: Range<u64>,
@@ -127,6 +131,8 @@ struct Climate {
     job_time: Time,
     /// Whether all hosts have always had the features of this release.
     is_upgraded: bool,
+    limits: Limits,
+    is_cramped: bool,
 }
 
 pub(super) struct World<'a, const DISK: bool> {
@@ -187,6 +193,8 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             snapshot_padding: [0, 3 << 10, 40 << 10][dice.position(3)],
             job_time: [MILLISECOND, 5 * MILLISECOND, 30 * MILLISECOND][dice.position(3)],
             is_upgraded: true,
+            limits: Limits::default(),
+            is_cramped: false,
         };
         let machines = (0..MACHINES).map(|at| Machine::new(at, at < members, 980 + dice.below(41)));
         let machines = machines.collect();
@@ -265,6 +273,24 @@ impl<'a, const DISK: bool> World<'a, DISK> {
         }
         self.storm(2 * SECOND);
         self.heal();
+    }
+
+    pub(super) fn run_cramped(&mut self) {
+        self.climate.is_cramped = true;
+        self.climate.limits = Limits {
+            turns: 1,
+            groups_for_period: 2,
+            openings: 1,
+            allocation_bytes: 512,
+            kept_bytes: 1,
+            step_bytes: 2 << 10 << self.dice.below(4),
+            queued_bytes: 4 << 10 << self.dice.below(4),
+            large_bytes: 1 << 10,
+            // Each other host needs two lanes.
+            accepted: 3 * MACHINES,
+            receiving: 1,
+        };
+        self.run(false);
     }
 
     /// Lets the cluster form without faults, and gives it some data. Losses and changes of the members are then possible at once.
@@ -397,6 +423,8 @@ impl<'a, const DISK: bool> World<'a, DISK> {
     }
 
     fn carry_out(&mut self, process: ProcessId, effect: NetEffect) {
+        let is_expired = self.now < self.machines[process.machine].expired_until;
+        let expired = is_expired.then(|| "the certificate has expired".to_owned());
         match effect {
             NetEffect::Resolve(address) => {
                 assert!(
@@ -409,6 +437,10 @@ impl<'a, const DISK: bool> World<'a, DISK> {
                     MILLISECOND
                 };
                 self.schedule(self.now + delay, Happening::Resolve(process, address));
+            }
+            NetEffect::Connect(id, ..) if expired.is_some() => {
+                let event = NetEvent::Closed(id, expired);
+                self.network.events.push((process, event));
             }
             NetEffect::Connect(id, _, sockets) => {
                 // An address that no machine has swallows the connection.
@@ -428,7 +460,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             NetEffect::ReloadCertificates => self
                 .network
                 .events
-                .push((process, NetEvent::Certificates(Ok(())))),
+                .push((process, NetEvent::Certificates(expired.map_or(Ok(()), Err)))),
         }
     }
 
@@ -454,7 +486,7 @@ impl<const DISK: bool> Machine<DISK> {
             running: None,
             starts_at: is_member.then_some(0),
             may_form: is_member,
-            alias: None,
+            adjust: std::convert::identity,
             socket: SocketAddr::from(([127, 0, 0, at as u8 + 1], 7000)),
             features: Features::ALL,
             clock_speed,
@@ -464,6 +496,7 @@ impl<const DISK: bool> Machine<DISK> {
             fails_until: 0,
             slow_until: 0,
             broken_until: 0,
+            expired_until: 0,
             breakdown: Arc::new(Breakdown {
                 machine: at,
                 ..Breakdown::default()

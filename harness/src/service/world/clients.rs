@@ -34,6 +34,8 @@ pub(super) enum Outcome<const DISK: bool> {
     },
     Opened(u64, Result<Handle<DISK>, OpenError>),
     Closed(u64, Option<Time>),
+    /// Like `Closed`, and the call has succeeded.
+    Dropped(u64, Option<Time>),
     Verified(u64, Result<Verification, WriteError>),
     Deleted(u64, Result<(), WriteError>),
     Changed(Result<(), WriteError>),
@@ -50,10 +52,12 @@ impl Wake for Woken {
     }
 }
 
+pub(super) type Call<const DISK: bool> = Pin<Box<dyn Future<Output = Outcome<DISK>>>>;
+
 /// A call that has not returned yet.
 pub(super) struct Pending<const DISK: bool> {
     pub(super) what: (&'static str, u64),
-    future: Pin<Box<dyn Future<Output = Outcome<DISK>>>>,
+    future: Call<DISK>,
     woken: Arc<Woken>,
 }
 
@@ -75,6 +79,21 @@ impl<const DISK: bool> World<'_, DISK> {
             });
             let id = running.id;
             self.poll_calls(id);
+            self.wake_at(id, self.now);
+        }
+    }
+
+    /// Begins to open a group, but does not wait for the result.
+    pub(super) fn neglect_opening(&mut self, at: usize, group: u64, mut call: Call<DISK>) {
+        let mut polled = tokio::task::unconstrained(&mut call);
+        let is_pending = Pin::new(&mut polled)
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending();
+        if let Some(running) = &mut self.machines[at].running {
+            running
+                .neglected
+                .extend(is_pending.then_some((group, call)));
+            let id = running.id;
             self.wake_at(id, self.now);
         }
     }
@@ -154,6 +173,13 @@ impl<const DISK: bool> World<'_, DISK> {
                 result: Ok(content),
             } => self.backed_up(group, seen, content),
             Outcome::Opened(group, result) => self.opened(at, group, result),
+            Outcome::Dropped(group, until) => {
+                assert!(
+                    !self.machines[at].breakdown.has_machine(group),
+                    "a group is closed, but its state machine still exists"
+                );
+                self.returned(at, Outcome::Closed(group, until));
+            }
             Outcome::Closed(group, until) => {
                 let until = until.unwrap_or_else(|| self.now + self.dice.below(6 * SECOND));
                 self.set_presence(at, group, Presence::Closed(until));
@@ -174,7 +200,7 @@ impl<const DISK: bool> World<'_, DISK> {
         let running = self.machines[at].running.as_ref()?;
         match running.groups.get(&group) {
             Some(Presence::Open(handle) | Presence::Closing(handle)) => Some(handle),
-            Some(Presence::Opening | Presence::Closed(_)) | None => {
+            Some(Presence::Opening | Presence::Neglected | Presence::Closed(_)) | None => {
                 (group == FIRST).then_some(&running.first)
             }
         }

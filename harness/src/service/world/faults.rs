@@ -50,6 +50,18 @@ impl<const DISK: bool> World<'_, DISK> {
             2 if may_restart => self.take_down(at, until + 3 * SECOND),
             3 => self.leave_together(at, until),
             4 if may_restart => self.restart_differently(at),
+            5 if self.climate.is_cramped => {
+                self.machines[at].expired_until = until;
+                self.totals.expired_certificates += 1;
+                self.break_network(at, until);
+                "has an expired certificate, and a bad network"
+            }
+            12 | 13 if self.climate.is_cramped => {
+                self.machines[at].breakdown.apply_panic.store(true, Relaxed);
+                self.machines[at].broken_until = until;
+                self.totals.panics += 1;
+                "has a state machine that panics"
+            }
             5..12 => self.break_network(at, until),
             _ => self.break_machine(at, until),
         };
@@ -274,7 +286,11 @@ impl<const DISK: bool> World<'_, DISK> {
             ];
             for end in ends
                 .into_iter()
-                .chain([&mut it.slow_until, &mut it.broken_until])
+                .chain([
+                    &mut it.slow_until,
+                    &mut it.broken_until,
+                    &mut it.expired_until,
+                ])
                 .chain(&mut it.starts_at)
             {
                 *end = now.min(*end);

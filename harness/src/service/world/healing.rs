@@ -142,7 +142,10 @@ impl<const DISK: bool> World<'_, DISK> {
         let is_current = |it: &&Problem| {
             !matches!(
                 it,
-                Problem::Transfer { .. } | Problem::Dns { .. } | Problem::Refused { .. }
+                Problem::Transfer { .. }
+                    | Problem::Tls { .. }
+                    | Problem::Dns { .. }
+                    | Problem::Refused { .. }
             )
         };
         let groups = self

@@ -12,6 +12,7 @@ use almadia_host::{OpenError, State, Status, WriteError};
 use super::clients::Outcome;
 use super::{FIRST, Handle, World, name};
 use crate::service::network::{MACHINES, SECOND, Time};
+use crate::service::observed::PANIC;
 
 /// The name of a member whose host never runs.
 const GHOST: &str = "ghost";
@@ -27,6 +28,8 @@ pub(super) struct Group {
 /// The state of a further group in a process.
 pub(super) enum Presence<const DISK: bool> {
     Opening,
+    /// Nobody waits for the opening. The operator closes the group at its next look.
+    Neglected,
     Open(Handle<DISK>),
     Closing(Handle<DISK>),
     /// The operator opens the group again at this time.
@@ -65,11 +68,17 @@ impl<const DISK: bool> World<'_, DISK> {
 
     fn look_at_host(&mut self, at: usize) {
         self.check_log_size(at);
+        self.end_neglected(at);
         for group in self.group_ids() {
             let Some(status) = self.handle(at, group).map(Handle::status) else {
                 self.open_when_due(at, group);
                 continue;
             };
+            let has_panicked = matches!(&status.state, State::Failed(it) if it.contains(PANIC));
+            if has_panicked && !self.machines[at].is_damaged {
+                self.restart_after_panic(at, group);
+                continue;
+            }
             if matches!(status.state, State::Failed(_) | State::Outdated) {
                 return self.has_failed(at, &status.state.to_string());
             }
@@ -82,6 +91,14 @@ impl<const DISK: bool> World<'_, DISK> {
                     "the hosts have formed two clusters"
                 );
             }
+        }
+    }
+
+    fn restart_after_panic(&mut self, at: usize, group: u64) {
+        match group {
+            _ if self.is_patient && self.dice.chance(700) => {}
+            FIRST => drop(self.shut_down(at, self.now)),
+            _ => self.close_group(at, group, None),
         }
     }
 
@@ -136,14 +153,22 @@ impl<const DISK: bool> World<'_, DISK> {
                 .map(|it| it.contains(&machine.directory)),
         );
         let state = self.state_machine(at, group);
-        self.set_presence(at, group, Presence::Opening);
-        self.call(at, ("open", group), async move {
+        let opening = async move {
             let opened = match has_state {
                 Some(has_state) => host.derived_group(group, state, has_state).await,
                 None => host.group(group, state).await,
             };
             Outcome::Opened(group, opened)
-        });
+        };
+        if self.climate.is_cramped && self.is_stormy && self.dice.chance(300) {
+            self.note(format_args!("{} gives up opening group {group}", name(at)));
+            self.totals.openings_given_up += 1;
+            self.set_presence(at, group, Presence::Neglected);
+            self.neglect_opening(at, group, Box::pin(opening));
+        } else {
+            self.set_presence(at, group, Presence::Opening);
+            self.call(at, ("open", group), opening);
+        }
     }
 
     pub(super) fn set_presence(&mut self, at: usize, group: u64, presence: Presence<DISK>) {
@@ -252,9 +277,7 @@ impl<const DISK: bool> World<'_, DISK> {
                     && group != FIRST
                     && self.handle(at, group).is_some() =>
             {
-                self.groups
-                    .entry(group)
-                    .and_modify(|it| it.is_to_delete = true);
+                self.delete_group(group);
             }
             8 | 9 => self.transfer_leader(at, group),
             10 => self.add_ghost(at),
@@ -297,10 +320,38 @@ impl<const DISK: bool> World<'_, DISK> {
         self.note(format_args!("{} closes group {group}", name(at)));
         self.set_presence(at, group, Presence::Closing(handle.clone()));
         self.totals.groups_closed += 1;
+        self.call_close(at, group, until);
+    }
+
+    pub(super) fn call_close(&mut self, at: usize, group: u64, until: Option<Time>) {
+        let host = self.handle(at, FIRST).cloned().expect("the host runs");
         self.call(at, ("close", group), async move {
-            let _stopped = handle.close_group(group).await;
-            Outcome::Closed(group, until)
+            match host.close_group(group).await {
+                Ok(()) => Outcome::Dropped(group, until),
+                Err(_) => Outcome::Closed(group, until),
+            }
         });
+    }
+
+    /// Gives up the openings that nobody waits for, and closes their groups. Some futures are dropped only after a later opening.
+    fn end_neglected(&mut self, at: usize) {
+        let Some(running) = &mut self.machines[at].running else {
+            return;
+        };
+        running
+            .neglected
+            .retain(|_| self.is_patient && self.dice.chance(700));
+        let is_neglected =
+            |it: (&u64, &Presence<DISK>)| matches!(it.1, Presence::Neglected).then_some(*it.0);
+        for group in running
+            .groups
+            .iter()
+            .filter_map(is_neglected)
+            .collect::<Vec<_>>()
+        {
+            self.set_presence(at, group, Presence::Opening);
+            self.call_close(at, group, Some(self.now));
+        }
     }
 
     fn transfer_leader(&mut self, at: usize, group: u64) {
@@ -316,6 +367,12 @@ impl<const DISK: bool> World<'_, DISK> {
                 Outcome::Nothing
             });
         }
+    }
+
+    pub(super) fn delete_group(&mut self, group: u64) {
+        self.groups
+            .entry(group)
+            .and_modify(|it| it.is_to_delete = true);
     }
 
     pub(super) fn deletion_returned(&mut self, group: u64, result: Result<(), WriteError>) {

@@ -11,7 +11,7 @@ use almadia_host::host_engine::{
 };
 use almadia_host::{Divergence, Host, OpenError, Replicated};
 
-use super::clients::Pending;
+use super::clients::{Call, Pending};
 use super::operator::Presence;
 use super::{FIRST, Handle, Happening, World, name};
 use crate::service::disk::Unreliable;
@@ -33,6 +33,8 @@ pub(super) struct Running<const DISK: bool> {
     pub(super) first: Handle<DISK>,
     first_replica: Arc<SharedReplica<Observed<DISK>>>,
     pub(super) groups: BTreeMap<u64, Presence<DISK>>,
+    /// Calls of `group` that nobody polls, with their groups. Each look of the operator may drop one.
+    pub(super) neglected: Vec<(u64, Call<DISK>)>,
     /// The time of the next [`Happening::Wake`].
     wakes_at: Time,
     pub(super) started: Time,
@@ -49,10 +51,6 @@ struct Context<'a>(Cell<Instant>, Duration, &'a Mailbox);
 impl JobContext for Context<'_> {
     fn now(&self) -> Instant {
         self.0.replace(self.0.get() + self.1)
-    }
-
-    fn pause(&self, time: Duration) {
-        self.0.set(self.0.get() + time);
     }
 
     fn send(&self, event: Event) {
@@ -113,7 +111,7 @@ impl<const DISK: bool> World<'_, DISK> {
             MACHINES
         };
         let mut builder = Host::builder(name(at))
-            .name(machine.alias.map_or(name(at), str::to_owned))
+            .name(name(at))
             .advertise(self.address(at))
             .cluster((0..listed).map(|it| self.address(it)))
             .replace_after(Duration::from_secs(2))
@@ -128,14 +126,17 @@ impl<const DISK: bool> World<'_, DISK> {
         if self.service.is_compared && self.service.programs.is_none() {
             builder = builder.on_divergence(Divergence::Stop);
         }
-        let mut settings = builder.settings().expect("the settings are valid");
+        let mut settings = (machine.adjust)(builder)
+            .settings()
+            .expect("the settings are valid");
+        (settings.limits, settings.has_tls) = (self.climate.limits, self.climate.is_cramped);
         settings.clock = self.wall_clock(at);
         settings.max_log_bytes = self.climate.max_log_bytes.unwrap_or(settings.max_log_bytes);
         settings.features = machine.features;
         settings.seed = self.dice.below(u64::MAX);
         if settings.seed % 2 == 0 {
             // So the few groups of a run also wait for each other.
-            settings.turns = 1;
+            settings.limits.turns = 1;
         }
         settings
     }
@@ -197,6 +198,7 @@ impl<const DISK: bool> World<'_, DISK> {
             first,
             first_replica,
             groups: BTreeMap::new(),
+            neglected: Vec::new(),
             wakes_at: Time::MAX,
             started: self.now,
             is_leaving: false,
@@ -267,35 +269,38 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     fn add_job(&mut self, id: ProcessId, job: Job) {
-        let queue = (
-            job.queue,
-            if job.queue == Queue::Background {
-                self.next_number()
-            } else {
-                0
-            },
-        );
+        let (queue, pause) = match job.queue {
+            Queue::Inline | Queue::Log | Queue::Apply(_) => ((job.queue, 0), 0),
+            Queue::Background => ((Queue::Background, self.next_number()), 0),
+            Queue::After(pause) => {
+                self.totals.snapshot_pauses += 1;
+                (
+                    (Queue::Background, self.next_number()),
+                    pause.as_micros() as Time,
+                )
+            }
+        };
         let Some(jobs) = self.process(id).map(|it| it.jobs.entry(queue).or_default()) else {
             return;
         };
         jobs.push_back(job);
         if jobs.len() == 1 {
-            self.schedule_job(id, queue);
+            self.schedule_job(id, queue, pause);
         }
     }
 
-    fn schedule_job(&mut self, id: ProcessId, queue: JobQueue) {
+    fn schedule_job(&mut self, id: ProcessId, queue: JobQueue, pause: Time) {
         let is_slow = self.now < self.machines[id.machine].slow_until
             && matches!(queue.0, Queue::Apply(_) | Queue::Background);
         let longest = match queue.0 {
             _ if is_slow => SECOND,
             // Further commands are applied while a snapshot is written.
             Queue::Background if self.dice.chance(100) => 200 * MILLISECOND,
-            Queue::Inline | Queue::Log | Queue::Apply(_) | Queue::Background => {
+            Queue::Inline | Queue::Log | Queue::Apply(_) | Queue::Background | Queue::After(_) => {
                 self.climate.job_time
             }
         };
-        let end = self.now + 1 + self.dice.below(longest);
+        let end = self.now + pause + 1 + self.dice.below(longest);
         self.schedule(end, Happening::Job(id, queue));
     }
 
@@ -337,7 +342,7 @@ impl<const DISK: bool> World<'_, DISK> {
         }
         if !jobs.is_empty() {
             running.jobs.insert(queue, jobs);
-            self.schedule_job(id, queue);
+            self.schedule_job(id, queue, 0);
         }
         self.check_history();
         self.totals.snapshots += if is_apply {

@@ -1,75 +1,92 @@
 //! Runs that check one promise each. In a random run, other faults could always excuse a broken promise of this kind.
 
+mod groups;
 mod links;
 mod members;
 mod sleep;
+mod snapshots;
+mod starts;
 mod storage;
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::host_engine::Features;
-use almadia_host::{OpenError, Problem, Status, WriteError};
+use almadia_host::{Problem, Status, WriteError};
 
 use super::clients::Outcome;
-use super::operator::Presence;
 use super::{FIRST, SMALL_LOG_BYTES, World, name};
 use crate::service::network::{MACHINES, SECOND, Time};
 
 const FOREVER: Time = Time::MAX / 2;
 
-const PROMISES: usize = 39;
+const PROMISES: usize = 53;
 // Every fourth seed has a state machine on a disk.
 const _: () = assert!(PROMISES % 2 == 1, "each promise must meet both kinds");
-const _: () = assert!(PROMISES <= 40, "extend `the_other_fixed_courses_pass`");
+const _: () = assert!(PROMISES <= 54, "extend `the_other_fixed_courses_pass`");
 
 /// The number of members, and the course of the run.
 type Promise<W> = (usize, fn(&mut W));
 
 impl<const DISK: bool> World<'_, DISK> {
+    const ALL: [Promise<Self>; PROMISES] = [
+        (3, Self::large_commands_cause_no_election),
+        (3, Self::broken_leaders_hand_over),
+        (5, Self::leaving_hosts_are_not_chosen),
+        (1, Self::one_transfer_is_enough),
+        (3, Self::a_closed_group_stops_no_other),
+        (3, Self::a_damaged_snapshot_is_replaced),
+        (2, Self::a_removal_waits_for_closed_groups),
+        (5, Self::lost_members_can_be_removed),
+        (3, Self::lost_files_are_noticed),
+        (3, Self::slow_lookups_prevent_no_connection),
+        (3, Self::reads_end_on_a_full_disk),
+        (3, Self::a_backup_starts_no_second_cluster),
+        (3, Self::names_stay_consistent),
+        (1, Self::foreign_data_is_refused),
+        (3, Self::old_hosts_get_no_new_formats),
+        (3, Self::a_stuck_host_leads_if_no_other_can),
+        (1, Self::writers_wait_for_a_stuck_group),
+        (3, Self::dead_connections_are_replaced_soon),
+        (1, Self::a_transfer_keeps_its_rate),
+        (1, Self::a_transfer_outlives_its_connection),
+        (3, Self::a_write_waits_for_a_majority_of_disks),
+        (3, Self::a_later_read_asks_again),
+        (3, Self::a_lease_expires_during_a_pause),
+        (2, Self::a_removed_host_stays_while_it_is_needed),
+        (2, Self::a_cancelled_opening_ends),
+        (3, Self::an_incomplete_replacement_is_reported),
+        (3, Self::waiting_calls_name_members),
+        (3, Self::an_old_copy_applies_no_replaced_entries),
+        (2, Self::a_removed_host_passes_its_groups_on),
+        (1, Self::a_missing_snapshot_is_written_again),
+        (1, Self::hanging_snapshots_stop_no_other_group),
+        (3, Self::a_status_is_as_recent_as_a_result),
+        (3, Self::an_unknown_member_does_not_lift_the_limit),
+        (3, Self::sleeping_groups_send_nothing),
+        (3, Self::sleeping_groups_miss_no_failure),
+        (3, Self::a_returning_host_wakes_its_groups),
+        (3, Self::new_groups_wait_for_no_timeout),
+        (3, Self::a_sleeping_leader_has_no_lease),
+        (3, Self::sleeping_groups_fail_over_at_once),
+        (3, Self::a_replica_without_its_entries_stays_awake),
+        (1, Self::a_large_snapshot_leaves_the_disk_to_writers),
+        (1, Self::a_large_snapshot_stops_no_other_group),
+        (3, Self::an_opening_can_be_given_up_at_any_time),
+        (2, Self::wrong_calls_change_nothing),
+        (3, Self::wrong_settings_form_no_cluster),
+        (1, Self::a_single_host_grows),
+        (3, Self::hosts_with_a_state_found_a_cluster),
+        (3, Self::another_cluster_is_reported),
+        (3, Self::a_living_cluster_is_not_recovered),
+        (3, Self::long_timeouts_work),
+        (3, Self::strangers_are_turned_away),
+        (1, Self::snapshots_without_a_log_are_refused),
+        (3, Self::a_panic_stops_only_its_replica),
+    ];
+
     pub(in crate::service) fn check_promise(&mut self, number: usize) {
-        let promises: [Promise<Self>; PROMISES] = [
-            (3, Self::large_commands_cause_no_election),
-            (3, Self::broken_leaders_hand_over),
-            (5, Self::leaving_hosts_are_not_chosen),
-            (1, Self::one_transfer_is_enough),
-            (3, Self::a_closed_group_stops_no_other),
-            (3, Self::a_damaged_snapshot_is_replaced),
-            (2, Self::a_removal_waits_for_closed_groups),
-            (5, Self::lost_members_can_be_removed),
-            (3, Self::lost_files_are_noticed),
-            (3, Self::slow_lookups_prevent_no_connection),
-            (3, Self::reads_end_on_a_full_disk),
-            (3, Self::a_backup_starts_no_second_cluster),
-            (3, Self::names_stay_consistent),
-            (1, Self::foreign_data_is_refused),
-            (3, Self::old_hosts_get_no_new_formats),
-            (3, Self::a_stuck_host_leads_if_no_other_can),
-            (1, Self::writers_wait_for_a_stuck_group),
-            (3, Self::dead_connections_are_replaced_soon),
-            (1, Self::a_transfer_keeps_its_rate),
-            (1, Self::a_transfer_outlives_its_connection),
-            (3, Self::a_write_waits_for_a_majority_of_disks),
-            (3, Self::a_later_read_asks_again),
-            (3, Self::a_lease_expires_during_a_pause),
-            (2, Self::a_removed_host_stays_while_it_is_needed),
-            (2, Self::a_cancelled_opening_ends),
-            (3, Self::an_incomplete_replacement_is_reported),
-            (3, Self::waiting_calls_name_members),
-            (3, Self::an_old_copy_applies_no_replaced_entries),
-            (2, Self::a_removed_host_passes_its_groups_on),
-            (1, Self::a_missing_snapshot_is_written_again),
-            (1, Self::hanging_snapshots_stop_no_other_group),
-            (3, Self::a_status_is_as_recent_as_a_result),
-            (3, Self::an_unknown_member_does_not_lift_the_limit),
-            (3, Self::sleeping_groups_send_nothing),
-            (3, Self::sleeping_groups_miss_no_failure),
-            (3, Self::a_returning_host_wakes_its_groups),
-            (3, Self::new_groups_wait_for_no_timeout),
-            (3, Self::a_sleeping_leader_has_no_lease),
-            (3, Self::sleeping_groups_fail_over_at_once),
-        ];
         let number = number % PROMISES;
-        let (members, promise) = promises[number];
+        let (members, promise) = Self::ALL[number];
         self.note(format_args!("promise {number} is checked"));
         (self.climate.listed, self.members) = (members, (0..members).collect());
         self.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
@@ -248,46 +265,6 @@ impl<const DISK: bool> World<'_, DISK> {
                 |it| matches!(it, Problem::CallsWait { members, .. } if !members.is_empty()),
             )
         });
-    }
-
-    fn a_cancelled_opening_ends(&mut self) {
-        self.calm();
-        self.stop_for_long(1);
-        self.create_group();
-        self.wait_until("a group is not opened", SECOND, |world| {
-            world.is_calling("open")
-        });
-        self.pass(SECOND / 10);
-        if let Some(running) = &mut self.machines[0].running {
-            running.calls.clear();
-            running.groups.clear();
-        }
-        self.pass(SECOND);
-        self.create_group();
-        let group = self.group_ids()[2];
-        self.is_patient = true;
-        self.set_presence(0, group, Presence::Closed(FOREVER));
-        // The second call waits behind the first attempt.
-        for _ in 0..2 {
-            let host = self.handle(0, FIRST).cloned().expect("the host runs");
-            let (closer, state) = (host.clone(), self.state_machine(0, group));
-            self.call(0, ("open in vain", group), async move {
-                let error = host.group(group, state).await.err();
-                assert!(
-                    matches!(error, Some(OpenError::GroupClosed(_))),
-                    "{error:?}"
-                );
-                Outcome::Nothing
-            });
-            self.pass(SECOND / 10);
-            self.call(0, ("close", group), async move {
-                closer.close_group(group).await.expect("the host runs");
-                Outcome::Nothing
-            });
-            self.wait_until("closing waits for an opening", SECOND, |world| {
-                !world.is_calling("close") && !world.is_calling("open in vain")
-            });
-        }
     }
 
     fn old_hosts_get_no_new_formats(&mut self) {

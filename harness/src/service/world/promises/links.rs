@@ -2,8 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use almadia_host::host_engine::{ConnectionId, NetEvent};
+
 use super::FOREVER;
-use crate::service::network::{SECOND, Time};
+use crate::service::network::{ProcessId, SECOND, Time};
 use crate::service::world::{FIRST, World};
 
 impl<const DISK: bool> World<'_, DISK> {
@@ -162,5 +164,55 @@ impl<const DISK: bool> World<'_, DISK> {
         self.wait_until("a dead connection is kept", 8 * SECOND, |world| {
             !world.is_calling("write")
         });
+    }
+
+    /// Opens connections to a host from a program that is no host, and sends these bytes on each. Returns the answers, and the
+    /// number of connections that have ended within a second.
+    fn call_as_stranger(&mut self, to: usize, count: u64, bytes: &[u8]) -> (String, u64) {
+        let from = ProcessId {
+            machine: 4,
+            run: self.next_number(),
+        };
+        self.tool = Some((from, Vec::new()));
+        for id in (0..count).map(ConnectionId::accepted) {
+            self.network.connect(self.now, from, id, to);
+            self.network
+                .send(self.now, (from, id), bytes.to_vec().into(), None);
+        }
+        self.settle_network();
+        self.pass(SECOND);
+        let (mut answers, mut ended) = (String::new(), 0);
+        for event in self.tool.take().into_iter().flat_map(|it| it.1) {
+            ended += u64::from(matches!(event, NetEvent::Closed(..)));
+            if let NetEvent::Received(_, bytes) = event {
+                answers += &String::from_utf8_lossy(&bytes);
+            }
+        }
+        (answers, ended)
+    }
+
+    pub(super) fn strangers_are_turned_away(&mut self) {
+        self.climate.limits.accepted = 12;
+        let leader = self.calm();
+        let frame = |content: &[u8]| {
+            let header = [content.len() as u32, crc32fast::hash(content)];
+            [header.map(u32::to_le_bytes).as_flattened(), content].concat()
+        };
+        let mut damaged = frame(b"{}");
+        damaged[4] ^= 1;
+        for bytes in [b"GET / HTTP/1.1\r\n\r\n".to_vec(), frame(b"{}"), damaged] {
+            let ended = self.call_as_stranger(leader, 1, &bytes).1;
+            assert_eq!(ended, 1, "a host keeps a connection of another protocol");
+        }
+        let hello = frame(br#"{"version": 2, "from": 1, "purpose": "Greet"}"#);
+        let answer = self.call_as_stranger(leader, 1, &hello).0;
+        assert!(
+            answer.contains("version 2"),
+            "a host accepts another version"
+        );
+        let ended = self.call_as_stranger(leader, 30, &[]).1;
+        assert!(ended >= 30 - 12, "a host accepts any number of connections");
+        // The silent connections have to make room.
+        self.end_process((leader + 1) % 3, false);
     }
 }

@@ -91,14 +91,14 @@ impl<const DISK: bool> World<'_, DISK> {
 
     pub(super) fn names_stay_consistent(&mut self) {
         self.calm();
-        self.machines[0].alias = Some("z");
+        self.machines[0].adjust = |it| it.name("z");
         self.end_process(0, false);
         self.start(0);
         self.next_look = self.now + 5 * SECOND;
         self.wait_until("a host runs under another name", 4 * SECOND, |world| {
             matches!(world.status(0, FIRST).state, State::Failed(_))
         });
-        self.machines[0].alias = None;
+        self.machines[0].adjust = std::convert::identity;
         self.end_process(0, false);
         self.next_look = self.now;
         self.a_replacement_is_refused_only_with_current_members();

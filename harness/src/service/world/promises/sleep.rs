@@ -1,5 +1,7 @@
 //! The promises about sleeping groups. No caller wakes these groups, so they have to notice each failure themselves.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::FOREVER;
 use crate::service::network::{SECOND, Time};
 use crate::service::world::operator::Presence;
@@ -175,5 +177,17 @@ impl<const DISK: bool> World<'_, DISK> {
             "a new group waits for an election timeout\n{}",
             self.describe()
         );
+    }
+
+    /// The group is opened again, and falls asleep while its host cannot read the log.
+    pub(super) fn a_replica_without_its_entries_stays_awake(&mut self) {
+        let group = self.second_group();
+        self.write(0, group, 0);
+        let [_, follower, _] = self.asleep(group);
+        self.close_for_long(follower, group);
+        self.machines[follower].broken_until = FOREVER;
+        self.machines[follower].breakdown.reads.store(true, Relaxed);
+        self.set_presence(follower, group, Presence::Closed(0));
+        self.pass(3 * SECOND);
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::{OpenError, Problem, ReplicaError, host_engine};
+use almadia_host::{OpenError, Problem, ReplicaError, State, host_engine};
 
 use super::FOREVER;
 use crate::service::network::{SECOND, Time};
@@ -120,10 +120,8 @@ impl<const DISK: bool> World<'_, DISK> {
         }
         if kind > 0 {
             // The other hosts would notice the loss too, unless this is the only host.
-            let (settings, machine) = (self.settings(0), self.state_machine(0, FIRST));
-            let opened = host_engine::open(settings, self.files(0), machine, self.clock(0));
             assert!(
-                matches!(opened, Err(OpenError::Log(_))),
+                matches!(self.error_of_start(0), Some(OpenError::Log(_))),
                 "a log opens with less data"
             );
         }
@@ -206,6 +204,18 @@ impl<const DISK: bool> World<'_, DISK> {
             // Only its own connections are slow, because it has to look up the names.
             self.dns_fault = (self.now + SECOND, false);
             self.put_back(old, copy);
+            self.next_look = FOREVER;
+            self.wait_until("an old copy is not noticed", 15 * SECOND, |world| {
+                world.status(old, FIRST).state == State::Outdated
+            });
+            self.pass(SECOND / 10);
+            self.next_look = self.now;
+            self.end_process(old, false);
+            let error = self.error_of_start(old);
+            assert!(
+                matches!(error, Some(OpenError::Outdated(_))),
+                "an old copy starts again"
+            );
         }
     }
 
@@ -296,5 +306,26 @@ impl<const DISK: bool> World<'_, DISK> {
             self.is_calling("write"),
             "a write returns that only one disk has stored"
         );
+    }
+
+    pub(super) fn snapshots_without_a_log_are_refused(&mut self) {
+        self.calm();
+        self.fill_log(0, FIRST);
+        self.calm();
+        if !DISK {
+            self.end_process(0, false);
+            let disk = std::mem::take(&mut self.machines[0].disk);
+            for name in disk.names().expect("reads do not fail") {
+                if name.extension().is_some_and(|it| it == "snapshot") {
+                    self.machines[0].disk.create(name).expect("the disk works");
+                }
+            }
+            let error = self.error_of_start(0);
+            assert!(
+                matches!(error, Some(OpenError::NoLog(_))),
+                "a host forgets its snapshots"
+            );
+            self.machines[0].disk = disk;
+        }
     }
 }
