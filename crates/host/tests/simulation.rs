@@ -48,15 +48,15 @@ fn check_variety(totals: &Totals, seeds: u64) {
 /// Every fifth seed has a fixed course. The test above reaches only the first ones.
 #[test]
 fn the_other_fixed_courses_pass() {
-    for seed in (SEEDS + 3..270).step_by(5) {
+    for seed in (SEEDS + 3..280).step_by(5) {
         let _totals = check_engine(seed);
     }
 }
 
-/// In these runs, a replica could not find its sleeping leader, or slept although it could not read its committed entries.
+/// In these runs, the repeated commands of a follower fill its lane to the leader.
 #[test]
-fn sleep_ends_while_a_replica_lacks_something() {
-    for seed in [15_764, 21_306, 30_621] {
+fn a_full_lane_drops_no_acknowledgements() {
+    for seed in [2337, 3562] {
         let _totals = check_engine(seed);
     }
 }

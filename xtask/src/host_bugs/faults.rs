@@ -143,6 +143,8 @@ pub(super) const IN_ENGINE: &[Fault] = &[
     ("version-ignored", "a host accepts another version of the protocol", "host_engine/links/admission.rs", "if «hello.version != VERSION» {", Never),
     ("outdated-forgotten", "an old copy starts again", "host_engine/host/cluster.rs", "«write_outdated(&mut self.storage.batch);»", Skip),
     ("recovery-of-majority", "a cluster is recovered although a majority runs", "host_engine/recovery.rs", "if «others.len() + 1 > voters / 2» {", Never),
+    ("recheck-final", "an outdated list of members refuses a replacement", "host_engine/host/members.rs", "Some(OwnRequest::Recheck(change, caller)) if «self.replaces_by_member(&change)» =>", Always),
+    ("acks-displaced", "repeated commands displace acknowledgements in a full lane", "host_engine/links/lane.rs", "let reserve = if «is_bulk(frame)» {", Always),
     ("links-slow", "connections have the slow clock of a long election timeout", "host_engine/host.rs", "link_clock: («tick > MAX_LINK_TICK»)", Never),
     ("sleep-unread", "a replica sleeps although it has not read its committed entries", "host_engine/hosted.rs", "if «self.group.is_asleep()» && self.group.node().commit_index()", Never),
     ("refusal-outdated", "an outdated list of members refuses a replacement", "host_engine/host/members.rs", "true => «OwnRequest::Recheck(change, caller)»,", Use("return reply(caller, Err(WriteError::AlreadyMember))")),

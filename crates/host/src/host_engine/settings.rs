@@ -29,7 +29,7 @@ pub struct Limits {
     pub kept_bytes: u64,
     /// The size of the steps in which a snapshot is made durable.
     pub step_bytes: u64,
-    /// The size of all frames that wait in one lane. Further frames are dropped.
+    /// The size of all frames that wait in one lane. Further frames with users' data are dropped.
     pub queued_bytes: u64,
     /// A message with more entries than this, in bytes, is not repeated while it waits in a lane.
     pub large_bytes: u64,

@@ -13,7 +13,7 @@ use bytes::BytesMut;
 
 use super::connections::Connections;
 use crate::host_engine::net::Link;
-use crate::host_engine::wire::{Features, Frame};
+use crate::host_engine::wire::{Features, Frame, MAX_FRAME_BYTES};
 use crate::log::GroupId;
 
 /// The time between two confirmations of the receiver.
@@ -43,11 +43,9 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    pub(super) const fn of(frame: &Frame) -> Self {
+    pub(super) fn of(frame: &Frame) -> Self {
         let Frame::Message(_, message) = frame else {
-            return if matches!(frame, Frame::Commands(..))
-                || matches!(frame, Frame::Note(_, note) if note.len() > MAX_CONTROL_BYTES)
-            {
+            return if is_bulk(frame) {
                 Self::Data
             } else {
                 Self::Control
@@ -70,6 +68,15 @@ impl Kind {
             | Body::TransferLeader { .. } => Self::Control,
         }
     }
+}
+
+/// Returns whether a frame contains users' data.
+fn is_bulk(frame: &Frame) -> bool {
+    if let Frame::Message(_, message) = frame {
+        return matches!(&message.body, Body::AppendEntries(it) if !it.entries.is_empty());
+    }
+    matches!(frame, Frame::Commands(..))
+        || matches!(frame, Frame::Note(_, note) if note.len() > MAX_CONTROL_BYTES)
 }
 
 #[derive(Default)]
@@ -100,7 +107,9 @@ impl Lane {
     /// Adds a frame. Returns false if the frame is dropped, because too many bytes wait.
     pub(super) fn push(&mut self, frame: &Frame, connections: &Connections) -> bool {
         let backlog = self.link.map_or(0, |link| connections.backlog(link));
-        if backlog + self.pending.len() as u64 > connections.limits.queued_bytes {
+        // Repeated commands could otherwise displace the acknowledgements without which they are never committed.
+        let reserve = if is_bulk(frame) { 0 } else { MAX_FRAME_BYTES };
+        if backlog + self.pending.len() as u64 > connections.limits.queued_bytes + reserve as u64 {
             return false;
         }
         if let Frame::Message(

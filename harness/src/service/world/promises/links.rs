@@ -10,6 +10,7 @@ use crate::service::world::{FIRST, World};
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(super) fn large_commands_cause_no_election(&mut self) {
+        self.climate.limits.large_bytes = 1 << 10;
         let leader = self.calm();
         let term = self.status(leader, FIRST).term;
         self.network.slow_until[leader] = (8 << 10, FOREVER);

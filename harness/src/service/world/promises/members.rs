@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia_host::{Obstacle, Problem, State, WriteError};
 
 use super::FOREVER;
-use crate::service::network::SECOND;
+use crate::service::network::{MACHINES, SECOND};
 use crate::service::world::clients::Outcome;
 use crate::service::world::operator::Presence;
 use crate::service::world::{FIRST, SMALL_LOG_BYTES, World, name};
@@ -118,6 +118,38 @@ impl<const DISK: bool> World<'_, DISK> {
             self.is_calling("replace"),
             "a host refuses a change although its members may be outdated"
         );
+    }
+
+    /// A host misses that an addition is cancelled, and is asked to replace a member by the same name.
+    pub(super) fn an_outdated_list_refuses_no_replacement(&mut self) {
+        self.calm();
+        let [first, second] =
+            [0, 1].map(|at| self.handle(at, FIRST).cloned().expect("the host runs"));
+        let is_wanted =
+            |world: &Self, at| world.status(at, FIRST).wanted_members.contains(&name(4));
+        self.call(0, ("add", FIRST), async move {
+            let _any = first.add_member(name(4)).await;
+            Outcome::Nothing
+        });
+        self.wait_until("a member is not wanted", 5 * SECOND, |it| {
+            is_wanted(it, 0) && is_wanted(it, 1)
+        });
+        for other in 0..MACHINES {
+            self.network.cut_until[other][0] = FOREVER;
+            self.network.cut_until[0][other] = FOREVER;
+        }
+        self.call(1, ("cancel", FIRST), async move {
+            let _any = second.remove_member(name(4)).await;
+            Outcome::Nothing
+        });
+        self.wait_until("an addition is not cancelled", 20 * SECOND, |it| {
+            !is_wanted(it, 1)
+        });
+        // The operator calls only members.
+        let others = std::mem::replace(&mut self.members, [0].into());
+        self.begin_change(Some(4), Some(2));
+        self.look();
+        self.members.extend(others);
     }
 
     /// The host that has lost its directory does not open a group again.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::identity;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use almadia_host::host_engine::formation::{ClusterId, Member, Plan, ReplicaId};
@@ -186,6 +187,25 @@ impl<const DISK: bool> World<'_, DISK> {
         assert!(
             matches!(error, Some(OpenError::StillRuns(_))),
             "a majority is recovered"
+        );
+    }
+
+    /// One of the two remaining hosts has later entries, but cannot read them.
+    pub(super) fn a_recovery_needs_the_logs_of_all_remaining_hosts(&mut self) {
+        self.calm();
+        self.stop_for_long(0);
+        self.write(1, FIRST, 0);
+        self.wait_until("a write does not end", 10 * SECOND, |it| {
+            !it.is_calling("write")
+        });
+        (2..4).for_each(|at| self.stop_for_long(at));
+        self.pass(5 * SECOND);
+        self.machines[1].broken_until = FOREVER;
+        self.machines[1].breakdown.reads.store(true, Relaxed);
+        let error = self.error_of_recovery(&["c", "d"]);
+        assert!(
+            matches!(error, Some(OpenError::DoesNotAnswer(_))),
+            "a recovery loses entries: {error:?}"
         );
     }
 
