@@ -25,6 +25,9 @@ use crate::parts::items::Items;
 /// The numbers of ticks between two standings of a busy and of an idle group.
 const BUSY_TICKS: u64 = 5;
 const IDLE_TICKS: u64 = ELECTION_TICKS;
+/// The number of ticks until the next standing, after this many in a row have had no answer. Thousands of groups can wait for a host
+/// that is still opening them. Such a replica asks by itself as soon as it has results.
+const UNANSWERED_TICKS: [u64; 4] = [0, 0, 8 * IDLE_TICKS, 24 * IDLE_TICKS];
 /// A standing is valid for this number of ticks.
 const FRESH_TICKS: u64 = 3 * IDLE_TICKS;
 /// The limits of the items that wait for their comparison: bytes and ticks.
@@ -147,6 +150,10 @@ pub(super) struct Checks {
     clock_agreed: u64,
     /// The tick of the last standings.
     sent: Option<u64>,
+    /// The number of ticks from the last standings to the next ones.
+    period: u64,
+    /// The number of standings since the last note or item.
+    unanswered: u8,
     /// The tick since which this replica has asked all others for their standings.
     asks_since: Option<u64>,
     /// The notes that have to be sent.
@@ -179,6 +186,8 @@ impl Checks {
             streams: [RESULT_LIMITS, STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
             clock_agreed: 0,
             sent: None,
+            period: BUSY_TICKS,
+            unanswered: 0,
             asks_since: None,
             outbox: Vec::new(),
         })
@@ -205,11 +214,18 @@ impl Checks {
 
     /// Adds the evidence up to the index `last`. `None` if this replica lacks it.
     pub(super) fn add(&mut self, kind: Evidence, items: Option<Items>, last: u64, tick: u64) {
+        self.ask_soon();
         let stream = &mut self.streams[kind as usize];
         match items {
             Some(items) => stream.extend(items, last, tick),
             None => stream.skip(last),
         }
+    }
+
+    /// Ends the long waits for replicas that have not answered. Returns whether the next standings are now due earlier.
+    pub(super) fn ask_soon(&mut self) -> bool {
+        self.unanswered = 0;
+        std::mem::replace(&mut self.period, BUSY_TICKS) > BUSY_TICKS
     }
 
     /// Sends the standings that are due. Returns false if there is nothing to do before the next item, note or call of `verify`,
@@ -223,13 +239,18 @@ impl Checks {
     ) -> bool {
         let asks_all = self.is_service() || own.is_verifying;
         self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(now.tick));
-        let period = if own.is_idle { IDLE_TICKS } else { BUSY_TICKS };
+        let usual = if own.is_idle { IDLE_TICKS } else { BUSY_TICKS };
+        if asks_all {
+            self.unanswered = 0;
+        }
+        self.period = usual.max(UNANSWERED_TICKS[usize::from(self.unanswered)]);
         // Writes wait for the first standings, and these are lost if another host opens the group later.
         let is_new = self.is_service() && now.tick < ELECTION_TICKS;
-        if self.sent.is_some_and(|it| now.tick - it < period) && !is_new {
+        if self.sent.is_some_and(|it| now.tick - it < self.period) && !is_new {
             return true;
         }
         self.sent = Some(now.tick);
+        self.unanswered = (self.unanswered + 1).min(UNANSWERED_TICKS.len() as u8 - 1);
         let mut others = members.members();
         others.retain(|&id| id != self.me);
         self.peers
@@ -277,10 +298,10 @@ impl Checks {
         self.streams.iter().any(|it| it.is_open(with))
     }
 
-    /// Returns the number of ticks until the next standings of a group that is not idle yet, or until the next look at an idle one.
+    /// Returns the number of ticks until the next standings.
     pub(super) fn until_due(&self, tick: u64) -> u64 {
-        let passed = self.sent.map_or(BUSY_TICKS - 1, |it| tick - it);
-        BUSY_TICKS - passed % BUSY_TICKS
+        let due = self.sent.map_or(0, |it| it + self.period);
+        due.saturating_sub(tick).max(1)
     }
 
     /// Forgets the other replicas if everything is compared with them. Their next standings contain all that is needed.

@@ -97,7 +97,9 @@ impl Engine {
         hosted.catch_up(self.ticks);
         let (key, tick) = (hosted.key(), hosted.group.now());
         hosted.is_checking = hosted.checks.is_some();
-        let was_asleep = hosted.place == Place::Asleep;
+        let is_sooner = hosted.checks.as_mut().is_some_and(|it| it.ask_soon());
+        let needs_plan = hosted.place == Place::Asleep
+            || is_sooner && hosted.place == Place::Resting && hosted.group.is_asleep();
         let trial = hosted
             .checks
             .as_mut()
@@ -108,7 +110,7 @@ impl Engine {
             });
         }
         self.conclude(id);
-        if was_asleep {
+        if needs_plan {
             self.plan_next_tick(id);
         }
     }

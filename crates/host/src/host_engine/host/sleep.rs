@@ -60,7 +60,11 @@ impl Engine {
         let is_lost = self.cluster.hosts.is_lost(host);
         for (&id, hosted) in &mut self.groups {
             hosted.catch_up(self.ticks);
-            let compares = !is_lost && hosted.checks.as_ref().is_some_and(|it| it.is_open(host));
+            let open = hosted
+                .checks
+                .as_mut()
+                .filter(|it| !is_lost && it.is_open(host));
+            let compares = open.map(|it| it.ask_soon()).is_some();
             hosted.is_checking |= compares;
             if hosted.group.doubt(host) || compares {
                 self.timetable.line_up(id, hosted, Line::Host);
