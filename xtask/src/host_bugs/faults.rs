@@ -146,6 +146,7 @@ pub(super) const IN_ENGINE: &[Fault] = &[
     ("recheck-final", "an outdated list of members refuses a replacement", "host_engine/host/members.rs", "Some(OwnRequest::Recheck(change, caller)) if «self.replaces_by_member(&change)» =>", Always),
     ("acks-displaced", "repeated commands displace acknowledgements in a full lane", "host_engine/links/lane.rs", "let reserve = if «is_bulk(frame)» {", Always),
     ("links-slow", "connections have the slow clock of a long election timeout", "host_engine/host.rs", "link_clock: («tick > MAX_LINK_TICK»)", Never),
+    ("sleep-asking", "a sleeping group keeps asking a closed replica for its results", "host_engine/checks.rs", "if «asks_all» { self.unanswered = 0", Always),
     ("sleep-unread", "a replica sleeps although it has not read its committed entries", "host_engine/hosted.rs", "if «self.group.is_asleep()» && self.group.node().commit_index()", Never),
     ("refusal-outdated", "an outdated list of members refuses a replacement", "host_engine/host/members.rs", "true => «OwnRequest::Recheck(change, caller)»,", Use("return reply(caller, Err(WriteError::AlreadyMember))")),
     ("second-cluster", "a backup starts a second cluster", "host_engine/start.rs", "find(|(_, it)| «it.identity.has_started»)", Never),

@@ -42,7 +42,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            turns: 512,
+            turns: 256,
             groups_for_period: 2000,
             openings: 256,
             allocation_bytes: 256 << 10,

@@ -62,6 +62,28 @@ impl<const DISK: bool> World<'_, DISK> {
             age.as_millis() < 200,
             "the status of a sleeping group is old"
         );
+
+        // The results of these writes cannot be compared with the closed replicas.
+        self.is_patient = true;
+        let groups = self.group_ids().split_off(1);
+        groups
+            .iter()
+            .for_each(|&it| self.close_group(2, it, Some(FOREVER)));
+        self.wait_until("a group does not close", 5 * SECOND, |it| {
+            !it.is_calling("close")
+        });
+        groups.iter().for_each(|&it| self.write(0, it, 0));
+        self.wait_until("a write does not end", 5 * SECOND, |it| {
+            !it.is_calling("write")
+        });
+        self.pass(3 * SECOND);
+        let before = self.network.delivered_bytes;
+        self.pass(3 * SECOND);
+        let bytes = self.network.delivered_bytes - before;
+        assert!(
+            bytes < with_one * 3 / 5 + 1500,
+            "sleeping groups keep asking closed replicas: {bytes} bytes"
+        );
     }
 
     pub(super) fn sleeping_groups_miss_no_failure(&mut self) {
