@@ -48,7 +48,7 @@ fn check_variety(totals: &Totals, seeds: u64) {
 /// Every fifth seed has a fixed course. The test above reaches only the first ones.
 #[test]
 fn the_other_fixed_courses_pass() {
-    for seed in (SEEDS + 3..280).step_by(5) {
+    for seed in (SEEDS + 3..290).step_by(5) {
         let _totals = check_engine(seed);
     }
 }

@@ -228,11 +228,6 @@ impl Checks {
         std::mem::replace(&mut self.period, BUSY_TICKS) > BUSY_TICKS
     }
 
-    /// Gives a host that has come back the time to open this group, and to ask by itself.
-    pub(super) const fn ask_later(&mut self, tick: u64) {
-        (self.sent, self.unanswered) = (Some(tick), 2);
-    }
-
     /// Sends the standings that are due. Returns false if there is nothing to do before the next item, note or call of `verify`,
     /// or before a lost host comes back.
     pub(super) fn tick(

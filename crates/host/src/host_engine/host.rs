@@ -179,7 +179,7 @@ impl Engine {
         let hosted = hosted.filter(|it| target.is_none_or(|key| it.key() == key))?;
         hosted.catch_up(self.ticks);
         match hosted.place {
-            Place::Awake | Place::Resting => drop(self.touched.insert(id)),
+            Place::Awake | Place::Resting | Place::Dozing => drop(self.touched.insert(id)),
             Place::Asleep | Place::InLine(_) => self.timetable.line_up(id, hosted, Line::Callers),
         }
         Some(hosted)
@@ -396,8 +396,9 @@ impl Engine {
         self.end_all_groups(&State::Closed);
         self.published.first.lock().end(State::Closed);
         *self.published.host.lock() = HostStatus::default();
-        self.effects
-            .push_back(Effect::Run(self.log_job(LogJob::Close)));
+        // The waiting jobs can own state machines or their readers, which they then drop.
+        self.jobs.push(self.log_job(LogJob::Close));
+        self.effects.extend(self.jobs.drain(..).map(Effect::Run));
     }
 }
 

@@ -197,13 +197,21 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> 
 
 fn copy_of<M: Machine>(replica: Option<&Replica<M>>) -> io::Result<StateCopy> {
     let (snapshot, content) = replica.ok_or_else(stopped)?.snapshot()?;
-    Ok((snapshot, Box::new(Guarded(content))))
+    Ok((snapshot, Box::new(Guarded(Box::new(content)))))
 }
 
 /// A reader of a state machine, whose panic becomes an error.
-struct Guarded<R>(R);
+struct Guarded(Box<dyn Read + Send>);
 
-impl<R: Read> Read for Guarded<R> {
+/// When a host stops, the engine itself can drop a reader.
+impl Drop for Guarded {
+    fn drop(&mut self) {
+        let reader = std::mem::replace(&mut self.0, Box::new(io::empty()));
+        drop(catch_unwind(AssertUnwindSafe(|| drop(reader))));
+    }
+}
+
+impl Read for Guarded {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         guarded(|| self.0.read(buffer))
     }

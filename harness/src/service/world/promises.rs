@@ -19,10 +19,10 @@ use crate::service::network::{MACHINES, SECOND, Time};
 
 const FOREVER: Time = Time::MAX / 2;
 
-const PROMISES: usize = 55;
+const PROMISES: usize = 57;
 // Every fourth seed has a state machine on a disk.
 const _: () = assert!(PROMISES % 2 == 1, "each promise must meet both kinds");
-const _: () = assert!(PROMISES <= 56, "extend `the_other_fixed_courses_pass`");
+const _: () = assert!(PROMISES <= 58, "extend `the_other_fixed_courses_pass`");
 
 /// The number of members, and the course of the run.
 type Promise<W> = (usize, fn(&mut W));
@@ -84,6 +84,8 @@ impl<const DISK: bool> World<'_, DISK> {
         (3, Self::a_panic_stops_only_its_replica),
         (3, Self::an_outdated_list_refuses_no_replacement),
         (4, Self::a_recovery_needs_the_logs_of_all_remaining_hosts),
+        (5, Self::waiting_for_results_delays_no_election),
+        (1, Self::a_large_snapshot_delays_no_shutdown),
     ];
 
     pub(in crate::service) fn check_promise(&mut self, number: usize) {

@@ -196,7 +196,7 @@ impl Engine {
         };
         let stays = match hosted.place {
             Place::Awake => true,
-            Place::Asleep => hosted.may_stay_asleep(),
+            Place::Dozing | Place::Asleep => hosted.may_stay_asleep(),
             Place::Resting | Place::InLine(_) => hosted.rest(&self.cluster.hosts).is_some(),
         };
         if !stays {

@@ -98,8 +98,8 @@ impl Engine {
         let (key, tick) = (hosted.key(), hosted.group.now());
         hosted.is_checking = hosted.checks.is_some();
         let is_sooner = hosted.checks.as_mut().is_some_and(|it| it.ask_soon());
-        let needs_plan = hosted.place == Place::Asleep
-            || is_sooner && hosted.place == Place::Resting && hosted.group.is_asleep();
+        let needs_plan =
+            hosted.place == Place::Asleep || is_sooner && hosted.place == Place::Dozing;
         let trial = hosted
             .checks
             .as_mut()

@@ -64,10 +64,7 @@ impl Engine {
                 .checks
                 .as_mut()
                 .filter(|it| !is_lost && it.is_open(host));
-            let compares = open.is_some();
-            if let Some(checks) = open.filter(|it| !it.is_service() && hosted.group.is_asleep()) {
-                checks.ask_later(hosted.group.now());
-            }
+            let compares = open.map(|it| it.ask_soon()).is_some();
             hosted.is_checking |= compares;
             if hosted.group.doubt(host) || compares {
                 self.timetable.line_up(id, hosted, Line::Host);

@@ -67,7 +67,7 @@ impl Timetable {
         match hosted.place {
             Place::Awake => {}
             Place::InLine(earlier) if earlier <= line => {}
-            Place::InLine(_) | Place::Resting | Place::Asleep => {
+            Place::InLine(_) | Place::Resting | Place::Dozing | Place::Asleep => {
                 hosted.place = Place::InLine(line);
                 self.turns.add(line, id);
             }
@@ -168,7 +168,7 @@ impl Engine {
         let resting = self.timetable.resting.remove(&self.ticks);
         let is_resting = |id: &GroupId| {
             let hosted = self.groups.get(id);
-            hosted.is_some_and(|it| it.place == Place::Resting)
+            hosted.is_some_and(|it| matches!(it.place, Place::Resting | Place::Dozing))
         };
         let mut due: Vec<_> = resting.into_iter().flatten().filter(is_resting).collect();
         due.extend(&self.timetable.awake);
@@ -188,7 +188,8 @@ impl Engine {
         match hosted.place {
             Place::Awake => self.timetable.awake.contains(id),
             Place::Resting => resting.any(|it| it == id),
-            Place::Asleep => self.touched.contains(id) || hosted.may_stay_asleep(),
+            Place::Dozing if !resting.any(|it| it == id) => false,
+            Place::Dozing | Place::Asleep => self.touched.contains(id) || hosted.may_stay_asleep(),
             Place::InLine(_) => true,
         }
     }
@@ -264,7 +265,10 @@ impl Engine {
             Some(Rest::Ticks(rest)) => {
                 let resting = self.timetable.resting.entry(self.ticks + rest);
                 resting.or_default().push(id);
-                Place::Resting
+                match hosted.group.is_asleep() {
+                    true => Place::Dozing,
+                    false => Place::Resting,
+                }
             }
             Some(Rest::Sleep) => {
                 hosted.shrink_to_fit();

@@ -13,6 +13,8 @@ pub(in crate::host_engine) enum Place {
     Awake,
     /// The group gets some of the ticks.
     Resting,
+    /// The Raft node sleeps. The group gets a tick only when it has to compare its results, which can take long.
+    Dozing,
     /// The group gets no ticks.
     Asleep,
     /// The group gets no ticks until its turn.
@@ -52,7 +54,12 @@ impl Hosted {
 
     /// Returns false if the group gets no ticks although it needs some.
     pub(in crate::host_engine) fn may_stay_asleep(&self) -> bool {
-        self.place != Place::Asleep || self.group.is_asleep() && !self.is_checking && self.is_well()
+        let is_calm = || self.group.is_asleep() && self.is_well();
+        match self.place {
+            Place::Asleep => !self.is_checking && is_calm(),
+            Place::Dozing => is_calm(),
+            Place::Awake | Place::Resting | Place::InLine(_) => true,
+        }
     }
 
     /// Returns whether the group has no callers and no problems, and its state machine has no work.

@@ -212,4 +212,24 @@ impl<const DISK: bool> World<'_, DISK> {
         self.set_presence(follower, group, Presence::Closed(0));
         self.pass(3 * SECOND);
     }
+
+    /// The followers wait for the results of a closed replica. The heartbeats for a read end their sleep, and then the leader fails.
+    pub(super) fn waiting_for_results_delays_no_election(&mut self) {
+        self.climate.has_leases = false;
+        let group = self.second_group();
+        self.is_patient = true;
+        self.close_for_long(4, group);
+        self.write(0, group, 0);
+        self.pass(15 * SECOND);
+        let leads = |world: &Self, at| world.handle(at, group).is_some_and(|it| it.is_leader());
+        let leader = (0..4)
+            .find(|&at| leads(self, at))
+            .expect("the group has a leader");
+        self.read(leader, group);
+        self.pass(SECOND / 30);
+        self.stop_for_long(leader);
+        self.wait_until("followers miss a crash", FAILOVER, |world| {
+            (0..4).any(|at| leads(world, at))
+        });
+    }
 }

@@ -1,5 +1,6 @@
 //! The promises about snapshots that are written in many steps.
 
+use super::FOREVER;
 use crate::service::network::SECOND;
 use crate::service::world::{FIRST, SMALL_LOG_BYTES, World};
 
@@ -94,5 +95,18 @@ impl<const DISK: bool> World<'_, DISK> {
             "a snapshot pauses although the log needs it"
         );
         self.close_for_long(0, group);
+    }
+
+    pub(super) fn a_large_snapshot_delays_no_shutdown(&mut self) {
+        self.use_steps(300);
+        self.calm();
+        if !DISK {
+            self.cause_snapshot(FIRST);
+            self.shut_down(0, FOREVER);
+            self.wait_until("a host does not stop", SECOND, |it| {
+                it.machines[0].running.is_none()
+            });
+            assert!(!self.is_writing_snapshot(), "an incomplete snapshot stays");
+        }
     }
 }
