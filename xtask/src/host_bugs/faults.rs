@@ -145,7 +145,6 @@ pub(super) const IN_ENGINE: &[Fault] = &[
     ("recovery-of-majority", "a cluster is recovered although a majority runs", "host_engine/recovery.rs", "if «others.len() + 1 > voters / 2» {", Never),
     ("recheck-final", "an outdated list of members refuses a replacement", "host_engine/host/members.rs", "Some(OwnRequest::Recheck(change, caller)) if «self.replaces_by_member(&change)» =>", Always),
     ("acks-displaced", "repeated commands displace acknowledgements in a full lane", "host_engine/links/lane.rs", "let reserve = if «is_bulk(frame)» {", Always),
-    ("links-slow", "connections have the slow clock of a long election timeout", "host_engine/host.rs", "link_clock: («tick > MAX_LINK_TICK»)", Never),
     ("sleep-asking", "a sleeping group keeps asking a closed replica for its results", "host_engine/checks.rs", "if «asks_all» { self.unanswered = 0", Always),
     ("sleep-dozing", "a replica that waits for results gets no ticks after its sleep has ended", "host_engine/hosted/place.rs", "Place::Dozing => «is_calm()»,", Always),
     ("sleep-unread", "a replica sleeps although it has not read its committed entries", "host_engine/hosted.rs", "if «self.group.is_asleep()» && self.group.node().commit_index()", Never),

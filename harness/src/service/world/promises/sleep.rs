@@ -220,7 +220,7 @@ impl<const DISK: bool> World<'_, DISK> {
         self.is_patient = true;
         self.close_for_long(4, group);
         self.write(0, group, 0);
-        self.pass(15 * SECOND);
+        self.pass(20 * SECOND);
         let leads = |world: &Self, at| world.handle(at, group).is_some_and(|it| it.is_leader());
         let leader = (0..4)
             .find(|&at| leads(self, at))

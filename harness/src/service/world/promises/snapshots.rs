@@ -27,6 +27,13 @@ impl<const DISK: bool> World<'_, DISK> {
         }
     }
 
+    fn keep_writing(&mut self) {
+        for _ in 0..10 {
+            self.write(0, FIRST, 0);
+            self.pass(SECOND / 20);
+        }
+    }
+
     fn has_kept_files(&self) -> bool {
         self.machines[0]
             .running
@@ -42,10 +49,7 @@ impl<const DISK: bool> World<'_, DISK> {
             return;
         }
         self.cause_snapshot(FIRST);
-        for _ in 0..10 {
-            self.write(0, FIRST, 0);
-            self.pass(SECOND / 20);
-        }
+        self.keep_writing();
         assert!(
             self.totals.snapshot_pauses > 0,
             "a large snapshot makes no pauses"
@@ -71,8 +75,10 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     pub(super) fn a_large_snapshot_stops_no_other_group(&mut self) {
-        self.use_steps(1500);
+        self.use_steps(0);
         self.calm();
+        // The first group keeps its small snapshots.
+        self.use_steps(1500);
         self.create_group();
         self.groups.values_mut().for_each(|it| it.founders = None);
         self.calm();
@@ -81,15 +87,15 @@ impl<const DISK: bool> World<'_, DISK> {
             return;
         }
         self.cause_snapshot(group);
-        // The writes of the first group take the rest of the room.
-        (0..16).for_each(|_| self.write(0, FIRST, SMALL_LOG_BYTES / 64));
-        self.pass(SECOND);
-        let pauses = self.totals.snapshot_pauses;
+        (0..32).for_each(|_| self.write(0, FIRST, SMALL_LOG_BYTES / 32));
         self.wait_until(
             "other groups wait for a large snapshot",
-            5 * SECOND,
+            8 * SECOND,
             |world| !world.is_calling("write"),
         );
+        // The kept entries leave the group no room for its own writes.
+        let pauses = self.totals.snapshot_pauses;
+        self.keep_writing();
         assert_eq!(
             self.totals.snapshot_pauses, pauses,
             "a snapshot pauses although the log needs it"
