@@ -141,21 +141,7 @@ impl<const DISK: bool> World<'_, DISK> {
                 result: Err(error),
                 ..
             } => {
-                let was_full = self.machines[at].full_until > 0;
-                let is_possible =
-                    match matches!(error, WriteError::DiskFull | WriteError::DiskHasFilled) {
-                        true => was_full || self.machines[at].fails_until > 0,
-                        false => {
-                            error == WriteError::Stopped
-                                || matches!(error, WriteError::Paused | WriteError::HasPaused)
-                                    && self.service.programs.is_some()
-                        }
-                    };
-                assert!(
-                    is_possible,
-                    "a write on {} has failed without a cause: {error}",
-                    name(at)
-                );
+                self.check_write_error(at, &error);
                 self.refused
                     .extend((!error.may_be_applied()).then_some((group, number)));
             }
@@ -193,6 +179,23 @@ impl<const DISK: bool> World<'_, DISK> {
             }
             Outcome::Read { .. } | Outcome::Backup { .. } | Outcome::Nothing => {}
         }
+    }
+
+    fn check_write_error(&self, at: usize, error: &WriteError) {
+        let was_full = self.machines[at].full_until > 0;
+        let is_possible = match matches!(error, WriteError::DiskFull | WriteError::DiskHasFilled) {
+            true => was_full || self.machines[at].fails_until > 0,
+            false => {
+                *error == WriteError::Stopped
+                    || matches!(error, WriteError::Paused | WriteError::HasPaused)
+                        && self.service.programs.is_some()
+            }
+        };
+        assert!(
+            is_possible,
+            "a write on {} has failed without a cause: {error}",
+            name(at)
+        );
     }
 
     /// Returns the handle of a group on a machine, if the group is open there.
