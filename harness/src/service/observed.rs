@@ -96,6 +96,8 @@ pub(super) struct Breakdown {
     /// The readers of snapshots return an error, or panic.
     pub(super) snapshot_error: AtomicBool,
     pub(super) snapshot_panic: AtomicBool,
+    /// Each reader of a snapshot asks once to be called again.
+    pub(super) interrupts: bool,
     /// The next command panics.
     pub(super) apply_panic: AtomicBool,
     /// The host cannot read its own files.
@@ -351,6 +353,7 @@ impl<const DISK: bool> Machine for Observed<DISK> {
                 .then(|| self.content())
                 .transpose()?,
             read: Vec::new(),
+            was_interrupted: false,
             history: self.history.clone(),
             breakdown: Arc::clone(&self.breakdown),
         };
@@ -381,6 +384,7 @@ struct LateReader {
     reader: Box<dyn Read + Send>,
     expected: Option<Vec<u8>>,
     read: Vec<u8>,
+    was_interrupted: bool,
     history: History,
     breakdown: Arc<Breakdown>,
 }
@@ -393,6 +397,9 @@ impl Read for LateReader {
         }
         if self.breakdown.snapshot_error.load(Relaxed) {
             return Err(io::Error::other("the simulated snapshot is out of order"));
+        }
+        if self.breakdown.interrupts && !std::mem::replace(&mut self.was_interrupted, true) {
+            return Err(io::ErrorKind::Interrupted.into());
         }
         self.breakdown.enter();
         // Each read takes simulated time, so a reader with tiny pieces would be very slow.

@@ -44,5 +44,7 @@ pub(super) const IN_SERVICES: &[Fault] = &[
     ("service-no-stamp", "writes do not wait until the clocks are known", "parts/group/requests.rs", "|| «self.stamping.waits» {", Never),
     ("service-diverged-reads", "a diverged replica can be read", "host_engine/hosted/services.rs", "«self.applier.replica.seal();»", Skip),
     ("service-diverged-starts", "a diverged replica starts again", "host_engine/host/services.rs", "«write_diverged(&mut self.storage.batch, id, Some((after + 1, last)));»", Skip),
+    ("service-copy-stays", "a group is closed while `verify` reads its state", "host_engine/host/life_cycle.rs", "|| «self.life_cycle.reading.contains(&id)»;", Never),
+    ("service-interrupted", "`verify` gives up an interrupted read", "host_engine/apply.rs", "if «error.kind() == io::ErrorKind::Interrupted» =>", Never),
     ("service-old-starts", "an old program starts after the version has risen", "host_engine/host/services.rs", "«write_version(&mut self.storage.batch, key.group, version);»", Skip),
 ];

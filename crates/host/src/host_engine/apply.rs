@@ -4,7 +4,7 @@
 //! disk of the state machine fails, the task stays in the queue until the engine starts another attempt.
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -236,6 +236,34 @@ impl Applier {
         }
     }
 
+    fn check_running(&self) -> io::Result<()> {
+        match self.is_stopped.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("the group is stopping")),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the bytes that stand for a state in a comparison. Without a way to compare decoded states, a checksum is enough.
+    pub(super) fn evidence(
+        &self,
+        mut copy: Box<dyn Read + Send>,
+        is_decoded: bool,
+    ) -> io::Result<Vec<u8>> {
+        let (mut bytes, mut checksum) = (Vec::new(), crc32fast::Hasher::new());
+        let mut piece = vec![0; 64 << 10];
+        loop {
+            self.check_running()?;
+            match copy.read(&mut piece) {
+                Ok(0) if is_decoded => return Ok(bytes),
+                Ok(0) => return Ok(checksum.finalize().to_le_bytes().to_vec()),
+                Ok(length) if is_decoded => bytes.extend_from_slice(&piece[..length]),
+                Ok(length) => checksum.update(&piece[..length]),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
     /// Writes the next step of a copy, while further commands are applied. A slow state machine gets about the time `limit`.
     pub(super) fn write(
         &self,
@@ -245,9 +273,7 @@ impl Applier {
     ) -> MachineReport {
         let start = clock();
         let step = guarded(|| {
-            if self.is_stopped.load(Ordering::Relaxed) {
-                return Err(io::Error::other("the group is stopping"));
-            }
+            self.check_running()?;
             let is_over = || self.is_stopped.load(Ordering::Relaxed) || clock() - start >= limit;
             saving.step((self.key.group, &self.snapshots), &is_over)
         });

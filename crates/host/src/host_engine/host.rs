@@ -264,6 +264,7 @@ impl Engine {
             Outcome::Refused(groups) => self.refused(&groups),
             Outcome::Judged(key, judgement) => self.judged(key, judgement),
             Outcome::State(key, index, state) => {
+                self.copy_was_read(key.group);
                 self.add_evidence(key, Evidence::States, state, index)
             }
             Outcome::Missing(snapshots) => self.snapshots_missing(snapshots),

@@ -71,6 +71,8 @@ pub(super) struct LifeCycle {
     deferred: Vec<OpenRequest>,
     /// The number of refused openings whose state machines jobs are dropping, and the callers of `close` that wait for this.
     refusing: BTreeMap<GroupId, (usize, Vec<Caller>)>,
+    /// The group of each job that reads a copy of a state for a comparison.
+    pub(super) reading: Vec<GroupId>,
     /// The groups that were open in this process.
     used: BTreeSet<GroupId>,
     /// The groups that have to be closed: the tick of the request, and the callers.
@@ -258,12 +260,13 @@ impl Engine {
 
     /// Drops the state machine of a group that has ended, after its other jobs.
     fn release(&mut self, id: GroupId) {
+        let is_used = self.compaction.is_saving(id) || self.life_cycle.reading.contains(&id);
         let ended = self
             .life_cycle
             .ended
             .get_mut(&id)
             .filter(|it| !it.is_released);
-        let Some(ended) = ended.filter(|_| !self.compaction.is_saving(id)) else {
+        let Some(ended) = ended.filter(|_| !is_used) else {
             return;
         };
         ended.is_released = true;
@@ -273,6 +276,16 @@ impl Engine {
             applier.replica.release();
             Some(Outcome::machine(applier.key, MachineReport::Released))
         });
+    }
+
+    pub(super) fn copy_was_read(&mut self, id: GroupId) {
+        let reading = &mut self.life_cycle.reading;
+        if let Some(position) = reading.iter().position(|&it| it == id) {
+            reading.swap_remove(position);
+        }
+        if self.life_cycle.ended.contains_key(&id) {
+            self.settle(id);
+        }
     }
 
     pub(super) fn released(&mut self, id: GroupId) {

@@ -2,6 +2,7 @@
 //!
 //! `checks` keeps the knowledge of each group. This module passes notes and results to it, and acts on its conclusions.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::sync::oneshot::Sender;
@@ -28,22 +29,6 @@ fn moment(settings: &Settings, instant: Instant, hosted: &Hosted) -> Moment {
         instant,
         clock: (settings.clock.0)(instant),
         tick: hosted.group.now(),
-    }
-}
-
-/// Returns the bytes that stand for a state. Without a way to compare decoded states, a checksum is enough.
-fn evidence(mut copy: Box<dyn std::io::Read + Send>, is_decoded: bool) -> std::io::Result<Vec<u8>> {
-    let (mut bytes, mut checksum) = (Vec::new(), crc32fast::Hasher::new());
-    if is_decoded {
-        copy.read_to_end(&mut bytes)?;
-        return Ok(bytes);
-    }
-    bytes.resize(64 << 10, 0);
-    loop {
-        match copy.read(&mut bytes)? {
-            0 => return Ok(checksum.finalize().to_le_bytes().to_vec()),
-            length => checksum.update(&bytes[..length]),
-        }
     }
 }
 
@@ -179,9 +164,10 @@ impl Engine {
         }
         checks.set_agenda(agenda, hosted.group.now());
         if let Some(copy) = copy {
-            let is_decoded = checks.is_service();
+            let (is_decoded, applier) = (checks.is_service(), Arc::clone(&hosted.applier));
+            self.life_cycle.reading.push(key.group);
             self.run(Queue::Background, move || {
-                let bytes = copy.and_then(|it| evidence(it, is_decoded));
+                let bytes = copy.and_then(|it| applier.evidence(it, is_decoded));
                 let bytes = bytes.inspect_err(|error| tracing::warn!(group = %key.group, %error, "the state cannot be verified"));
                 let items = bytes.ok().map(|it| Items::single(last, it, is_decoded));
                 Some(Outcome::State(key, last, items))

@@ -211,6 +211,7 @@ impl<const DISK: bool> World<'_, DISK> {
             self.verify_now(victim, group).is_confirmed(),
             "`verify` skips a silent replica"
         );
+        self.closing_waits_for_a_comparison(victim, group);
         self.pass(8 * SECOND);
         self.skew(victim, Skew::Reply);
         self.write((victim + 1) % 3, group, 0);
@@ -233,6 +234,20 @@ impl<const DISK: bool> World<'_, DISK> {
                 "the wrong replicas report a divergence"
             );
         }
+    }
+
+    /// A copy of a state can hold a transaction, so it must be gone before the data is opened again.
+    fn closing_waits_for_a_comparison(&mut self, at: usize, group: u64) {
+        self.machines[at].hanging_jobs = self.counter..u64::MAX;
+        self.verify(at, group);
+        self.pass(SECOND);
+        self.close_group(at, group, None);
+        self.pass(3 * SECOND);
+        assert!(
+            self.is_calling("close"),
+            "a group is closed while its state is read"
+        );
+        self.calm();
     }
 
     /// The disk of the state machine fails at the commands before the unknown one.
