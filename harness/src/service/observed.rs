@@ -97,7 +97,7 @@ pub(super) struct Breakdown {
     pub(super) snapshot_error: AtomicBool,
     pub(super) snapshot_panic: AtomicBool,
     /// Each reader of a snapshot asks once to be called again.
-    pub(super) interrupts: bool,
+    pub(super) interrupts: AtomicBool,
     /// The next command panics.
     pub(super) apply_panic: AtomicBool,
     /// The host cannot read its own files.
@@ -398,7 +398,9 @@ impl Read for LateReader {
         if self.breakdown.snapshot_error.load(Relaxed) {
             return Err(io::Error::other("the simulated snapshot is out of order"));
         }
-        if self.breakdown.interrupts && !std::mem::replace(&mut self.was_interrupted, true) {
+        if self.breakdown.interrupts.load(Relaxed)
+            && !std::mem::replace(&mut self.was_interrupted, true)
+        {
             return Err(io::ErrorKind::Interrupted.into());
         }
         self.breakdown.enter();

@@ -499,7 +499,6 @@ impl<const DISK: bool> Machine<DISK> {
             expired_until: 0,
             breakdown: Arc::new(Breakdown {
                 machine: at,
-                interrupts: at == 0,
                 ..Breakdown::default()
             }),
             hanging_jobs: 0..0,

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::host_engine::Features;
+use almadia_host::host_engine::{Features, Limits};
 
 use super::clients::Outcome;
 use super::{FIRST, World, name};
@@ -13,6 +13,8 @@ impl<const DISK: bool> World<'_, DISK> {
     /// Lets the hosts begin without the features of this release. Each of them is upgraded at one of its later starts.
     pub(super) fn begin_with_older_release(&mut self) {
         self.climate.is_upgraded = false;
+        // Without confirmations, a dead connection keeps its place for ten minutes.
+        self.climate.limits.accepted = Limits::default().accepted;
         for machine in &mut self.machines {
             machine.features = Features::NONE;
         }

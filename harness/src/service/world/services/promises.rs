@@ -205,6 +205,10 @@ impl<const DISK: bool> World<'_, DISK> {
         self.create_group();
         self.calm();
         let (group, victim) = (self.group_ids()[1], self.dice.position(3));
+        self.machines[victim]
+            .breakdown
+            .interrupts
+            .store(true, Relaxed);
         self.write(victim, group, 0);
         self.pass(8 * SECOND);
         assert!(
