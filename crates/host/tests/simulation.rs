@@ -61,6 +61,12 @@ fn a_full_lane_drops_no_acknowledgements() {
     }
 }
 
+/// In this run, the first group panics before the first tick of its host.
+#[test]
+fn a_failed_first_group_does_not_lift_the_limit_of_the_log() {
+    let _totals = check_engine(62_492);
+}
+
 /// Its callers wait for the disk, and those of another leader do not.
 #[test]
 fn a_leader_whose_disk_hangs_lets_another_host_lead() {

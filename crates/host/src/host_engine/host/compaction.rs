@@ -261,12 +261,16 @@ impl Engine {
         }
     }
 
+    /// This is never taken back. Otherwise a new member with unknown features, or a failure of the first group, would lift the limit.
+    pub(super) fn allow_kept_files(&mut self) {
+        self.compaction.may_keep |= self.all_members_have(Features::KEPT_FILES);
+    }
+
     pub(super) fn tick_compaction(&mut self) {
         if self.is_time_for_all(CHECK_TICKS) && !self.storage.is_hanging() {
             self.check_snapshots();
         }
-        // A new member whose features are still unknown must not lift the limit of the log.
-        self.compaction.may_keep |= self.all_members_have(Features::KEPT_FILES);
+        self.allow_kept_files();
         let Compaction {
             demands,
             held,

@@ -388,6 +388,7 @@ impl Engine {
                         status,
                     );
                     self.learn(summary);
+                    self.allow_kept_files();
                 }
                 Err(error) => self.fail_all(&State::Failed(error.to_string())),
             }
