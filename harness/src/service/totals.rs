@@ -120,7 +120,7 @@ totals! {
     kept_files: "hosts with kept files",
     /// The number of pauses that large snapshots have made for writers.
     snapshot_pauses: "pauses of snapshots",
-    /// The number of calls that open a group, and for which nobody has waited.
+    /// The number of calls that open a group, and for which no caller has waited.
     openings_given_up: "openings given up",
     /// The number of times that a state machine was made to panic in its next command.
     panics: "panicking state machines",

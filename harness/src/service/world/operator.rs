@@ -28,7 +28,7 @@ pub(super) struct Group {
 /// The state of a further group in a process.
 pub(super) enum Presence<const DISK: bool> {
     Opening,
-    /// Nobody waits for the opening. The operator closes the group at its next look.
+    /// No caller waits for the opening. The operator closes the group at its next look.
     Neglected,
     Open(Handle<DISK>),
     Closing(Handle<DISK>),
@@ -333,7 +333,7 @@ impl<const DISK: bool> World<'_, DISK> {
         });
     }
 
-    /// Gives up the openings that nobody waits for, and closes their groups. Some futures are dropped only after a later opening.
+    /// Gives up the openings that no caller waits for, and closes their groups. Some futures are dropped only after a later opening.
     fn end_neglected(&mut self, at: usize) {
         let Some(running) = &mut self.machines[at].running else {
             return;

@@ -33,7 +33,7 @@ pub(super) struct Running<const DISK: bool> {
     pub(super) first: Handle<DISK>,
     first_replica: Arc<SharedReplica<Observed<DISK>>>,
     pub(super) groups: BTreeMap<u64, Presence<DISK>>,
-    /// Calls of `group` that nobody polls, with their groups. Each look of the operator may drop one.
+    /// Calls of `group` that no caller polls, with their groups. Each look of the operator may drop one.
     pub(super) neglected: Vec<(u64, Call<DISK>)>,
     /// The time of the next [`Happening::Wake`].
     wakes_at: Time,
