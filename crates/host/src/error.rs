@@ -149,6 +149,9 @@ pub enum OpenError {
         "the TLS settings are incomplete. Set `tls_certificate`, `tls_key` and `tls_authority`"
     )]
     IncompleteTls,
+    /// The id belongs to the catalog, or to a placed group.
+    #[error("the id {0} belongs to a placed group. Call `Placement::group`, or use another id")]
+    GroupPlaced(u64),
 }
 
 /// Why a write has no result.
@@ -165,7 +168,7 @@ pub enum WriteError {
     Busy,
     /// No member has the given name. Also returned if the member to remove is the last one.
     #[error(
-        "not applied: this member does not exist, or is the last member. `status` lists the members"
+        "not applied: this member does not exist, or is the last member that votes. `status` lists the members"
     )]
     NoSuchMember,
     /// The new member in a call of [`Replicated::replace_member`](crate::Replicated::replace_member) is already a member. The call would only remove the old one.
@@ -220,6 +223,14 @@ pub enum WriteError {
         "not applied: this host does not compare the replicas of this group. Remove the setting `on_divergence` on all hosts"
     )]
     NotCompared,
+    /// Without this member, a placed group could not have the replicas that its policy wants.
+    #[error(
+        "not applied: a placed group needs more hosts than would remain. Add a member first, or lower the policy"
+    )]
+    TooFewHosts,
+    /// The placed group was deleted.
+    #[error("the group was deleted. A new group with its name needs a new handle")]
+    GroupDeleted,
 }
 
 impl WriteError {
@@ -236,11 +247,13 @@ impl WriteError {
             | Self::NeedsUpgrade
             | Self::Paused
             | Self::NotCompared
+            | Self::TooFewHosts
             | Self::DiskFull => false,
             Self::DiskHasFilled
             | Self::Stopped
             | Self::ResultLost
             | Self::HasPaused
+            | Self::GroupDeleted
             | Self::TimedOut => true,
         }
     }

@@ -68,6 +68,11 @@ pub trait Files: Clone + Send + Sync + 'static {
     ///
     /// If the disk fails.
     fn sync_names(&self) -> io::Result<()>;
+
+    /// Returns the free space and the size of the disk in bytes, if they are known.
+    fn space_bytes(&self) -> Option<(u64, u64)> {
+        None
+    }
 }
 
 /// An open file. It remains usable after the file is renamed or removed.
@@ -123,6 +128,7 @@ trait DynFiles: Send + Sync {
     fn dyn_rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn dyn_remove(&self, name: &str) -> io::Result<()>;
     fn dyn_sync_names(&self) -> io::Result<()>;
+    fn dyn_space_bytes(&self) -> Option<(u64, u64)>;
 }
 
 impl<F: Files> DynFiles for F {
@@ -148,6 +154,10 @@ impl<F: Files> DynFiles for F {
 
     fn dyn_sync_names(&self) -> io::Result<()> {
         self.sync_names()
+    }
+
+    fn dyn_space_bytes(&self) -> Option<(u64, u64)> {
+        self.space_bytes()
     }
 }
 
@@ -189,6 +199,10 @@ impl Files for AnyFiles {
 
     fn sync_names(&self) -> io::Result<()> {
         self.0.dyn_sync_names()
+    }
+
+    fn space_bytes(&self) -> Option<(u64, u64)> {
+        self.0.dyn_space_bytes()
     }
 }
 

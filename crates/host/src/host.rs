@@ -2,14 +2,17 @@
 //!
 //! `builder` collects the settings, and starts the engine and its runtime. `founding` and `recovery` add the other ways to start.
 //! `replicated`, `service`, `writing`, `waiting`, `members` and `groups` pass calls to the engine, and wait for their results.
-//! They decide nothing.
+//! `placement` and `placed` do the same for placed groups, with the steps in `catalog`. They decide nothing.
 
 mod backup;
 mod builder;
+mod catalog;
 mod config;
 mod founding;
 mod groups;
 mod members;
+mod placed;
+mod placement;
 mod recovery;
 mod replicated;
 mod service;
@@ -27,14 +30,17 @@ use tokio::sync::oneshot::{self, Receiver, Sender};
 pub use self::builder::HostBuilder;
 pub use self::config::Config;
 pub use self::founding::FirstMember;
+pub use self::placed::Placed;
+pub use self::placement::{LocalReplica, Placement};
 pub use self::replicated::Replicated;
 pub use self::service::ServiceHandle;
-use crate::host_engine::{Address, Call, Event, Published, Request};
+use crate::host_engine::{Address, Call, Event, Kinds, Published, Request};
 
 /// A running host. It keeps a replica of each group in its directory, and runs the Raft nodes of these replicas.
 pub struct Host {
     engine: Address,
     published: Arc<Published>,
+    kinds: Kinds,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 

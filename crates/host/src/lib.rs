@@ -14,6 +14,7 @@ mod lock;
 pub mod log;
 mod machine;
 mod parts;
+mod placement;
 mod problem;
 mod runtime;
 mod service;
@@ -25,10 +26,15 @@ pub use almadia::LogIndex;
 #[doc(no_inline)]
 pub use bytes::Bytes;
 pub use error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
-pub use host::{Config, FirstMember, Host, HostBuilder, Replicated, ServiceHandle};
+pub use host::{
+    Config, FirstMember, Host, HostBuilder, LocalReplica, Placed, Placement, Replicated,
+    ServiceHandle,
+};
 pub use host_engine::{Divergence, RecoveredGroup};
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
 pub use parts::replica::ReplicaError;
+pub use placement::report::{GroupReport, HostReport, MoveReport, PlacementReport};
+pub use placement::{GroupInfo, MoveReason, Placeable, PlacementError, Policy};
 pub use problem::{Obstacle, Operation, Problem};
 pub use service::{Context, Served, Service};
 pub use status::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification};

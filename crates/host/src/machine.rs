@@ -97,6 +97,21 @@ pub trait StateMachine: Send + Sync + 'static {
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()>;
 }
 
+/// The state machine for a first group that only keeps the members, because all data is in other groups.
+impl StateMachine for () {
+    type Output = ();
+
+    fn apply(&mut self, _: &Command<'_>) {}
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(io::empty()))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// A committed command that has to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

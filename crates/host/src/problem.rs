@@ -163,6 +163,16 @@ pub enum Problem {
         /// What is wrong.
         error: String,
     },
+    /// The disk has less than [`min_free_bytes`](crate::HostBuilder::min_free_bytes), so the host receives no further placed replicas.
+    DiskNearlyFull,
+    /// The replica of a placed group has failed, or cannot be opened or removed.
+    #[non_exhaustive]
+    ReplicaFailed {
+        /// The id of the group.
+        group: u64,
+        /// The reason.
+        error: String,
+    },
 }
 
 /// An operation of a state machine.
@@ -197,6 +207,8 @@ pub enum Obstacle {
     ClosedGroups(Vec<u64>),
     /// The leaders of these groups have not completed the change yet.
     Groups(Vec<u64>),
+    /// This number of placed replicas still have to leave the member.
+    Replicas(usize),
 }
 
 impl Problem {
@@ -204,7 +216,10 @@ impl Problem {
     #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self {
-            Self::DiskFull => "Free some space on the disk",
+            Self::DiskFull | Self::DiskNearlyFull => "Free some space on the disk",
+            Self::ReplicaFailed { .. } => {
+                "Remove the cause. The host tries again, and after `repair_after` the cluster replaces the replica"
+            }
             Self::DiskHanging | Self::Log { .. } => {
                 "Check the disk. If it is broken, replace the host"
             }
@@ -255,6 +270,12 @@ impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DiskFull => f.write_str("the disk is full, so this host rejects writes"),
+            Self::DiskNearlyFull => {
+                f.write_str("the disk is nearly full, so this host receives no replicas")
+            }
+            Self::ReplicaFailed { group, error } => {
+                write!(f, "the replica of group {group} has failed: {error}")
+            }
             Self::DiskHanging => f.write_str("the disk does not answer"),
             Self::Log { error } => write!(f, "the log does not work: {error}"),
             Self::LogFull { groups } => {
@@ -352,6 +373,11 @@ impl fmt::Display for Obstacle {
                  replacement, call `replace_member` with the names swapped",
             ),
             Self::CatchingUp => f.write_str("the host is receiving the data of the cluster"),
+            Self::Replicas(count) => write!(
+                f,
+                "{count} replicas still have to move. If this number stays, look at `Placement::report`: the planner must run, each \
+                 group needs a majority, and other hosts need room"
+            ),
             Self::Addition(name) => {
                 write!(f, "{name} has to be added first. Start it, or keep this member with `add_member`")
             }

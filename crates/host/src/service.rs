@@ -9,7 +9,7 @@
 
 mod depth;
 mod envelope;
-mod format;
+pub(crate) mod format;
 mod keys;
 mod served;
 

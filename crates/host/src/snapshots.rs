@@ -102,6 +102,10 @@ impl<F: Files> Snapshots<F> {
         })
     }
 
+    pub(crate) fn space_bytes(&self) -> Option<(u64, u64)> {
+        self.files.space_bytes()
+    }
+
     pub(crate) fn writing(&self) -> Writing {
         self.writing.fetch_add(1, Ordering::Relaxed);
         Writing(Arc::clone(&self.writing))

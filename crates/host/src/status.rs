@@ -60,6 +60,8 @@ pub struct Status {
     pub problems: Vec<Problem>,
     /// The names of the members that the cluster will have when all requested changes are complete.
     pub wanted_members: BTreeSet<String>,
+    /// The names of the members that [do not vote](crate::Replicated::add_learner).
+    pub learners: BTreeSet<String>,
     /// The changes of the members that are not complete in all groups yet. This includes the replacement of a lost directory. While
     /// a change is listed, some groups tolerate fewer failures.
     pub pending_changes: Vec<PendingChange>,

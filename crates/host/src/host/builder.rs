@@ -10,8 +10,9 @@ use super::Host;
 use super::replicated::Replicated;
 use crate::directory::{Directory, Lock};
 use crate::error::OpenError;
-use crate::host_engine::{self, AnyFiles, Divergence, Settings, Started, WallClock};
+use crate::host_engine::{self, AnyFiles, Divergence, Kinds, Settings, Started, WallClock};
 use crate::machine::Machine;
+use crate::placement::{GroupInfo, Placeable};
 use crate::runtime::tls::{self, Tls};
 use crate::runtime::{self, Blocking};
 
@@ -28,6 +29,7 @@ pub struct HostBuilder {
     tls: Option<tls::Files>,
     is_insecure: bool,
     has_incomplete_tls: bool,
+    kinds: Kinds,
 }
 
 impl Host {
@@ -38,6 +40,7 @@ impl Host {
             listener: None,
             tls: None,
             is_insecure: false,
+            kinds: Kinds::default(),
             has_incomplete_tls: false,
         }
     }
@@ -179,6 +182,74 @@ impl HostBuilder {
         self
     }
 
+    /// Registers a kind of [placed](Replicated::placement) groups whose state is in memory. `new` returns the first state, which must be
+    /// the same on all hosts. For a [`Service`](crate::Service), return [`Served::new`](crate::Served::new).
+    ///
+    /// The host calls `new` whenever it opens a replica, also after a restart. It receives only replicas of the kinds that it knows.
+    pub fn kind<M: Machine + Placeable>(
+        self,
+        name: impl Into<String>,
+        new: impl Fn(&GroupInfo) -> M + Send + Sync + 'static,
+    ) -> Self {
+        const {
+            assert!(
+                !M::HAS_DISK,
+                "the host must be able to remove the data: use `kind_on_disk`"
+            )
+        };
+        self.kind_on_disk(name, move |group| Ok(new(group)), |_| Ok(()))
+    }
+
+    /// Like [`kind`](Self::kind), for a state machine that is [`OnDisk`](crate::OnDisk). Each group needs its own data, for example a file that
+    /// is named after its [id](GroupInfo::id).
+    ///
+    /// `open` opens or creates this data. `remove` removes it durably, after the host has dropped the state machine. It must also
+    /// succeed if the data does not exist. Both can block, and the host calls them again after an error.
+    pub fn kind_on_disk<M: Machine + Placeable>(
+        mut self,
+        name: impl Into<String>,
+        open: impl Fn(&GroupInfo) -> io::Result<M> + Send + Sync + 'static,
+        remove: impl Fn(&GroupInfo) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        self.kinds.add(name.into(), open, Arc::new(remove));
+        self
+    }
+
+    /// Returns the kinds for the engine. This is not part of the API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kinds(&self) -> Kinds {
+        self.kinds.clone()
+    }
+
+    /// Names the zone of this host: the hosts that can fail together, such as a rack or a data center. The replicas of a placed group spread
+    /// over the zones. All hosts without this setting are in one zone.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.settings.zone = zone.into();
+        self
+    }
+
+    /// Sets how long a host must be silent, or a replica must fail, before other hosts take over its placed replicas. Use the same value on
+    /// all hosts, and a longer one than a restart takes. Default: 5 minutes. Minimum: the election timeout.
+    pub const fn repair_after(mut self, time: Duration) -> Self {
+        self.settings.repair_after = time;
+        self
+    }
+
+    /// Limits the number of replicas that the planner moves to or from one host at the same time. Use the same value on all hosts. Default: 16.
+    /// Minimum: 1. [`snapshot_bytes_per_second`](Self::snapshot_bytes_per_second) limits their speed.
+    pub fn max_moves(mut self, moves: usize) -> Self {
+        self.settings.max_moves = moves.max(1);
+        self
+    }
+
+    /// Sets the free space below which this host receives no further placed replicas, in bytes. It receives them again with a quarter more.
+    /// Default: a tenth of the disk of the directory, but at most 10 GiB.
+    pub const fn min_free_bytes(mut self, bytes: u64) -> Self {
+        self.settings.min_free_bytes = Some(bytes);
+        self
+    }
+
     /// Encrypts the connections between the hosts with TLS. `certificate` must be valid for the address at which the other hosts
     /// reach this host, and for both server and client use. `key` is the private key of this certificate. The hosts accept only
     /// certificates that `authority` has signed. All files have the PEM format.
@@ -310,8 +381,9 @@ impl HostBuilder {
         begin: impl FnOnce(Settings, AnyFiles, &mut Blocking) -> Result<Started<M>, OpenError>,
     ) -> Result<Replicated<M>, OpenError> {
         let (settings, files, mut environment, lock) = self.prepare()?;
-        let (handle, engine, mailbox) =
-            Replicated::of_engine(begin(settings, files, &mut environment)?);
+        let mut started = begin(settings, files, &mut environment)?;
+        started.0.set_kinds(self.kinds);
+        let (handle, engine, mailbox) = Replicated::of_engine(started);
         let listener = self.listener.transpose().map_err(OpenError::Listen)?;
         let thread = runtime::start((engine, mailbox), listener, environment.0, lock);
         handle.host.runs_on(thread.map_err(OpenError::Threads)?);

@@ -78,6 +78,15 @@ pub struct Config {
     /// See [`HostBuilder::insecure`].
     #[serde(default)]
     pub insecure: bool,
+    /// See [`HostBuilder::zone`].
+    pub zone: Option<String>,
+    /// See [`HostBuilder::repair_after`].
+    #[serde(default, deserialize_with = "duration")]
+    pub repair_after: Option<Duration>,
+    /// See [`HostBuilder::max_moves`].
+    pub max_moves: Option<usize>,
+    /// See [`HostBuilder::min_free_bytes`].
+    pub min_free_bytes: Option<u64>,
 }
 
 fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Error> {
@@ -153,6 +162,10 @@ impl Host {
             .with(config.keep_keys, HostBuilder::keep_keys)
             .with(config.max_key_bytes, HostBuilder::max_key_bytes)
             .with(config.on_divergence, HostBuilder::on_divergence)
+            .with(config.zone, HostBuilder::zone)
+            .with(config.repair_after, HostBuilder::repair_after)
+            .with(config.max_moves, HostBuilder::max_moves)
+            .with(config.min_free_bytes, HostBuilder::min_free_bytes)
             .with_flag(config.join, HostBuilder::join)
             .with_flag(config.lease_reads, HostBuilder::lease_reads)
             .with_flag(config.insecure, HostBuilder::insecure)

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio::sync::oneshot::Receiver;
 
@@ -11,6 +12,7 @@ use crate::error::{OpenError, WriteError};
 use crate::host_engine::{Backup, Beginning, OpenRequest, Opened, Request, SharedReplica};
 use crate::log::GroupId;
 use crate::machine::Machine;
+use crate::parts::placed::CATALOG;
 use crate::runtime::block_on;
 
 /// Waits for a group that is being opened. If the caller gives up after the group has opened, closes the group again.
@@ -69,10 +71,18 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Returns the ids of all groups except the first one, whether they are open or not. Contains all groups in the directory of
-    /// this host, and those that it knows from other hosts.
+    /// this host, and those that it knows from other hosts. It does not contain [placed](Self::placement) groups.
     #[must_use]
     pub fn groups(&self) -> Vec<u64> {
-        self.host.published.groups.lock().iter().copied().collect()
+        let published = &self.host.published;
+        let is_catalog = |id| id == CATALOG.0 && published.has_catalog.load(Ordering::Relaxed);
+        published
+            .groups
+            .lock()
+            .iter()
+            .copied()
+            .filter(|&id| !is_catalog(id))
+            .collect()
     }
 
     /// Opens a new group with the data of a [backup](Self::backup). This is possible only while this host is the only member of

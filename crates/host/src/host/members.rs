@@ -5,6 +5,7 @@ use crate::error::WriteError;
 use crate::host_engine::Request;
 use crate::machine::Machine;
 use crate::parts::members::NamesChange;
+use crate::parts::roles::RoleChange;
 use crate::runtime::block_on;
 
 impl<M: Machine> Replicated<M> {
@@ -24,6 +25,57 @@ impl<M: Machine> Replicated<M> {
         self.change_names(NamesChange { add, remove: None }).await
     }
 
+    /// Adds a member that follows the groups on all hosts without voting. Start its host as for [`add_member`](Self::add_member).
+    ///
+    /// A learner serves all calls, but no write waits for it. So a large cluster needs only three or five voters. In
+    /// [placed](Self::placement) groups, it votes like any other host. The call can return before the learner is [ready](Self::ready).
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`add_member`](Self::add_member). Also if the member already votes, or if a member runs a release without
+    /// learners. After this call, no host can go back to such a release.
+    pub async fn add_learner(&self, name: impl Into<String>) -> Result<(), WriteError> {
+        self.change_role(name.into(), true, true).await
+    }
+
+    /// Gives a [learner](Self::add_learner) a vote. Returns when it votes in all [groups](Self::groups).
+    ///
+    /// # Errors
+    ///
+    /// If there is no such member, if a later call reverses the change, or if this host stops.
+    pub async fn promote_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
+        self.change_role(name.into(), false, false).await
+    }
+
+    /// Makes a member a [learner](Self::add_learner). Returns when no [group](Self::groups) needs its vote.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`promote_member`](Self::promote_member). Also if it is the last voter, or if a member runs a release without
+    /// learners.
+    pub async fn demote_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
+        self.change_role(name.into(), true, false).await
+    }
+
+    async fn change_role(
+        &self,
+        name: String,
+        is_learner: bool,
+        is_new: bool,
+    ) -> Result<(), WriteError> {
+        let changed = self.host.ask(|caller| {
+            Request::ChangeRole(
+                RoleChange {
+                    name,
+                    is_learner,
+                    is_new,
+                },
+                caller,
+            )
+        });
+        changed.await.unwrap_or(Err(WriteError::Stopped))
+    }
+
     /// Connects to a new host that was started with [`join`](crate::HostBuilder::join) but without an address of the cluster. The
     /// new host learns an address of the cluster from this connection. Repeat the call until [`add_member`](Self::add_member)
     /// returns, because the new host may not be running yet.
@@ -33,6 +85,8 @@ impl<M: Machine> Replicated<M> {
 
     /// Removes a member from the cluster. The call returns when no [group](Self::groups) needs the member any more. All groups
     /// must be open for this. Afterwards, stop the host of the member. The directory of that host stays unchanged.
+    ///
+    /// With [placement](Self::placement), its replicas first move to other hosts. The call fails if too few hosts would remain.
     ///
     /// The change continues even if you drop the future or if hosts stop. To wait for the end of the change, repeat the call.
     ///

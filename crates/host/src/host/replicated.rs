@@ -84,6 +84,7 @@ impl<M: Machine> Replicated<M> {
         let host = Host {
             engine: mailbox.address(),
             published,
+            kinds: engine.kinds(),
             thread: Mutex::default(),
         };
         (

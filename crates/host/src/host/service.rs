@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::Host;
 use super::builder::HostBuilder;
 use super::replicated::Replicated;
 use crate::error::{CallError, OpenError, WriteError};
@@ -10,6 +11,17 @@ use crate::service::{Key, Served, Service, decode_reply, encode_call};
 
 /// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of [`Replicated`], except for `write`.
 pub type ServiceHandle<S> = Replicated<Served<S>>;
+
+impl Host {
+    pub(super) fn key(&self, name: &[u8]) -> Key {
+        let (time, max_bytes) = self.published.key_limits;
+        Key {
+            name: Bytes::copy_from_slice(name),
+            keep_milliseconds: time.as_millis().try_into().unwrap_or(u64::MAX),
+            max_bytes,
+        }
+    }
+}
 
 impl HostBuilder {
     /// Starts the host with a service. Pass the first state of the service, which must be the same on all hosts. The host restores later
@@ -52,12 +64,7 @@ impl<S: Service> ServiceHandle<S> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let (time, max_bytes) = self.host.published.key_limits;
-        let key = Key {
-            name: Bytes::copy_from_slice(key.as_ref()),
-            keep_milliseconds: time.as_millis().try_into().unwrap_or(u64::MAX),
-            max_bytes,
-        };
+        let key = self.host.key(key.as_ref());
         decode_reply::<S>(&self.begin_call(command, Some(key))?.await?)
     }
 

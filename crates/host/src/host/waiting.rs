@@ -13,13 +13,31 @@ use crate::machine::Machine;
 use crate::status::{State, Status};
 
 /// Returns the result of the future that ends first.
-async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
+pub(super) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
     let (mut first, mut second) = (pin!(first), pin!(second));
     poll_fn(|context| match first.as_mut().poll(context) {
         Poll::Pending => second.as_mut().poll(context),
         ready @ Poll::Ready(_) => ready,
     })
     .await
+}
+
+/// Ends a call with the error `late` after this time.
+pub(super) fn within<T, E: Clone + Unpin, F: Future<Output = Result<T, E>> + Unpin>(
+    timeout: Option<Duration>,
+    mut call: F,
+    late: E,
+) -> impl Future<Output = Result<T, E>> + Unpin {
+    // The timer adds this to the current time.
+    let mut limit = timeout.map(|it| Delay::new(it.min(Duration::from_secs(u32::MAX.into()))));
+    poll_fn(
+        move |context| match (Pin::new(&mut call).poll(context), &mut limit) {
+            (Poll::Pending, Some(limit)) => {
+                Pin::new(limit).poll(context).map(|()| Err(late.clone()))
+            }
+            (polled, _) => polled,
+        },
+    )
 }
 
 /// Returns whether a group has ended for good on this host.
@@ -38,8 +56,7 @@ impl<M: Machine> Replicated<M> {
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let mut handle = self.clone();
-        // The timer adds this to the current time.
-        handle.timeout = Some(timeout.min(Duration::from_secs(u32::MAX.into())));
+        handle.timeout = Some(timeout);
         handle
     }
 
@@ -48,16 +65,10 @@ impl<M: Machine> Replicated<M> {
     /// The call is pinned by the caller, because a future that is moved into another one takes its memory twice.
     pub(super) fn in_time<T, E: Copy + Unpin, F: Future<Output = Result<T, E>> + Unpin>(
         &self,
-        mut call: F,
+        call: F,
         late: E,
     ) -> impl Future<Output = Result<T, E>> + Unpin + use<M, T, E, F> {
-        let mut limit = self.timeout.map(Delay::new);
-        poll_fn(
-            move |context| match (Pin::new(&mut call).poll(context), &mut limit) {
-                (Poll::Pending, Some(limit)) => Pin::new(limit).poll(context).map(|()| Err(late)),
-                (polled, _) => polled,
-            },
-        )
+        within(self.timeout, call, late)
     }
 
     /// Waits until `condition` returns a value for the state, and returns this value. Use this for long polling.
@@ -124,7 +135,7 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    /// Waits until this host votes in the group, and has applied everything that was committed before the call. With
+    /// Waits until this host takes part in the group, and has applied everything that was committed before the call. With
     /// [`with_timeout`](Self::with_timeout), this is the check for a readiness route.
     ///
     /// # Errors

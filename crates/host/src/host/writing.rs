@@ -75,22 +75,28 @@ impl<M: Machine> Replicated<M> {
         command: Bytes,
         may_wait: bool,
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
-        let stopwatch = Stopwatch::start(histogram!("almadia_write_seconds"));
         let mut stage = self.begin_write(command, may_wait);
-        let mut write = self.in_time(poll_fn(move |it| stage.poll(it)), WriteError::TimedOut);
-        poll_fn(move |context| {
-            let written = ready!(Pin::new(&mut write).poll(context));
-            let output = |it: Option<Bytes>| it.as_ref().and_then(M::Output::from_bytes);
-            let result = written.and_then(|it| output(it).ok_or(WriteError::ResultLost));
-            // Constant labels need no allocation.
-            stopwatch.stop(match &result {
-                Ok(_) => counter!("almadia_writes", "outcome" => "ok"),
-                Err(error) if error.may_be_applied() => {
-                    counter!("almadia_writes", "outcome" => "unknown")
-                }
-                Err(_) => counter!("almadia_writes", "outcome" => "refused"),
-            });
-            Poll::Ready(result)
-        })
+        measured::<M>(self.in_time(poll_fn(move |it| stage.poll(it)), WriteError::TimedOut))
     }
+}
+
+/// Decodes the result of a write, and records its metrics.
+pub(super) fn measured<M: Machine>(
+    mut write: impl Future<Output = Written> + Unpin,
+) -> impl Future<Output = Result<M::Output, WriteError>> {
+    let stopwatch = Stopwatch::start(histogram!("almadia_write_seconds"));
+    poll_fn(move |context| {
+        let written = ready!(Pin::new(&mut write).poll(context));
+        let output = |it: Option<Bytes>| it.as_ref().and_then(M::Output::from_bytes);
+        let result = written.and_then(|it| output(it).ok_or(WriteError::ResultLost));
+        // Constant labels need no allocation.
+        stopwatch.stop(match &result {
+            Ok(_) => counter!("almadia_writes", "outcome" => "ok"),
+            Err(error) if error.may_be_applied() => {
+                counter!("almadia_writes", "outcome" => "unknown")
+            }
+            Err(_) => counter!("almadia_writes", "outcome" => "refused"),
+        });
+        Poll::Ready(result)
+    })
 }

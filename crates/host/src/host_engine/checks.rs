@@ -165,10 +165,10 @@ impl Checks {
     pub(super) fn new(
         (me, start): (NodeId, u32),
         rules: Option<Rules>,
-        settings: &Settings,
+        (settings, divergence): (&Settings, Option<Divergence>),
         applied: u64,
     ) -> Option<Self> {
-        let divergence = Divergence::chosen(settings.divergence, rules.is_some());
+        let divergence = Divergence::chosen(divergence, rules.is_some());
         (rules.is_some() || divergence != Divergence::Ignore).then(|| Self {
             me,
             start,

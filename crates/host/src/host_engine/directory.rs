@@ -11,7 +11,7 @@ use super::settings::Settings;
 use super::wire::Features;
 use crate::error::OpenError;
 use crate::files::AnyFiles;
-use crate::log::{Batch, GroupId, Log, LogError};
+use crate::log::{Batch, GroupId, GroupLog, Log, LogError};
 use crate::parts::formation::{Identity, ReplicaId};
 use crate::parts::starts::{Start, Starts};
 use crate::snapshots::Snapshots;
@@ -26,6 +26,8 @@ const STARTS: u8 = 2;
 const OUTDATED: u8 = 3;
 /// The key of the features that the other hosts have announced.
 const FEATURES: u8 = 4;
+/// The key of the highest index of the catalog on which this host has acted. Only a host with placement has it.
+const ACTED: u8 = 5;
 
 /// The upper limit of all random ids. JSON clients can represent every integer below this limit exactly.
 const MAX_ID: u64 = 1 << 53;
@@ -160,4 +162,12 @@ pub(super) fn write_others(
 /// Adds a change to `batch` that marks this directory as an old copy. A host does not start with a marked directory.
 pub(super) fn write_outdated(batch: &mut Batch) {
     batch.put(HOST, OUTDATED, &[1]);
+}
+
+pub(super) fn write_acted(batch: &mut Batch, index: u64) {
+    put(batch, ACTED, &index);
+}
+
+pub(super) fn read_acted(log: &GroupLog<AnyFiles>) -> Option<u64> {
+    serde_json::from_slice(&log.other(HOST).value(ACTED)?).ok()
 }

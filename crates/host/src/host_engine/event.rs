@@ -14,6 +14,7 @@ use super::key::ReplicaKey;
 use super::links::LinkResult;
 use super::net::{NetEffect, NetEvent};
 use super::opening::Beginning;
+use super::placing::{PlacementOutcome, PlacementRequest};
 use super::shared::{AnyReplica, Summary};
 use super::writer::LogReport;
 use crate::error::{OpenError, ReadError, WriteError};
@@ -22,6 +23,7 @@ use crate::log::GroupId;
 use crate::parts::group::Group;
 use crate::parts::items::Items;
 use crate::parts::members::NamesChange;
+use crate::parts::roles::RoleChange;
 use crate::status::Verification;
 use crate::status::published::GroupStatus;
 
@@ -112,11 +114,20 @@ pub(super) enum Outcome {
     State(ReplicaKey, u64, Option<Items>),
     /// These snapshots have no files.
     Missing(Vec<(GroupId, almadia::LogId)>),
+    /// The replaced snapshots of a placed replica were removed.
+    Tidied(GroupId),
+    Placement(Box<PlacementOutcome>),
 }
 
 impl Outcome {
     pub(super) fn machine(key: ReplicaKey, report: MachineReport) -> Self {
         Self::Machine(key, Box::new(report))
+    }
+}
+
+impl From<PlacementOutcome> for Outcome {
+    fn from(outcome: PlacementOutcome) -> Self {
+        Self::Placement(Box::new(outcome))
     }
 }
 
@@ -145,6 +156,8 @@ pub(crate) enum Request {
     ChangeMembers(NamesChange, Sender<Result<(), WriteError>>),
     /// Ask the host at this address for its greeting. A new host learns an address of the cluster from this.
     CallHost(String),
+    ChangeRole(RoleChange, Sender<Result<(), WriteError>>),
+    Place(Box<PlacementRequest>),
     Open(Box<OpenRequest>),
     Close(GroupId, Sender<Result<(), WriteError>>),
     /// Closes this run of a group, whose caller has given up before it took the handle.

@@ -11,12 +11,14 @@
 //! * `ticks` passes the ticks to the groups that need them. `sleep` wakes groups after failures, and `turns` limits how many wake at once.
 //! * `compaction` decides which groups save their state, and which writes wait.
 //! * `services` stamps the time, fires timers, and compares the replicas.
+//! * `placement` follows the catalog, keeps the placed replicas, and routes calls to them.
 //! * `reporting` publishes the status and the metrics.
 
 mod cluster;
 mod compaction;
 mod life_cycle;
 mod members;
+mod placement;
 mod reporting;
 mod routing;
 mod services;
@@ -26,6 +28,7 @@ mod turns;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -35,7 +38,9 @@ use self::cluster::Cluster;
 use self::compaction::Compaction;
 use self::life_cycle::LifeCycle;
 use self::members::Changes;
+use self::placement::Placement;
 use self::ticks::Timetable;
+use super::callers::reply;
 use super::clock::Clock;
 use super::directory::{About, HostDirectory, Random, write_others};
 use super::event::{
@@ -48,6 +53,7 @@ use super::settings::{FIRST_GROUP, Settings};
 use super::shared::AnyReplica;
 use super::storage::{Consequence, Storage, Written};
 use super::writer::LogJob;
+use crate::error::WriteError;
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
 use crate::machine::Evidence;
@@ -66,6 +72,8 @@ pub(crate) struct Published {
     /// Wakes the callers that wait for a status, at each tick and at the end.
     pub(crate) ticked: Notify,
     pub(crate) key_limits: (Duration, u64),
+    /// Whether `groups` contains the catalog, which users do not see.
+    pub(crate) has_catalog: AtomicBool,
 }
 
 /// The state of one host. It makes all decisions of the host, and does no I/O except for reading the log.
@@ -94,6 +102,7 @@ pub struct Engine {
     changes: Changes,
     life_cycle: LifeCycle,
     compaction: Compaction,
+    placement: Placement,
     published: Arc<Published>,
     /// The jobs of this round, except those of the log and of the links.
     jobs: Vec<Job>,
@@ -125,6 +134,7 @@ impl Engine {
             groups: Mutex::new(stored.map(|it| it.0).collect()),
             ticked: Notify::new(),
             key_limits: settings.key_limits,
+            has_catalog: AtomicBool::new(false),
         };
         let tick = settings.tick();
         Self {
@@ -147,6 +157,7 @@ impl Engine {
             changes: Changes::default(),
             life_cycle: LifeCycle::default(),
             compaction: Compaction::default(),
+            placement: Placement::default(),
             published: Arc::new(published),
             jobs: Vec::new(),
             effects: VecDeque::new(),
@@ -231,6 +242,13 @@ impl Engine {
             Request::ChangeMembers(change, caller) => self.change_members(change, caller),
             Request::CallHost(address) => self.links.call(address),
             Request::Open(request) => self.open(*request),
+            Request::ChangeRole(change, caller) => self.change_role(change, caller),
+            Request::Place(request) => self.place(*request),
+            Request::Close(group, caller) | Request::Delete(group, caller)
+                if self.placement.owns(group) =>
+            {
+                reply(caller, Err(WriteError::NoSuchGroup))
+            }
             Request::Close(group, caller) => self.close(group, caller),
             Request::Abandon(key, caller) => self.abandon(key, caller),
             Request::Delete(group, caller) => self.delete(group, caller),
@@ -267,6 +285,8 @@ impl Engine {
                 self.copy_was_read(key.group);
                 self.add_evidence(key, Evidence::States, state, index)
             }
+            Outcome::Tidied(group) => self.copy_was_read(group),
+            Outcome::Placement(outcome) => self.placement_finished(*outcome),
             Outcome::Missing(snapshots) => self.snapshots_missing(snapshots),
             Outcome::Removed(groups, are_removed) => self.snapshots_removed(groups, are_removed),
         }
@@ -283,6 +303,7 @@ impl Engine {
             Written::Identity => self.identity_stored(),
             Written::Start(group, start) => self.find_voters(group, start),
             Written::Removal(group) => self.removed_from_log(group),
+            Written::Stay(group) => self.stay_written(group),
             Written::Nothing => {}
         }
     }
@@ -305,7 +326,7 @@ impl Engine {
                 Report::Unreachable(node) => self
                     .groups
                     .values_mut()
-                    .for_each(|it| it.group.unreachable(node)),
+                    .for_each(|it| it.group.unreachable(it.group.replica_on(node))),
                 Report::Reachable(node) => self.reachable(node),
                 Report::SnapshotSent(outcome) => self.snapshot_sent(outcome),
                 Report::Fetched(_) => {}
@@ -343,10 +364,11 @@ impl Engine {
             let is_voter = self
                 .groups
                 .values()
-                .any(|it| it.group.node().membership().is_voter(it.group.node().id()));
+                .any(|it| it.group.takes_part(it.group.node().id()));
             self.storage.tick(is_voter);
             self.tick_groups(ticks);
             self.tick_life_cycle();
+            self.tick_placement();
             self.tick_changes();
             self.tick_compaction();
             self.tick_cluster();
@@ -357,11 +379,15 @@ impl Engine {
 
     /// Collects the output of all parts, and orders the effects by their urgency.
     fn round(&mut self) {
+        if self.placement.is_enabled {
+            self.placement_round();
+        }
         self.send_own_requests();
         self.start_openings();
         self.begin_turns();
         self.work_of_groups();
         self.needs_round |= self.timetable.turns.is_due(self.settings.limits.turns);
+        self.needs_round |= self.placement.has_work();
         self.start_saves();
         // With several groups, the others would have to wait for the disk.
         let has_time = self.groups.len() == 1
@@ -394,6 +420,7 @@ impl Engine {
     /// Ends all calls and all work. The last job makes the remaining changes durable.
     fn stop(&mut self) {
         self.is_stopped = true;
+        self.stop_placement();
         self.end_all_groups(&State::Closed);
         self.published.first.lock().end(State::Closed);
         *self.published.host.lock() = HostStatus::default();

@@ -452,6 +452,11 @@ impl Hosted {
         self.apply_failure.is_some() || self.is_paused() || self.is_machine_hanging()
     }
 
+    /// Returns whether only a new replica can help, if this lasts.
+    pub(super) fn is_broken(&self) -> bool {
+        self.is_sealed() || self.apply_failure.is_some() || self.read_failure.is_some()
+    }
+
     const fn is_machine_hanging(&self) -> bool {
         !self.is_paused() && self.group.now() - self.progressed > HANGING_TICKS
     }

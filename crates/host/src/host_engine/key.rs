@@ -6,7 +6,7 @@ use crate::log::GroupId;
 /// earlier run are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaKey {
-    pub(super) group: GroupId,
+    pub(crate) group: GroupId,
     /// The number of the start, as in [`Origin`](crate::parts::requests::Origin).
     pub(super) start: u32,
 }

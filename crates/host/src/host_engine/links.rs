@@ -44,6 +44,7 @@ use super::wire::{Features, Frame, Purpose};
 use crate::log::GroupId;
 use crate::parts::formation::{ClusterId, Greeting, Identity, Member, ReplicaId};
 use crate::parts::members::Members;
+use crate::parts::placed::known_host;
 use crate::parts::starts::{Start, Starts};
 use crate::problem::Problem;
 use crate::status::SnapshotTransfer;
@@ -231,8 +232,17 @@ impl Links {
         self.own_features.has(feature) && replicas.iter().all(|id| has(ReplicaId(id.get())))
     }
 
+    fn host_of(&self, replica: NodeId) -> NodeId {
+        known_host(replica, |it| self.peers.contains_key(it))
+    }
+
     /// Queues a frame for a replica. Leaves out what the replica does not know.
     pub(super) fn send(&mut self, to: NodeId, mut frame: Frame) {
+        let to = self.host_of(to);
+        if to.get() == self.identity().replica.0 {
+            // A new replica can still know an earlier stay on its own host as a member.
+            return;
+        }
         if matches!(frame, Frame::Note(..)) && !self.all_have(&[to], Features::NOTES) {
             return;
         }
@@ -262,7 +272,7 @@ impl Links {
 
     /// Returns the content of [`Frame::Epoch`] for a replica.
     pub(super) fn epoch(&self, to: NodeId) -> u64 {
-        let losses = self.peers.get(&to).map_or(0, |it| it.losses);
+        let losses = self.peers.get(&self.host_of(to)).map_or(0, |it| it.losses);
         u64::from(self.start.count) << 32 | u64::from(losses)
     }
 
@@ -457,7 +467,7 @@ impl Links {
             }
         }
         while let Some(offer) = self.sending.next_offer() {
-            let to = offer.message.to;
+            let to = self.host_of(offer.message.to);
             let link = self.dial(to, Purpose::Snapshot, Role::Sending(to));
             self.sending.begin(link, offer);
         }
@@ -497,7 +507,7 @@ impl Links {
             .iter()
             .map(|((group, replica), (error, _))| Problem::Transfer {
                 group: group.0,
-                replica: replica.get(),
+                replica: self.host_of(*replica).get(),
                 error: error.clone(),
             });
         self.connections.problems().cloned().chain(transfers)

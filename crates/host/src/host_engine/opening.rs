@@ -3,7 +3,7 @@
 //! This work reads and writes files, so it runs as a job. Only the first group of a restarted host is opened by the caller, who
 //! then receives its errors.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::sync::Arc;
 
 use almadia::{ConfState, Config, LogId, LogIndex, NodeId};
@@ -37,6 +37,36 @@ pub(crate) enum Beginning {
     Derived(bool),
     /// The group begins with the state in a backup.
     Backup(Backup),
+    /// The catalog begins empty.
+    Catalog,
+    Placed(Box<PlacedBeginning>),
+}
+
+/// Opens the state machine of a placed replica.
+pub(super) type Create = Box<dyn FnOnce() -> io::Result<()> + Send>;
+
+pub(crate) struct PlacedBeginning {
+    pub(super) replica: u64,
+    pub(super) founders: ConfState,
+    pub(super) create: Create,
+    /// The first state: a backup, or a copy of the parent.
+    pub(super) copy: Option<Backup>,
+    pub(super) is_child: bool,
+    pub(super) campaigns: bool,
+}
+
+impl Beginning {
+    pub(super) fn placed(&self) -> Option<&PlacedBeginning> {
+        if let Self::Placed(placed) = self {
+            Some(placed)
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        matches!(self, Self::Empty) || self.placed().is_some_and(|it| it.copy.is_none())
+    }
 }
 
 /// Everything that is needed to open one group.
@@ -60,6 +90,15 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
+    pub(super) fn create_machine(&mut self) -> Result<(), OpenError> {
+        let Beginning::Placed(placed) = &mut self.beginning else {
+            return Ok(());
+        };
+        (self.origin.replica, self.voters) = (placed.replica, std::mem::take(&mut placed.founders));
+        std::mem::replace(&mut placed.create, Box::new(|| Ok(())))()
+            .map_err(|error| OpenError::State(ReplicaError::Disk(error)))
+    }
+
     /// Restores the state of the group into `machine`, and starts its Raft node.
     pub(super) fn open<M: Machine>(
         mut self,
@@ -67,12 +106,15 @@ impl Opening {
     ) -> Result<(Replica<M>, Group<AnyFiles>), OpenError> {
         let beginning = std::mem::replace(&mut self.beginning, Beginning::Empty);
         let is_derived = matches!(beginning, Beginning::Derived(_));
+        let is_catalog = matches!(beginning, Beginning::Catalog);
+        let campaigns = beginning.placed().map(|it| it.campaigns);
         self.check(&machine).map_err(OpenError::State)?;
         if is_to_recover(&self.log) {
             machine = self.recover(machine)?;
         }
         machine = match beginning {
-            Beginning::Empty => machine,
+            Beginning::Empty | Beginning::Catalog => machine,
+            Beginning::Placed(placed) => self.begin_placed(machine, *placed)?,
             Beginning::Derived(has_state) => self.derive(machine, has_state)?,
             Beginning::Backup(open) => {
                 let mut replica = self.replica(machine);
@@ -97,7 +139,12 @@ impl Opening {
             group = group.with_first_state();
         }
         let lacks_state = is_derived && group.node().last_log() == LogId::ZERO;
-        if self.is_to_lead() && !lacks_state {
+        if campaigns.is_some() {
+            group.set_directed(replica.directed().unwrap_or_default());
+        }
+        // So a host that restarts knows its replicas and its routes without a leader.
+        group.stores_commits = is_catalog;
+        if campaigns.unwrap_or_else(|| self.is_to_lead()) && !lacks_state {
             group.campaign();
         }
         Ok((replica, group))
@@ -166,6 +213,25 @@ impl Opening {
             let batch = begin_with_state(&mut replica, &self.log, &self.snapshots);
             self.writer.write_now(&batch.map_err(OpenError::State)?)?;
         }
+        Ok(replica.into_machine())
+    }
+
+    fn begin_placed<M: Machine>(
+        &self,
+        machine: M,
+        placed: PlacedBeginning,
+    ) -> Result<M, OpenError> {
+        let Some(copy) = placed.copy else {
+            return Ok(machine);
+        };
+        let (mut replica, child) = (
+            self.replica(machine),
+            placed.is_child.then_some(self.log.id().0),
+        );
+        let batch = replica
+            .begin_with_copy(copy()?, self.voters.clone(), child)
+            .and_then(|()| begin_with_state(&mut replica, &self.log, &self.snapshots));
+        self.writer.write_now(&batch.map_err(OpenError::State)?)?;
         Ok(replica.into_machine())
     }
 

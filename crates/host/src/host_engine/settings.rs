@@ -112,6 +112,10 @@ pub struct Settings {
     pub max_log_bytes: u64,
     pub(crate) snapshot_bytes_per_second: u64,
     pub(crate) has_leases: bool,
+    pub(crate) zone: String,
+    pub(crate) repair_after: Duration,
+    pub(crate) max_moves: usize,
+    pub(crate) min_free_bytes: Option<u64>,
     /// Whether the connections use TLS, whose files can change.
     pub has_tls: bool,
     pub(crate) divergence: Option<Divergence>,
@@ -145,6 +149,10 @@ impl Settings {
             max_log_bytes: Options::default().max_bytes,
             snapshot_bytes_per_second: 128 << 20,
             has_leases: false,
+            zone: String::new(),
+            repair_after: Duration::from_secs(300),
+            max_moves: 16,
+            min_free_bytes: None,
             has_tls: false,
             divergence: None,
             max_clock_offset: Duration::from_secs(1),
@@ -158,6 +166,10 @@ impl Settings {
 
     pub(super) fn tick(&self) -> Duration {
         self.election_timeout / ELECTION_TICKS as u32
+    }
+
+    pub(super) fn repair_ticks(&self) -> u64 {
+        ELECTION_TICKS.max(self.repair_after.div_duration_f64(self.tick()) as u64)
     }
 
     /// Returns the address at which other hosts can reach this one, if the settings show it.

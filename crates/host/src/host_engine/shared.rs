@@ -2,6 +2,7 @@
 //!
 //! All calls of the user's state machine go through this file, which turns their panics into errors.
 
+use std::any::Any;
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -22,8 +23,10 @@ use crate::parts::group::Group;
 use crate::parts::items::Items;
 use crate::parts::members::Members;
 use crate::parts::pipeline::Task;
+use crate::parts::placed::{Directed, is_route};
 use crate::parts::replica::{Applied, Replica, ReplicaError, is_permanent};
 use crate::parts::requests::Origin;
+use crate::parts::roles::Roles;
 use crate::snapshots::Snapshots;
 
 /// A copy of a state: its position, and a reader for its content.
@@ -33,6 +36,8 @@ pub(crate) type StateCopy = (Snapshot, Box<dyn Read + Send>);
 pub(crate) struct Summary {
     pub(super) last_applied: LogIndex,
     pub(super) members: Arc<Members>,
+    pub(super) roles: Option<Arc<Roles>>,
+    pub(super) directed: Option<Arc<Directed>>,
     /// Only the first group has a list of groups.
     pub(super) groups: GroupNews,
     /// The rules of a service that was just opened.
@@ -74,6 +79,9 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn copy(&self) -> io::Result<StateCopy>;
     /// Returns the first voters of another group, if this state lists it and is not being changed.
     fn first_voters(&self, group: GroupId) -> Option<Bytes>;
+    /// Calls `read` with the state machine, unless the group has stopped.
+    fn inspect(&self, read: &mut dyn FnMut(&dyn Any));
+
     /// Makes all further reads and copies fail, because the state has diverged.
     fn seal(&self);
     /// Drops the state machine, so that the user can open its data again.
@@ -143,6 +151,8 @@ impl<M: Machine> Slot<M> {
             last_applied: replica.last_applied().index,
             members: Arc::clone(replica.members()),
             rules: None,
+            roles: replica.roles(),
+            directed: replica.directed(),
             findings,
             groups: replica.take_group_news(self.id),
         })
@@ -219,9 +229,20 @@ impl Read for Guarded {
 
 impl<M: Machine> SharedReplica<M> {
     pub(crate) fn new(machine: M) -> Self {
+        let replica = Self::empty();
+        replica.fill(machine);
+        replica
+    }
+
+    pub(super) fn fill(&self, machine: M) {
+        self.slot
+            .change(|slot| slot.replica = Some(Replica::new(machine)));
+    }
+
+    pub(super) fn empty() -> Self {
         Self {
             slot: StateLock::new(Slot {
-                replica: Some(Replica::new(machine)),
+                replica: None,
                 is_intact: true,
                 id: 0,
                 is_service: false,
@@ -261,7 +282,8 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         M::HAS_DISK
     }
 
-    fn open(&self, opening: Opening) -> Result<(Group<AnyFiles>, Summary), OpenError> {
+    fn open(&self, mut opening: Opening) -> Result<(Group<AnyFiles>, Summary), OpenError> {
+        opening.create_machine()?;
         self.slot.change(|slot| {
             let machine = slot
                 .replica
@@ -292,7 +314,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         (origin, writes): (Origin, &mut Vec<Applied>),
     ) -> Result<Summary, ReplicaError> {
         let report = |write: Applied| {
-            if write.id.origin == origin {
+            if write.id.origin == origin || is_route(write.id.origin.replica) {
                 writes.push(write);
             }
         };
@@ -317,6 +339,10 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         });
         self.changed.notify_waiters();
         summary
+    }
+
+    fn inspect(&self, read: &mut dyn FnMut(&dyn Any)) {
+        self.read(|machine| read(machine));
     }
 
     fn seal(&self) {

@@ -22,7 +22,9 @@ use crate::parts::Owner;
 use crate::parts::formation::{ClusterId, Identity, Member, Plan, ReplicaId};
 use crate::parts::recovery::{begin_with_state, entries_from, replace_log};
 use crate::parts::replica::Replica;
-use crate::parts::storage::{read_diverged, write_diverged, write_first_voters, write_to_recover};
+use crate::parts::storage::{
+    is_placed, read_diverged, write_diverged, write_first_voters, write_to_recover,
+};
 
 /// An engine that has not run yet, and the replica of its first group.
 pub type Started<M> = (Engine, Arc<SharedReplica<M>>);
@@ -251,7 +253,7 @@ pub(super) fn begin_cluster<M: Machine>(
         .log
         .groups()
         .into_iter()
-        .filter(|&it| it > FIRST_GROUP)
+        .filter(|&it| it > FIRST_GROUP && !is_placed(&directory.log.group(it)))
     {
         if directory.log.group(group).last_index() == LogIndex::ZERO {
             // The new cluster does not have this group, so this host must not list it.

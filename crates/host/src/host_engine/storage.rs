@@ -48,6 +48,8 @@ pub(super) enum Written {
     Start(GroupId, u32),
     /// The removal of a deleted group.
     Removal(GroupId),
+    /// A step in the life of a placed replica.
+    Stay(GroupId),
     /// No work waits, but the batch has to be written.
     Nothing,
 }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::log::GroupId;
 use crate::parts::formation::{ClusterId, Greeting, Member, ReplicaId};
 use crate::parts::group::Lull;
+use crate::parts::placed::host_node;
 use crate::parts::starts::Start;
 
 /// The version of the message format. Two hosts can exchange messages only if they have the same version.
@@ -42,6 +43,7 @@ const EPOCH: u8 = 10;
 const SLEEP: u8 = 11;
 const AWAKE: u8 = 12;
 const NOT_LEADING: u8 = 13;
+const RELAY: u8 = 14;
 
 /// The additions to the first release of the protocol that a host knows, as bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,8 +63,10 @@ impl Features {
     pub(super) const NOTES: Self = Self(16);
     /// [`Frame::Sign`] and [`Frame::Epoch`].
     pub(super) const SLEEP: Self = Self(32);
+    /// Learners, placed groups and [`Frame::Relay`].
+    pub(super) const PLACEMENT: Self = Self(64);
     /// All features of this release.
-    pub const ALL: Self = Self(63);
+    pub const ALL: Self = Self(127);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
 
@@ -159,6 +163,8 @@ pub(super) enum Frame {
     /// A number that changes when the sender restarts, or has lost frames for the receiver.
     Epoch(u64),
     Sign(GroupId, Sign),
+    /// A message of `relay`.
+    Relay(GroupId, Bytes),
 }
 
 /// What replicas tell each other so that their group can sleep.
@@ -238,6 +244,7 @@ impl Frame {
             Self::Unfit(group) => (UNFIT, group.0),
             Self::Needed(group, _) => (NEEDED, group.0),
             Self::Note(group, _) => (NOTE, group.0),
+            Self::Relay(group, _) => (RELAY, group.0),
             Self::Epoch(epoch) => (EPOCH, epoch),
             Self::Sign(group, Sign::Sleep(..)) => (SLEEP, group.0),
             Self::Sign(group, Sign::Awake) => (AWAKE, group.0),
@@ -266,7 +273,9 @@ impl Frame {
             Self::Alive(life) => {
                 out.put_u8(u8::from(life.is_disk_full) | u8::from(life.is_unfit) << 1);
             }
-            Self::Needed(_, content) | Self::Note(_, content) => out.put_slice(content),
+            Self::Needed(_, content) | Self::Note(_, content) | Self::Relay(_, content) => {
+                out.put_slice(content)
+            }
             Self::Sign(_, Sign::Sleep(epoch, Lull { term, last })) => {
                 for number in [*epoch, term.0, last.0] {
                     out.put_u64_le(number);
@@ -305,6 +314,7 @@ impl Frame {
             UNFIT if content.is_empty() => Ok(Self::Unfit(group)),
             NEEDED if !content.is_empty() => Ok(Self::Needed(group, content)),
             NOTE => Ok(Self::Note(group, content)),
+            RELAY => Ok(Self::Relay(group, content)),
             EPOCH if content.is_empty() => Ok(Self::Epoch(group.0)),
             AWAKE if content.is_empty() => Ok(Self::Sign(group, Sign::Awake)),
             NOT_LEADING if content.is_empty() => Ok(Self::Sign(group, Sign::NotLeading)),
@@ -351,7 +361,7 @@ impl Frame {
             if matches!(message.body, Body::TransferLeader { .. }) {
                 message.from = sender;
             }
-            if message.from != sender {
+            if message.from != sender && host_node(message.from) != sender {
                 return Err(Malformed);
             }
         }

@@ -5,7 +5,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::members::NamesChange;
+use super::placed::{Directive, is_route};
 use super::requests::{Origin, RequestId};
+use super::roles::ClusterChange;
 use crate::log::GroupId;
 
 /// The kind of a command that the state machine applies.
@@ -20,6 +22,12 @@ const DELETE_GROUP: u8 = 4;
 /// The kind of a command at which all replicas compare their states. It has no content. A host sends it only if all members know this
 /// kind.
 const VERIFY: u8 = 5;
+/// The kind of a [`ClusterChange`], as JSON. A host sends it only if all members know this kind and the next two.
+const CHANGE_CLUSTER: u8 = 6;
+/// The kind of a [`Directive`], as JSON. It has no origin.
+const DIRECTIVE: u8 = 7;
+/// The kind of the write that completes a split. It has no origin, and its number is the id of the new group.
+const THAW: u8 = 8;
 /// The size of the fields before the content of a command, in bytes.
 const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
 
@@ -64,6 +72,9 @@ pub(super) enum Content {
     CreateGroup(GroupId),
     DeleteGroup(GroupId),
     Verify,
+    ChangeCluster(ClusterChange),
+    Directive(Directive),
+    Thaw,
 }
 
 /// Returns whether these bytes are the command of a user's write. Only such commands wait when the log or the disk is full.
@@ -74,6 +85,12 @@ pub(crate) fn is_write(command: &[u8]) -> bool {
 /// Returns the part of a valid write that the state machine receives.
 pub(super) fn written_data(command: &[u8]) -> &[u8] {
     &command[HEADER_BYTES..]
+}
+
+pub(super) fn is_routed(command: &[u8]) -> bool {
+    command
+        .get(1..9)
+        .is_some_and(|mut it| is_route(it.get_u64_le()))
 }
 
 pub(crate) fn is_verify(command: &[u8]) -> bool {
@@ -121,6 +138,37 @@ impl LogCommand {
         Self::encode(&mut BytesMut::new(), VERIFY, id, oldest, &[])
     }
 
+    pub(super) fn change_cluster(id: RequestId, oldest: u64, change: &ClusterChange) -> Bytes {
+        let json = serde_json::to_vec(change).expect("it has no maps");
+        Self::encode(&mut BytesMut::new(), CHANGE_CLUSTER, id, oldest, &json)
+    }
+
+    pub(super) fn directive(directive: &Directive) -> Bytes {
+        Self::without_origin(
+            DIRECTIVE,
+            0,
+            &serde_json::to_vec(directive).expect("it has no maps"),
+        )
+    }
+
+    pub(super) fn thaw(child: u64, command: &[u8]) -> Bytes {
+        Self::without_origin(THAW, child, command)
+    }
+
+    fn without_origin(kind: u8, number: u64, content: &[u8]) -> Bytes {
+        let origin = Origin {
+            replica: 0,
+            start: 0,
+        };
+        Self::encode(
+            &mut BytesMut::new(),
+            kind,
+            RequestId { origin, number },
+            number,
+            content,
+        )
+    }
+
     fn about_group(kind: u8, id: RequestId, oldest: u64, group: GroupId) -> Bytes {
         Self::encode(
             &mut BytesMut::new(),
@@ -161,7 +209,11 @@ impl LogCommand {
             Content::Write => Request::Write(bytes.split_off(HEADER_BYTES)),
             Content::ChangeNames(change) => Request::ChangeNames(change),
             Content::CreateGroup(group) => Request::CreateGroup(group),
-            Content::DeleteGroup(_) | Content::Verify => return None,
+            Content::DeleteGroup(_)
+            | Content::Verify
+            | Content::ChangeCluster(_)
+            | Content::Directive(_)
+            | Content::Thaw => return None,
         };
         Some(Self {
             id,
@@ -187,6 +239,9 @@ impl Decoded {
             VERIFY => Content::Verify,
             WRITE => Content::Write,
             CHANGE_NAMES => Content::ChangeNames(serde_json::from_slice(bytes).ok()?),
+            CHANGE_CLUSTER => Content::ChangeCluster(serde_json::from_slice(bytes).ok()?),
+            DIRECTIVE => Content::Directive(serde_json::from_slice(bytes).ok()?),
+            THAW => Content::Thaw,
             _ => return None,
         };
         Some(Self {

@@ -7,6 +7,7 @@
 mod compaction;
 mod leadership;
 mod membership;
+mod placed;
 mod requests;
 mod sleep;
 
@@ -19,6 +20,7 @@ use almadia::{
 };
 use bytes::{Bytes, BytesMut};
 
+use self::placed::Placed;
 use self::requests::{Forwarded, Stamping};
 pub(crate) use self::sleep::Lull;
 use self::sleep::News;
@@ -31,6 +33,7 @@ use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
 use super::replica::Applied;
 use super::requests::Origin;
+use super::roles::Roles;
 use super::storage::GroupStorage;
 use super::writes::Writes;
 use crate::log::{Batch, Directory, Files};
@@ -104,6 +107,8 @@ pub struct Group<F: Files = Directory> {
     is_disk_full: bool,
     /// Whether the group began with data that no log entry contains, for example a part of the state of another group.
     has_first_state: bool,
+    /// Whether each new commit index is made durable.
+    pub(crate) stores_commits: bool,
     stamping: Stamping,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
     unfit_until: BTreeMap<NodeId, u64>,
@@ -111,6 +116,9 @@ pub struct Group<F: Files = Directory> {
     held_after: Option<LogIndex>,
     /// The name and the address that this replica has to record for itself.
     renamed: Option<Member>,
+    roles: Option<Arc<Roles>>,
+    /// `None` for a group on all hosts.
+    placed: Option<Box<Placed>>,
 }
 
 impl<F: Files> Group<F> {
@@ -163,12 +171,15 @@ impl<F: Files> Group<F> {
             is_leader_full: false,
             is_leaving: false,
             has_first_state: false,
+            stores_commits: false,
             forwarded: Forwarded::default(),
             stamping: Stamping::default(),
             is_unfit: false,
             unfit_until: BTreeMap::new(),
             held_after: None,
             renamed: None,
+            roles: None,
+            placed: None,
         })
     }
 
@@ -422,6 +433,7 @@ impl<F: Files> Group<F> {
                 // Without this commit index, a host that restarts would ask the former members for votes, and these may be gone.
                 (ready.must_sync, self.unstored_change) = (true, Some(number));
             }
+            ready.must_sync |= self.stores_commits && ready.hard_state.is_some();
             let out = (self.node.storage().id(), &mut *batch);
             let has_to_wait = self.pipeline.begin(ready, self.now, out, &mut work);
             match has_to_wait {

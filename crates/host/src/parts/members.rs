@@ -106,11 +106,21 @@ impl Members {
     /// Returns whether the voters in `members` are exactly the wanted members, so that no change is left to do.
     #[must_use]
     pub fn is_complete(&self, members: &ConfState) -> bool {
-        let names = members.voters.iter().map(|&id| self.name(id));
-        members.voters.len() == self.wanted.len()
-            && members.voters_outgoing.is_empty()
-            && members.learners.is_empty()
-            && names.collect::<Option<BTreeSet<_>>>() == Some(self.wanted.iter().collect())
+        self.is_complete_with(members, &BTreeSet::new())
+    }
+
+    pub(super) fn is_complete_with(
+        &self,
+        members: &ConfState,
+        learners: &BTreeSet<String>,
+    ) -> bool {
+        let are = |ids: &[NodeId], names: BTreeSet<&String>| {
+            ids.len() == names.len()
+                && ids.iter().map(|&id| self.name(id)).collect::<Option<_>>() == Some(names)
+        };
+        members.voters_outgoing.is_empty()
+            && are(&members.voters, self.wanted.difference(learners).collect())
+            && are(&members.learners, learners.iter().collect())
     }
 
     fn name(&self, id: NodeId) -> Option<&String> {
@@ -122,6 +132,8 @@ impl Members {
 pub(super) struct View<'a> {
     pub(super) leader: NodeId,
     pub(super) members: &'a Members,
+    /// The wanted members that do not vote.
+    pub(super) learners: &'a BTreeSet<String>,
     pub(super) now: &'a ConfState,
     /// The replicas that have recently asked to become members.
     pub(super) candidates: &'a BTreeMap<ReplicaId, Member>,
@@ -150,10 +162,12 @@ impl View<'_> {
             // The last change is not complete yet, or not applied here yet.
             return None;
         }
-        if let Some(&learner) = learners.first() {
+        if let Some(&learner) = learners.iter().find(|&&it| !self.only_follows(it)) {
             return self.promote(learner);
         }
-        self.admit().or_else(|| self.dismiss())
+        self.admit()
+            .or_else(|| self.dismiss())
+            .or_else(|| self.admit_learner())
     }
 
     /// Returns the voters with this name.
@@ -162,8 +176,45 @@ impl View<'_> {
         voters.filter(move |&it| self.members.name(it) == name)
     }
 
+    /// Returns whether a member has to vote.
     fn is_wanted(&self, name: Option<&String>) -> bool {
-        name.is_some_and(|name| self.members.wanted.contains(name))
+        name.is_some_and(|name| self.members.wanted.contains(name) && !self.learners.contains(name))
+    }
+
+    fn only_follows(&self, id: NodeId) -> bool {
+        self.members
+            .name(id)
+            .is_some_and(|it| self.learners.contains(it))
+    }
+
+    /// Returns the change that takes the vote from a replica.
+    fn retirement(&self, id: NodeId) -> MemberChange {
+        match self.only_follows(id) {
+            true => MemberChange::AddLearner(id),
+            false => MemberChange::Remove(id),
+        }
+    }
+
+    /// Returns the change that adds a member that does not vote. If it has lost its directory, its old replica is removed first.
+    fn admit_learner(&self) -> Option<Step> {
+        let replicas = || self.now.voters.iter().chain(&self.now.learners).copied();
+        let named = |name| replicas().filter(move |&it| self.members.name(it) == name);
+        let is_lost = |id| self.now.learners.contains(&id) && (self.is_silent)(id);
+        // A demotion can come in the middle of a replacement.
+        if let Some(old) =
+            replicas().find(|&it| is_lost(it) && named(self.members.name(it)).count() > 1)
+        {
+            return change([MemberChange::Remove(old)]);
+        }
+        let mut candidates = self
+            .candidates
+            .iter()
+            .filter(|it| self.learners.contains(&it.1.name));
+        candidates.find_map(|(id, member)| match named(Some(&member.name)).next() {
+            None => naming(MemberChange::AddLearner, NodeId::new(id.0)?, member),
+            Some(old) if old.get() != id.0 && is_lost(old) => change([MemberChange::Remove(old)]),
+            Some(_) => None,
+        })
     }
 
     /// Returns the change that makes a learner a voter, as soon as the learner has the log. If the learner replaces a voter, the
@@ -187,10 +238,7 @@ impl View<'_> {
             Some(leaving) if leaving == self.leader => self
                 .transfer(leaving)
                 .or_else(|| change([MemberChange::AddVoter(learner)])),
-            Some(leaving) => change([
-                MemberChange::AddVoter(learner),
-                MemberChange::Remove(leaving),
-            ]),
+            Some(leaving) => change([MemberChange::AddVoter(learner), self.retirement(leaving)]),
             None => change([MemberChange::AddVoter(learner)]),
         }
     }
@@ -219,7 +267,7 @@ impl View<'_> {
         let wanted = || {
             self.members
                 .wanted
-                .iter()
+                .difference(self.learners)
                 .map(|name| self.voters_named(Some(name)))
         };
         let are_voters = wanted().all(|mut voters| voters.next().is_some());
@@ -236,7 +284,7 @@ impl View<'_> {
         if leaving == self.leader {
             return self.transfer(leaving);
         }
-        change([MemberChange::Remove(leaving)])
+        change([self.retirement(leaving)])
     }
 
     /// Returns a voter whose name is no longer wanted. Prefers a voter that does not answer. Otherwise, the remaining voters could
@@ -271,7 +319,7 @@ pub(super) fn naming(
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "all callers return an option")]
-fn change<const N: usize>(changes: [MemberChange; N]) -> Option<Step> {
+pub(super) fn change<const N: usize>(changes: [MemberChange; N]) -> Option<Step> {
     Some(Step::Change(MembershipChange::of(changes)))
 }
 
@@ -298,6 +346,7 @@ mod tests {
             let view = View {
                 leader: node(1),
                 members: &members,
+                learners: &BTreeSet::new(),
                 now: &ConfState::of_voters(voters.iter().copied().map(node)),
                 candidates: &BTreeMap::new(),
                 is_silent: &|id| id == node(3),

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::NodeId;
 
+use super::placed::known_host;
+
 /// The number of ticks in one election timeout.
 pub(crate) const ELECTION_TICKS: u64 = 20;
 
@@ -120,13 +122,22 @@ impl Liveness {
 
     /// Returns whether a host has been silent for an election timeout, so that its groups need other leaders.
     pub(crate) fn is_lost(&self, host: NodeId) -> bool {
-        self.now - self.heard.get(&host).unwrap_or(&0) >= ELECTION_TICKS
+        self.silence(host) >= ELECTION_TICKS
+    }
+
+    /// Returns the number of ticks since the last message of a host, or since the start.
+    pub(crate) fn silence(&self, host: NodeId) -> u64 {
+        self.now - self.heard.get(&self.host_of(host)).unwrap_or(&0)
+    }
+
+    fn host_of(&self, replica: NodeId) -> NodeId {
+        known_host(replica, |it| self.heard.contains_key(it))
     }
 
     /// Returns whether the disk of a host is full.
     #[must_use]
     pub fn is_full(&self, host: NodeId) -> bool {
-        self.full.contains(&host)
+        self.full.contains(&self.host_of(host))
     }
 
     /// Returns whether a host may have failed, because no message from it has arrived for some time.
@@ -138,7 +149,7 @@ impl Liveness {
     /// Returns whether a message from this host has arrived within the last `ticks` ticks.
     #[must_use]
     pub fn was_heard(&self, host: NodeId, ticks: u64) -> bool {
-        let heard = self.heard.get(&host);
+        let heard = self.heard.get(&self.host_of(host));
         heard.is_some_and(|heard| self.now - heard < ticks)
     }
 }

@@ -5,6 +5,7 @@
 
 mod beginning;
 mod error;
+mod placed;
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read};
@@ -21,6 +22,7 @@ use super::command::{Content, Decoded, written_data};
 use super::items::Items;
 use super::members::Members;
 use super::pipeline::Task;
+use super::placed::{Split, SplitStage};
 use super::requests::{Admission, Origin, RequestId};
 use super::state::{GroupNews, Owner, State};
 use super::storage::GroupStorage;
@@ -309,7 +311,19 @@ impl<M: Machine> Replica<M> {
             Payload::Data(data) if data.is_empty() => {}
             Payload::Data(data) => {
                 let command = Decoded::of(data).ok_or(ReplicaError::UnknownCommand(entry.id))?;
-                if let Content::Write = command.content {
+                let frozen = self.state.frozen();
+                let (is_write, is_thaw) = (
+                    matches!(command.content, Content::Write),
+                    matches!(command.content, Content::Thaw),
+                );
+                if is_write && frozen.is_some()
+                    || is_thaw && frozen.is_none_or(|it| it.child != command.id.number)
+                {
+                    // The host of a write sends it again after the split.
+                    self.state.last_applied = entry.id;
+                    return Ok(());
+                }
+                if is_write || is_thaw {
                     let (index, stamp) = (entry.id.index, Stamp::decode(&entry.context));
                     let prepared = self
                         .machine
@@ -322,7 +336,16 @@ impl<M: Machine> Replica<M> {
                     })?;
                 }
                 let id = command.id;
-                let admission = self.state.requests.admit(id, command.oldest);
+                if let Some(split) = frozen.filter(|_| is_thaw) {
+                    self.state.directed_mut().split = Some(Split {
+                        stage: SplitStage::Done,
+                        ..split
+                    });
+                }
+                let admission = match is_thaw || matches!(command.content, Content::Directive(_)) {
+                    true => Admission::New,
+                    false => self.state.requests.admit(id, command.oldest),
+                };
                 self.repeated += u64::from(admission != Admission::New);
                 let outcome = match admission {
                     Admission::New => self.request(id, (entry.id.index, data), command.content),
@@ -349,7 +372,7 @@ impl<M: Machine> Replica<M> {
         content: Content,
     ) -> Outcome {
         let result = match content {
-            Content::Write => {
+            Content::Write | Content::Thaw => {
                 self.applying = Some(index);
                 let output = self
                     .machine
@@ -364,9 +387,11 @@ impl<M: Machine> Replica<M> {
                 }
                 result
             }
-            Content::ChangeNames(change) => {
-                let members = Arc::make_mut(&mut self.state.members);
-                members.change_names(change).into_bytes()
+            Content::ChangeNames(change) => self.state.change_names(change, index.0).into_bytes(),
+            Content::ChangeCluster(change) => self.state.change_cluster(change).into_bytes(),
+            Content::Directive(directive) => {
+                self.state.directed_mut().apply(directive, index.0);
+                Bytes::new()
             }
             Content::CreateGroup(group) => self.state.create_group(group),
             Content::DeleteGroup(group) => self.state.delete_group(group).into_bytes(),
@@ -521,7 +546,14 @@ impl<M: Machine> Replica<M> {
         if last.is_some() {
             // Only a backup can move to another cluster.
             self.check_owner(state.extras.owner)?;
+        } else {
+            state.extras.directed = None;
         }
+        self.install(state, from)
+    }
+
+    /// Replaces the whole state. `from` contains the data of the state machine.
+    fn install(&mut self, mut state: State, mut from: impl Read) -> Result<(), ReplicaError> {
         state.extras.owner = self.owner;
         let loaded = self.machine.load(&mut from, &state.position());
         // A disk can be full for a while. In that case, the old state is still there.

@@ -13,8 +13,10 @@ use almadia_proto::Encode;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::members::Members;
+use super::members::{Members, NamesChange};
+use super::placed::{CATALOG, Directed, RESERVED, Split, host_of, is_route};
 use super::requests::Requests;
+use super::roles::{ClusterChange, Roles};
 use crate::log::GroupId;
 
 /// The bytes at the beginning of each snapshot. They identify the format, and are followed by its version.
@@ -53,6 +55,7 @@ pub(crate) struct GroupNews {
     /// Each new group, and whether it was created before this replica has joined.
     pub(crate) created: Vec<(u64, bool)>,
     pub(crate) deleted: Vec<u64>,
+    pub(crate) adopted: Vec<u64>,
 }
 
 /// The fields that the first release of the format lacks.
@@ -63,6 +66,13 @@ pub(super) struct Extras {
     /// The ids of the deleted groups. They cannot be used again, because a host that was away may still have the old data.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) deleted: BTreeSet<u64>,
+    /// The ids of the groups that have become placed groups.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) adopted: BTreeSet<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) roles: Option<Arc<Roles>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) directed: Option<Arc<Directed>>,
 }
 
 /// Why a state cannot be read.
@@ -78,8 +88,73 @@ impl From<io::Error> for StateError {
 }
 
 impl State {
+    fn belongs_to_catalog(&self, group: GroupId) -> bool {
+        let has_placement = self
+            .extras
+            .roles
+            .as_ref()
+            .is_some_and(|it| it.has_placement);
+        has_placement && RESERVED.contains(&group.0) || self.extras.adopted.contains(&group.0)
+    }
+
+    pub(super) fn change_names(&mut self, change: NamesChange, index: u64) -> bool {
+        let members = Arc::make_mut(&mut self.members);
+        match &mut self.extras.roles {
+            Some(roles) => Arc::make_mut(roles).change_names(members, change, index),
+            None => members.change_names(change),
+        }
+    }
+
+    /// The engine notices new roles by the new address of the members.
+    fn roles_mut(&mut self) -> (&mut Roles, &mut Members) {
+        (
+            Arc::make_mut(self.extras.roles.get_or_insert_default()),
+            Arc::make_mut(&mut self.members),
+        )
+    }
+
+    pub(super) fn change_cluster(&mut self, change: ClusterChange) -> bool {
+        match change {
+            ClusterChange::Role(change) => {
+                let (roles, members) = self.roles_mut();
+                roles.change_role(members, change)
+            }
+            ClusterChange::Release(name, index) => {
+                let (roles, members) = self.roles_mut();
+                roles.release(members, &name, index)
+            }
+            ClusterChange::EnablePlacement => {
+                let are_free = self.groups.range(RESERVED).next().is_none()
+                    && self.extras.deleted.range(RESERVED).next().is_none();
+                if are_free && self.members.known.keys().all(|it| host_of(it.0) == it.0) {
+                    self.create_group(CATALOG);
+                    self.roles_mut().0.has_placement = true;
+                }
+                self.belongs_to_catalog(CATALOG)
+            }
+            ClusterChange::Adopt(group) => {
+                if !self.extras.deleted.contains(&group) && self.extras.adopted.insert(group) {
+                    self.groups.remove(&group);
+                    self.changed_groups.push(group);
+                }
+                true
+            }
+        }
+    }
+
+    pub(super) fn directed_mut(&mut self) -> &mut Directed {
+        Arc::make_mut(self.extras.directed.get_or_insert_default())
+    }
+
+    pub(super) fn frozen(&self) -> Option<Split> {
+        self.extras.directed.as_ref()?.frozen()
+    }
+
     /// Creates a group unless it exists, and returns its first voters. A deleted group has none.
     pub(super) fn create_group(&mut self, group: GroupId) -> Bytes {
+        if group != CATALOG && self.belongs_to_catalog(group) {
+            return Bytes::new();
+        }
         if !self.extras.deleted.contains(&group.0) && !self.groups.contains_key(&group.0) {
             self.groups.insert(group.0, self.replicas.voters.clone());
             self.changed_groups.push(group.0);
@@ -94,7 +169,7 @@ impl State {
 
     /// Deletes a group. Returns false if the cluster never had this group.
     pub(super) fn delete_group(&mut self, group: GroupId) -> bool {
-        if self.groups.remove(&group.0).is_some() {
+        if !self.belongs_to_catalog(group) && self.groups.remove(&group.0).is_some() {
             self.extras.deleted.insert(group.0);
             self.changed_groups.push(group.0);
         }
@@ -109,6 +184,8 @@ impl State {
                 news.created.push((id, is_earlier));
             } else if self.extras.deleted.contains(&id) {
                 news.deleted.push(id);
+            } else if self.extras.adopted.contains(&id) {
+                news.adopted.push(id);
             }
         }
         news
@@ -118,7 +195,7 @@ impl State {
         let replicas = Membership::try_from(&self.replicas);
         // An impossible change has no effect. The Raft node ignores it too.
         if let Ok(new) = replicas.and_then(|it| it.changed(change)) {
-            let is_member = |id| NodeId::new(id).is_some_and(|id| new.contains(id));
+            let is_member = |id| is_route(id) || NodeId::new(id).is_some_and(|id| new.contains(id));
             self.requests.forget_former(is_member);
             self.replicas = new.to_conf_state();
         }
@@ -194,6 +271,7 @@ impl State {
             .groups
             .keys()
             .chain(&self.extras.deleted)
+            .chain(&self.extras.adopted)
             .copied()
             .collect();
         self.last_applied = last_applied;

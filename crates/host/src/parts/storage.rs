@@ -28,6 +28,8 @@ const RECOVER: u8 = 3;
 const VERSION: u8 = 4;
 /// The key of the two indexes between which this replica has diverged (8 bytes each).
 const DIVERGED: u8 = 5;
+/// The key of the mark of a placed replica.
+pub(crate) const PLACED: u8 = 6;
 
 /// The storage from which the Raft node of a group reads its log.
 #[derive(Clone, Debug)]
@@ -212,6 +214,10 @@ pub fn is_to_recover<F: Files>(log: &GroupLog<F>) -> bool {
 /// Returns whether opening a group reads a snapshot, or applies entries.
 pub(crate) fn has_state<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(SNAPSHOT).is_some() || is_to_recover(log)
+}
+
+pub(crate) fn is_placed<F: Files>(log: &GroupLog<F>) -> bool {
+    log.value(PLACED).is_some()
 }
 
 pub(crate) fn write_version(batch: &mut Batch, group: GroupId, version: u32) {

@@ -137,6 +137,14 @@ impl Files for Directory {
     fn sync_names(&self) -> io::Result<()> {
         sync_directory(&self.0)
     }
+
+    fn space_bytes(&self) -> Option<(u64, u64)> {
+        let disk = rustix::fs::fstatvfs(&self.0).ok()?;
+        Some((
+            disk.f_bavail.saturating_mul(disk.f_frsize),
+            disk.f_blocks.saturating_mul(disk.f_frsize),
+        ))
+    }
 }
 
 /// Reserves space without writing it.

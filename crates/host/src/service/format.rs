@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::depth::{self, MAX_DEPTH};
 
 /// Appends a value to `out`.
-pub(super) fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), String> {
+pub(crate) fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), String> {
     depth::check(value).map_err(|error| error.to_string())?;
     write(value, out)
 }
@@ -27,7 +27,7 @@ fn write(value: &impl Serialize, out: &mut impl Write) -> Result<(), String> {
 }
 
 /// Decodes a value, and ignores unknown fields.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
     // A variant with fields takes two levels of the format.
     deserializer.set_max_depth(2 * MAX_DEPTH + 4);

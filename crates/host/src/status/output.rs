@@ -54,7 +54,7 @@ impl Serialize for Status {
             done_bytes: it.done_bytes,
             size_bytes: it.size_bytes,
         });
-        let mut out = serializer.serialize_struct("Status", 23)?;
+        let mut out = serializer.serialize_struct("Status", 24)?;
         out.serialize_field("name", &self.name_of(self.replica))?;
         out.serialize_field("leader", &self.leader.and_then(|it| self.name_of(it)))?;
         out.serialize_field("members", &Vec::from_iter(self.members.keys()))?;
@@ -68,7 +68,7 @@ impl Serialize for Status {
             ($($field:ident)*) => { $(out.serialize_field(stringify!($field), &self.$field)?;)* };
         }
         fields!(state version no_leader is_leader replica cluster term last_applied committed last_entry log_entries);
-        fields!(is_idle is_disk_hanging wanted_members pending_changes log_bytes max_log_bytes);
+        fields!(is_idle is_disk_hanging wanted_members learners pending_changes log_bytes max_log_bytes);
         out.end()
     }
 }
@@ -102,7 +102,13 @@ impl fmt::Display for Status {
         let mut replicas = Vec::from_iter(self.replicas.values().filter(|it| !it.name.is_empty()));
         replicas.sort_by_key(|it| &it.name);
         for replica in replicas {
-            let role = if replica.is_voter { "" } else { ", catches up" };
+            let role = if replica.is_voter {
+                ""
+            } else if self.learners.contains(&replica.name) {
+                ", learner"
+            } else {
+                ", catches up"
+            };
             let contact = if replica.is_reachable {
                 ""
             } else {

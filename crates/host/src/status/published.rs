@@ -71,6 +71,7 @@ pub(crate) struct Contact {
 pub(crate) struct HostStatus {
     pub(crate) problems: Vec<Problem>,
     pub(crate) wanted_members: BTreeSet<String>,
+    pub(crate) learners: BTreeSet<String>,
     pub(crate) pending_changes: Vec<PendingChange>,
     pub(crate) transfers: Vec<SnapshotTransfer>,
     pub(crate) log_bytes: u64,
@@ -183,6 +184,7 @@ impl GroupStatus {
             replicas: self.replicas.iter().map(|it| hosts.describe(it)).collect(),
             problems: host.problems,
             wanted_members: host.wanted_members,
+            learners: host.learners,
             pending_changes: host.pending_changes,
             transfers: host.transfers,
             log_bytes: host.log_bytes,

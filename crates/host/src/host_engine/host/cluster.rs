@@ -21,6 +21,7 @@ use crate::log::GroupId;
 use crate::parts::formation::{ClusterId, Formation, Greeting, Member, Next, ReplicaId, Waiting};
 use crate::parts::members::Members;
 use crate::parts::pace::{ALIVE_TICKS, Liveness};
+use crate::parts::roles::{NO_ROLES, Roles};
 use crate::problem::Problem;
 use crate::status::State;
 
@@ -28,6 +29,8 @@ use crate::status::State;
 const GREET_TICKS: u64 = 4;
 /// The number of ticks between two keepalive messages of a host with only the first group, which never becomes idle.
 pub(super) const LIFE_TICKS: u64 = 10;
+/// The same with placement, whose clusters have more hosts.
+const PLACEMENT_LIFE_TICKS: u64 = 5;
 /// The number of ticks between two greetings to the listed addresses at which no member is known.
 const STRANGER_TICKS: u64 = 5 * ELECTION_TICKS;
 /// A host waits for this number of ticks until other hosts lead its groups.
@@ -42,6 +45,7 @@ pub(super) struct Cluster {
     backlog: Option<Vec<Request>>,
     /// The wanted members of the cluster, and the names of its replicas.
     pub(super) members: Arc<Members>,
+    pub(super) roles: Option<Arc<Roles>>,
     /// How often `members` has changed.
     pub(super) changes: u64,
     pub(super) hosts: Liveness,
@@ -57,6 +61,15 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
+    pub(super) fn roles(&self) -> &Roles {
+        self.roles.as_deref().unwrap_or(&NO_ROLES)
+    }
+
+    /// Returns whether a member is wanted, and is not only waiting to be drained.
+    pub(super) fn stays(&self, name: &str) -> bool {
+        self.members.wanted.contains(name) && !self.roles().draining.contains_key(name)
+    }
+
     pub(super) fn strangers(&self) -> impl Iterator<Item = Problem> {
         self.strangers
             .iter()
@@ -91,6 +104,7 @@ impl Engine {
     /// Opens the first group if this host already belongs to a cluster. Otherwise begins to look for one.
     pub(in crate::host_engine) fn begin(&mut self) -> Result<(), OpenError> {
         if self.about.identity.has_started {
+            self.resume_placement();
             return self.open_first_now();
         }
         let formation = Formation::new(self.links.greeting.clone(), ClusterId(self.random.id()));
@@ -210,8 +224,13 @@ impl Engine {
             for hosted in self.groups.values_mut() {
                 hosted.catch_up(self.ticks);
                 hosted.group.set_members(&summary.members);
+                hosted.group.set_roles(summary.roles.as_ref());
             }
             self.cluster.members = summary.members;
+            self.cluster.roles = summary.roles;
+            if self.cluster.roles().has_placement {
+                self.enable_placement();
+            }
             self.cluster.changes += 1;
             self.publish_hosts();
         }
@@ -221,22 +240,34 @@ impl Engine {
     /// Processes the request of a replica to become a member. Passes it to the leader of each group, because only the leader can
     /// decide.
     pub(super) fn asked(&mut self, replica: ReplicaId, member: &Member) {
+        if self.cluster.roles.is_some()
+            && !self
+                .links
+                .all_have(NodeId::new(replica.0).as_slice(), Features::PLACEMENT)
+        {
+            // An older release would ignore the learners and the placed groups.
+            return;
+        }
         // This comes first, because the news of its removal ends the attempts of the replica to open groups.
         self.report_needed(replica);
         // A voter only lacks a heartbeat. It asks for one in the group itself.
         let (hosted, leader_of) = (self.groups.get(&FIRST_GROUP), |it: &Hosted| {
             (it.key().group, it.other_leader())
         });
-        let is_voter = |it: &Hosted| {
-            NodeId::new(replica.0).is_some_and(|id| it.group.node().membership().is_voter(id))
-        };
+        let is_voter =
+            |it: &Hosted| NodeId::new(replica.0).is_some_and(|id| it.group.takes_part(id));
         let leaders: BTreeMap<_, _> = match hosted.filter(|it| is_voter(it)) {
             Some(first) => self
                 .irregular_groups()
                 .chain([&**first])
                 .map(leader_of)
                 .collect(),
-            None => self.groups.values().map(|it| leader_of(it)).collect(),
+            None => self
+                .groups
+                .values()
+                .filter(|it| !it.group.is_placed())
+                .map(|it| leader_of(it))
+                .collect(),
         };
         for (id, leader) in leaders {
             match leader {
@@ -255,6 +286,7 @@ impl Engine {
         let member = known.or(Some(member).filter(|_| id == FIRST_GROUP));
         let is_removed = self
             .touch(id)
+            .filter(|it| !it.group.is_placed())
             .zip(member)
             .is_some_and(|(it, member)| it.group.candidate(replica, member));
         if let Some(replica) = NodeId::new(replica.0).filter(|_| is_removed) {
@@ -291,14 +323,12 @@ impl Engine {
         if let Some(first) = self.groups.get(&FIRST_GROUP) {
             self.links.greeting.has_leader = Some(first.group.node().leader().is_some());
             // An idle group notices the failure of its leader only from these messages.
-            if self.ticks
-                % if self.groups.len() > 1 {
-                    ALIVE_TICKS.into()
-                } else {
-                    LIFE_TICKS
-                }
-                == 0
-            {
+            let period = match self.groups.len() {
+                _ if self.placement.is_enabled => PLACEMENT_LIFE_TICKS,
+                1 => LIFE_TICKS,
+                _ => ALIVE_TICKS.into(),
+            };
+            if self.ticks % period == 0 {
                 self.send_keepalives();
             }
             if self.ticks % STRANGER_TICKS == ELECTION_TICKS {

@@ -485,9 +485,13 @@ impl Engine {
         self.storage.was_cut(self.compaction.wanted.is_empty());
         if let Some(last) = snapshot {
             let snapshots = self.snapshots.clone();
+            // A late job would remove the files of the next stay.
+            let is_placed = self.placement.owns(group);
+            self.life_cycle.reading.extend(is_placed.then_some(group));
             // After an error, the next snapshot removes these files.
             self.run(Queue::Background, move || {
-                snapshots.remove_replaced(group, last).ok().and(None)
+                drop(snapshots.remove_replaced(group, last));
+                is_placed.then_some(Outcome::Tidied(group))
             });
         }
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use almadia::NodeId;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::oneshot::Sender;
+use tokio::sync::oneshot::{self, Sender};
 
 use super::Engine;
 use super::cluster::HAND_OVER_TICKS;
@@ -121,6 +121,18 @@ impl LifeCycle {
         self.earlier.iter().copied()
     }
 
+    pub(super) fn has_ended(&self, id: GroupId) -> bool {
+        self.ended.contains_key(&id)
+    }
+
+    /// Returns whether a group that does not run still has a state machine or a job.
+    pub(super) fn is_using(&self, id: GroupId) -> bool {
+        self.has_ended(id)
+            || self.attempts.contains_key(&id)
+            || self.refusing.contains_key(&id)
+            || self.reading.contains(&id)
+    }
+
     pub(super) fn is_deleted(&self, id: GroupId) -> bool {
         self.deleted.contains(&id.0)
     }
@@ -150,6 +162,7 @@ impl Engine {
             self.timetable.forget(id);
             if id != FIRST_GROUP && !self.is_stopped {
                 self.announce_end(&hosted);
+                self.dismiss_guests(id);
             }
             let status = Arc::clone(&hosted.status);
             self.life_cycle.ended.insert(
@@ -166,6 +179,7 @@ impl Engine {
     /// Stops a group that cannot continue. Its status then shows the reason, and its callers receive errors.
     pub(super) fn fail(&mut self, id: GroupId, state: State) {
         tracing::error!(group = %id, %state, "the group has stopped on this host");
+        self.stay_failed(id, state.to_string());
         self.end(id, state);
         self.settle(id);
     }
@@ -198,6 +212,12 @@ impl Engine {
             true => self.begin_closing(id, caller),
             false => life.answer_closer(id, caller),
         }
+    }
+
+    /// Closes a group without handing over.
+    pub(super) fn close_at_once(&mut self, id: GroupId) {
+        self.end(id, State::Closed);
+        self.close(id, oneshot::channel().0);
     }
 
     pub(super) fn abandon(&mut self, key: ReplicaKey, caller: Caller) {
@@ -323,6 +343,10 @@ impl Engine {
                 false => self.life_cycle.with_snapshots.push(id),
             }
         }
+        for id in news.adopted {
+            self.life_cycle.earlier.remove(&id);
+            self.learn_adopted(GroupId(id));
+        }
     }
 
     /// Names the groups that have no leader and still contain a removed replica. That replica no longer receives the log of the first
@@ -336,7 +360,9 @@ impl Engine {
         };
         for (&id, hosted) in &self.groups {
             let node = hosted.group.node();
-            let is_needed = node.leader().is_none() && node.membership().contains(to);
+            let is_needed = node.leader().is_none()
+                && node.membership().contains(to)
+                && !hosted.group.is_placed();
             if let Some(voters) = is_needed
                 .then(|| read_first_voters(&self.log.other(id)))
                 .flatten()

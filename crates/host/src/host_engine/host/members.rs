@@ -5,7 +5,7 @@
 
 mod pending;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use almadia::LogIndex;
 use bytes::Bytes;
@@ -16,10 +16,14 @@ use crate::error::{ReadError, WriteError};
 use crate::host_engine::callers::reply;
 use crate::host_engine::hosted::{Hosted, Line};
 use crate::host_engine::settings::{ELECTION_TICKS, FIRST_GROUP};
+use crate::host_engine::wire::Features;
 use crate::log::GroupId;
 use crate::machine::Output;
 use crate::parts::formation::Member;
 use crate::parts::members::NamesChange;
+use crate::parts::placed::CATALOG;
+use crate::parts::roles::{ClusterChange, RoleChange};
+use crate::placement::PlacementError;
 use crate::problem::Obstacle;
 use crate::status::State;
 
@@ -36,11 +40,16 @@ pub(super) enum OwnRequest {
     Recheck(NamesChange, Caller),
     Create(GroupId),
     Delete(GroupId, Caller),
+    Role(RoleChange, Caller),
+    Enable(Sender<Result<(), PlacementError>>),
+    Cluster(ClusterChange),
 }
 
 /// A call whose change is in the list of wanted members.
 struct Waiter {
     change: NamesChange,
+    /// Whether the added member does not vote.
+    is_learner: bool,
     caller: Caller,
     /// A read of each group. Before it is answered (`None`), this host may still see the members of an earlier time.
     reads: BTreeMap<GroupId, Option<Receiver<Result<(), ReadError>>>>,
@@ -65,16 +74,32 @@ pub(super) struct Changes {
     /// The requests that wait for their results, by their numbers.
     sent: BTreeMap<u64, OwnRequest>,
     waiters: Vec<Waiter>,
+    /// The changes of [`Engine::request_once`] that have no result yet.
+    unfinished: BTreeSet<ClusterChange>,
     naming: Naming,
 }
 
 /// Returns whether a group has completed a change, as far as this host knows.
-fn is_complete(hosted: &Hosted, change: &NamesChange) -> bool {
+fn is_complete(
+    hosted: &Hosted,
+    Waiter {
+        change, is_learner, ..
+    }: &Waiter,
+) -> bool {
     let (group, members) = (&hosted.group, hosted.group.node().membership());
     if group.is_removed() {
         return change.remove.is_some() && group.name(group.node().id()) == change.remove;
     }
-    let is_added = |name: &String| group.voters().any(|(voter, _)| voter == *name);
+    let is_added = |name: &String| {
+        let replicas = if *is_learner {
+            members.learners()
+        } else {
+            members.incoming()
+        };
+        replicas
+            .iter()
+            .any(|&id| group.name(id).as_ref() == Some(name))
+    };
     let is_gone = |name: &String| {
         members
             .members()
@@ -90,6 +115,12 @@ impl Engine {
         self.changes.unsent.push_back(request);
     }
 
+    pub(super) fn request_once(&mut self, change: ClusterChange) {
+        if self.changes.unfinished.insert(change.clone()) {
+            self.request(OwnRequest::Cluster(change));
+        }
+    }
+
     /// Passes the waiting requests to the first group. Ends them if this host no longer takes part in it.
     pub(super) fn send_own_requests(&mut self) {
         if self.changes.unsent.is_empty() && self.changes.sent.is_empty() {
@@ -100,6 +131,7 @@ impl Engine {
             .get_mut(&FIRST_GROUP)
             .filter(|it| !it.group.is_removed() && !it.is_paused())
         else {
+            self.changes.unfinished.clear();
             let sent = std::mem::take(&mut self.changes.sent).into_values();
             for request in std::mem::take(&mut self.changes.unsent)
                 .into_iter()
@@ -118,6 +150,13 @@ impl Engine {
                 OwnRequest::Recheck(..) => first.group.change_names(&NamesChange::default()),
                 OwnRequest::Create(group) => first.group.create_group(*group),
                 OwnRequest::Delete(group, _) => first.group.delete_group(*group),
+                OwnRequest::Role(change, _) => first
+                    .group
+                    .change_cluster(&ClusterChange::Role(change.clone())),
+                OwnRequest::Enable(_) => {
+                    first.group.change_cluster(&ClusterChange::EnablePlacement)
+                }
+                OwnRequest::Cluster(change) => first.group.change_cluster(change),
             };
             let Some(number) = number else {
                 return self.changes.unsent.push_front(request);
@@ -134,7 +173,12 @@ impl Engine {
             match self.changes.sent.remove(&number) {
                 // An earlier call may have requested the same change, which is possibly still in progress.
                 Some(OwnRequest::Change(change, Some(caller)))
-                    if is_refused() && !self.cluster.members.includes(&change) =>
+                    if is_refused()
+                        && !self
+                            .cluster
+                            .roles()
+                            .remaining(&self.cluster.members)
+                            .includes(&change) =>
                 {
                     reply(caller, Err(WriteError::NoSuchMember));
                 }
@@ -142,17 +186,45 @@ impl Engine {
                     change
                         .remove
                         .take_if(|name| Some(&*name) == change.add.as_ref());
-                    self.changes.waiters.push(Waiter {
-                        change,
-                        caller,
-                        reads: BTreeMap::new(),
-                        completed_at: None,
-                        blind_ticks: 0,
-                        obstacle: None,
-                    });
+                    let is_learner = change
+                        .add
+                        .as_ref()
+                        .is_some_and(|it| self.cluster.roles().learners.contains(it));
+                    self.await_change(change, is_learner, caller);
                 }
+                Some(OwnRequest::Role(change, caller)) if is_refused() => reply(
+                    caller,
+                    Err(if change.is_new {
+                        WriteError::AlreadyMember
+                    } else {
+                        WriteError::NoSuchMember
+                    }),
+                ),
+                Some(OwnRequest::Role(
+                    RoleChange {
+                        name, is_learner, ..
+                    },
+                    caller,
+                )) => self.await_change(
+                    NamesChange {
+                        add: Some(name),
+                        remove: None,
+                    },
+                    is_learner,
+                    caller,
+                ),
+                Some(OwnRequest::Enable(caller)) => reply(
+                    caller,
+                    (!is_refused())
+                        .then_some(())
+                        .ok_or(PlacementError::IdsInUse),
+                ),
+                Some(OwnRequest::Cluster(change)) => drop(self.changes.unfinished.remove(&change)),
                 Some(OwnRequest::Recheck(change, caller)) if self.replaces_by_member(&change) => {
                     reply(caller, Err(WriteError::AlreadyMember));
+                }
+                Some(OwnRequest::Recheck(change, caller)) if self.leaves_too_few(&change) => {
+                    reply(caller, Err(WriteError::TooFewHosts))
                 }
                 Some(OwnRequest::Recheck(change, caller)) if !caller.is_closed() => {
                     self.request(OwnRequest::Change(change, Some(caller)));
@@ -167,21 +239,68 @@ impl Engine {
         }
     }
 
+    fn await_change(&mut self, change: NamesChange, is_learner: bool, caller: Caller) {
+        self.changes.waiters.push(Waiter {
+            change,
+            is_learner,
+            caller,
+            reads: BTreeMap::new(),
+            completed_at: None,
+            blind_ticks: 0,
+            obstacle: None,
+        });
+    }
+
+    pub(super) fn change_role(&mut self, change: RoleChange, caller: Caller) {
+        if change.name.is_empty() {
+            reply(caller, Err(WriteError::NoSuchMember));
+        } else if self.cluster.roles.is_some() || self.all_members_have(Features::PLACEMENT) {
+            self.request(OwnRequest::Role(change, caller));
+        } else if self.groups.contains_key(&FIRST_GROUP) {
+            reply(caller, Err(WriteError::NeedsUpgrade));
+        }
+    }
+
+    /// Returns whether a placed group wants more replicas than members would remain.
+    fn leaves_too_few(&self, change: &NamesChange) -> bool {
+        let members = self
+            .cluster
+            .members
+            .wanted
+            .iter()
+            .filter(|it| self.cluster.stays(it))
+            .count();
+        change.add.is_none()
+            && change
+                .remove
+                .as_ref()
+                .is_some_and(|it| self.cluster.stays(it) && self.replicas_of(it) > 0)
+            && self
+                .placement
+                .scene
+                .catalog
+                .groups()
+                .any(|it| it.1.about.policy.replicas >= members)
+    }
+
     pub(super) fn change_members(&mut self, change: NamesChange, caller: Caller) {
         if change.add.as_ref().is_some_and(String::is_empty) {
             return reply(caller, Err(WriteError::NoSuchMember));
         }
         // The list of this host can be outdated, for example while it applies its log after a start.
-        self.request(match self.replaces_by_member(&change) {
-            true => OwnRequest::Recheck(change, caller),
-            false => OwnRequest::Change(change, Some(caller)),
-        });
+        self.request(
+            match self.replaces_by_member(&change) || self.leaves_too_few(&change) {
+                true => OwnRequest::Recheck(change, caller),
+                false => OwnRequest::Change(change, Some(caller)),
+            },
+        );
     }
 
     fn replaces_by_member(&self, change: &NamesChange) -> bool {
-        let wanted = &self.cluster.members.wanted;
         let both = change.add.as_ref().zip(change.remove.as_ref());
-        both.is_some_and(|(new, old)| new != old && wanted.contains(new) && wanted.contains(old))
+        both.is_some_and(|(new, old)| {
+            new != old && self.cluster.stays(new) && self.cluster.stays(old)
+        })
     }
 
     pub(super) fn tick_changes(&mut self) {
@@ -207,17 +326,42 @@ impl Engine {
         }
     }
 
+    fn is_reversed(
+        &self,
+        Waiter {
+            change, is_learner, ..
+        }: &Waiter,
+    ) -> bool {
+        let has_role = |name: &String| {
+            self.cluster.stays(name) && self.cluster.roles().learners.contains(name) == *is_learner
+        };
+        !change.add.iter().all(has_role) || change.remove.iter().any(|it| self.cluster.stays(it))
+    }
+
+    /// Returns whether placement is ready for a change that all groups on all hosts have completed.
+    fn is_placed_for(&self, change: &NamesChange) -> bool {
+        let head = &self.placement.scene.catalog.head;
+        let is_known = |name: &String| {
+            head.roster
+                .names
+                .iter()
+                .any(|it| it.1 == name && head.profiles.contains_key(it.0))
+        };
+        !self.placement.is_enabled
+            || self.has_lost_catalog()
+            || change.add.iter().all(is_known)
+                && change.remove.iter().all(|it| self.replicas_of(it) == 0)
+    }
+
     fn result_of(&mut self, waiter: &mut Waiter) -> Option<Result<(), WriteError>> {
         let (NamesChange { add, remove }, members) = (&waiter.change, &self.cluster.members);
         let first = self.groups.get(&FIRST_GROUP);
-        if first.is_none_or(|it| {
-            it.is_paused() || it.group.is_removed() && !is_complete(it, &waiter.change)
-        }) {
+        if first
+            .is_none_or(|it| it.is_paused() || it.group.is_removed() && !is_complete(it, waiter))
+        {
             return Some(Err(WriteError::Stopped));
         }
-        if add.iter().any(|it| !members.wanted.contains(it))
-            || remove.iter().any(|it| members.wanted.contains(it))
-        {
+        if self.is_reversed(waiter) {
             return Some(Err(WriteError::Cancelled));
         }
         // No group can have a replica whose name the cluster has never recorded.
@@ -258,6 +402,9 @@ impl Engine {
             return Some(Err(WriteError::Stopped));
         }
         waiter.obstacle = match (closed.is_empty(), incomplete.is_empty()) {
+            (true, true) if !self.is_placed_for(&waiter.change) => {
+                Some(Obstacle::Groups(vec![CATALOG.0]))
+            }
             (true, true) => return Some(Ok(())),
             (false, _) => Some(Obstacle::ClosedGroups(closed)),
             (true, false) => Some(Obstacle::Groups(incomplete)),
@@ -273,7 +420,7 @@ impl Engine {
         let Some(first) = self.groups.get_mut(&FIRST_GROUP) else {
             return;
         };
-        let (node, members) = (first.group.node(), &self.cluster.members);
+        let node = first.group.node();
         // Earlier entries may contain an earlier name.
         let is_current = node.leader().is_some()
             && node
@@ -283,7 +430,7 @@ impl Engine {
         let Some(old) = first
             .group
             .name(me)
-            .filter(|_| is_current && node.membership().is_voter(me))
+            .filter(|_| is_current && first.group.takes_part(me))
         else {
             return;
         };
@@ -300,7 +447,7 @@ impl Engine {
             return;
         }
         let is_taken = first.group.voters().any(|(voter, _)| voter == name);
-        let has_begun = members.wanted.contains(&name) && !members.wanted.contains(&old);
+        let has_begun = self.cluster.stays(&name) && !self.cluster.stays(&old);
         let is_alone = node.membership().members().len() == 1;
         if self.changes.naming == Naming::Changing {
             // Only a leader can record its name.
@@ -332,7 +479,7 @@ impl Waiter {
     fn is_served_by(&mut self, hosted: &mut Hosted) -> bool {
         // The others may still need the vote of this replica, until they too know that its removal is committed.
         let is_confirmed = hosted.group.is_member() || hosted.group.is_removed();
-        let is_complete = is_complete(hosted, &self.change) && is_confirmed;
+        let is_complete = is_complete(hosted, self) && is_confirmed;
         if hosted.key().group != FIRST_GROUP {
             return (hosted.group.is_removed() || self.has_read(hosted)) && is_complete;
         }

@@ -12,9 +12,10 @@ use super::cluster::LIFE_TICKS;
 use crate::host_engine::hosted::Hosted;
 use crate::host_engine::settings::FIRST_GROUP;
 use crate::log::GroupId;
+use crate::parts::placed::host_of;
 use crate::problem::Problem;
-use crate::status::State;
 use crate::status::published::{Contact, HostStatus, Leader, Replica};
+use crate::status::{SnapshotTransfer, State};
 
 /// A host counts as unreachable if it has sent nothing for this number of ticks.
 const REACHABLE_TICKS: u64 = 3 * LIFE_TICKS;
@@ -34,7 +35,7 @@ fn state_of(hosted: &Hosted) -> State {
                 .unwrap_or_default(),
         ),
         (false, false) => State::Waiting("the host has asked its cluster to add it".to_owned()),
-        (false, true) if members.is_voter(me) => State::Running,
+        (false, true) if hosted.group.takes_part(me) => State::Running,
         (false, true) => State::Waiting("the host is receiving the data of its cluster".to_owned()),
     }
 }
@@ -68,7 +69,11 @@ impl Engine {
             return;
         };
         let (group, node) = (&hosted.group, hosted.group.node());
-        let is_needed = || self.groups.values().any(|it| !it.group.is_removed());
+        let is_needed = || {
+            self.groups
+                .values()
+                .any(|it| !it.group.is_removed() && !it.group.is_placed())
+        };
         let state = match id == FIRST_GROUP && group.is_removed() && is_needed() {
             true => State::Waiting(
                 "the host is leaving its cluster, but some groups still need it".to_owned(),
@@ -146,6 +151,7 @@ impl Engine {
         let of_groups = self
             .life_cycle
             .problems()
+            .chain(self.placement_problems())
             .chain(self.awake_groups().flat_map(Hosted::problems));
         let mut has_clock = false;
         let of_groups = of_groups
@@ -211,9 +217,28 @@ impl Engine {
         }
         let status = HostStatus {
             problems,
-            wanted_members: self.cluster.members.wanted.clone(),
+            wanted_members: self
+                .cluster
+                .members
+                .wanted
+                .iter()
+                .filter(|it| self.cluster.stays(it))
+                .cloned()
+                .collect(),
+            learners: self.cluster.roles().learners.clone(),
             pending_changes: self.pending_changes(),
-            transfers: self.links.transfers().collect(),
+            transfers: self
+                .links
+                .transfers()
+                .map(|it| SnapshotTransfer {
+                    replica: if self.placement.is_enabled {
+                        host_of(it.replica)
+                    } else {
+                        it.replica
+                    },
+                    ..it
+                })
+                .collect(),
             log_bytes: self.storage.state.size_bytes,
             max_log_bytes: self.storage.state.max_bytes,
         };
@@ -247,7 +272,7 @@ impl Engine {
             let node = hosted.group.node();
             led += 1;
             for (&id, lag) in &mut lags {
-                *lag += node.progress(id).map_or(0, |it| {
+                *lag += node.progress(hosted.group.replica_on(id)).map_or(0, |it| {
                     node.last_log().index.0.saturating_sub(it.match_index().0)
                 });
             }

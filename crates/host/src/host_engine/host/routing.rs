@@ -11,7 +11,7 @@ use super::services::stamp;
 use super::{Engine, job};
 use crate::host_engine::apply::{Applier, MachineReport, Purpose};
 use crate::host_engine::event::{Job, Outcome, Queue};
-use crate::host_engine::hosted::Place;
+use crate::host_engine::hosted::{Hosted, Place};
 use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::links::{self, SendError};
 use crate::host_engine::settings::FIRST_GROUP;
@@ -21,6 +21,7 @@ use crate::host_engine::wire::{Frame, Sign};
 use crate::log::GroupId;
 use crate::parts::group::write_bytes;
 use crate::parts::pipeline::{Task, Work};
+use crate::parts::placed::CATALOG;
 use crate::parts::replica::Applied;
 use crate::status::State;
 
@@ -30,6 +31,17 @@ pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> Job {
         let report = |report| context.send(Outcome::machine(applier.key, report).into());
         applier.run(is_retry, &|| context.now(), &report);
     })
+}
+
+/// Passes tasks to the state machine of a group.
+fn hand_out(hosted: &mut Hosted, tasks: Vec<Task>) -> Option<Job> {
+    let last = match tasks.last()? {
+        Task::Apply(runs) => runs.last().and_then(almadia::Entries::last_id),
+        Task::Restore(snapshot) => Some(snapshot.last_included),
+    };
+    hosted.handed = last.map_or(hosted.handed, |it| it.index);
+    hosted.applier.add(tasks);
+    Some(apply_job(&hosted.applier, false))
 }
 
 impl Engine {
@@ -44,26 +56,35 @@ impl Engine {
             }
             Frame::Candidate(id, replica, member) => self.candidate(id, replica, member),
             Frame::Removed(id) => {
-                if let Some(hosted) = self.touch(id) {
+                if let Some(hosted) = self.touch(id).filter(|it| !it.group.is_placed()) {
                     hosted.removed();
                 }
                 // The group has dropped its requests. The next frame can already add this replica again.
                 self.send_own_requests();
+                self.send_changes();
             }
             Frame::Note(id, note) => self.receive_note(id, from, &note),
             Frame::Needed(id, voters) => self.learn_needed(id, voters),
             Frame::Unfit(id) => {
                 if let Some(hosted) = self.groups.get_mut(&id) {
                     hosted.catch_up(self.ticks);
-                    hosted.group.note_unfit(from);
+                    hosted.group.note_unfit(hosted.group.replica_on(from));
                 }
             }
             Frame::Alive(life) => {
+                if self.placement.is_enabled
+                    && !life.is_disk_full
+                    && !life.is_unfit
+                    && self.cluster.hosts.unable_to_lead().any(|it| it == from)
+                {
+                    self.offer_leadership(from);
+                }
                 self.cluster.hosts.set_full(from, life.is_disk_full);
                 self.cluster.hosts.set_unfit(from, life.is_unfit);
             }
             Frame::Sign(id, sign) => self.receive_sign(from, id, sign),
             Frame::Epoch(epoch) => self.note_epoch(from, epoch),
+            Frame::Relay(id, content) => self.receive_relay(from, id, &content),
             Frame::Ping => {}
         }
     }
@@ -81,6 +102,10 @@ impl Engine {
         let Some(hosted) = self.groups.get_mut(&id) else {
             return;
         };
+        if hosted.group.is_placed() && message.to != hosted.group.node().id() {
+            // The message is for another stay on this host.
+            return;
+        }
         if hosted.group.is_needless(&message) {
             return;
         }
@@ -106,8 +131,11 @@ impl Engine {
 
     /// Sends the writes for the groups that this replica leads again, because some of them were lost on the way.
     pub(super) fn reachable(&mut self, node: NodeId) {
+        self.doubt_routes(node);
         for (&id, hosted) in &mut self.groups {
-            if hosted.other_leader() == Some(node) && hosted.group.has_writes() {
+            if hosted.group.has_writes()
+                && hosted.other_leader() == Some(hosted.group.replica_on(node))
+            {
                 hosted.group.send_again();
                 self.touched.insert(id);
             }
@@ -153,18 +181,11 @@ impl Engine {
         if !hosted.shows_leader() {
             // A caller may look at the status as soon as the new leader has served it.
             self.publish(id);
+            self.dismiss_guests(id);
             hosted = self.groups.get_mut(&id).expect("the group runs");
         }
         hosted.answer_reads(&reads);
-        if let Some(last) = tasks.last() {
-            let last = match last {
-                Task::Apply(runs) => runs.last().and_then(almadia::Entries::last_id),
-                Task::Restore(snapshot) => Some(snapshot.last_included),
-            };
-            hosted.handed = last.map_or(hosted.handed, |it| it.index);
-            hosted.applier.add(tasks);
-            self.jobs.push(apply_job(&hosted.applier, false));
-        }
+        self.jobs.extend(hand_out(hosted, tasks));
         if let Some(number) = written {
             self.storage.report(Written::Ready(hosted.key(), number));
         }
@@ -178,6 +199,9 @@ impl Engine {
             self.compaction.queue(hosted);
         }
         self.review_place(id);
+        if !reads.is_empty() {
+            self.answer_guests(id);
+        }
         for message in messages {
             match matches!(message.body, Body::InstallSnapshot(_)) {
                 true => self.send_snapshot(id, message),
@@ -284,6 +308,9 @@ impl Engine {
         mut summary: Summary,
         is_restored: bool,
     ) {
+        if self.placement.is_enabled {
+            self.send_results(key.group, &writes);
+        }
         let Some(hosted) = self.touch_run(key) else {
             return;
         };
@@ -301,9 +328,18 @@ impl Engine {
         }
         hosted.services_finished(&results);
         let (findings, last) = (summary.findings.take(), summary.last_applied.0);
+        if summary
+            .directed
+            .take()
+            .is_some_and(|it| hosted.group.set_directed(it))
+        {
+            self.split_changed(key.group);
+        }
         if key.group == FIRST_GROUP {
             self.learn(summary);
             self.own_requests_finished(results);
+        } else if key.group == CATALOG {
+            self.follow_catalog(results);
         }
         if let Some(findings) = findings {
             self.take_findings(key, *findings, last);

@@ -81,6 +81,7 @@ impl Engine {
         };
         hosted.catch_up(self.ticks);
         let (key, tick) = (hosted.key(), hosted.group.now());
+        let from = hosted.group.replica_on(from);
         hosted.is_checking = hosted.checks.is_some();
         let is_sooner = hosted.checks.as_mut().is_some_and(|it| it.ask_soon());
         let needs_plan =

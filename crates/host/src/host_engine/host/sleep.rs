@@ -26,6 +26,7 @@ impl Engine {
         hosted.catch_up(self.ticks);
         let (may_sleep, hosts) = (self.timetable.may_sleep(id), &self.cluster.hosts);
         let (is_leader, group) = (hosted.is_leader(), &mut hosted.group);
+        let from = group.replica_on(from);
         let has_work = match sign {
             Sign::Sleep(_, lull) => {
                 if may_sleep {
@@ -57,9 +58,11 @@ impl Engine {
 
     /// Wakes the groups that cannot sleep without this host, or that have results to compare with it.
     pub(super) fn doubt(&mut self, host: NodeId) {
+        self.doubt_routes(host);
         let is_lost = self.cluster.hosts.is_lost(host);
         for (&id, hosted) in &mut self.groups {
             hosted.catch_up(self.ticks);
+            let host = hosted.group.replica_on(host);
             let open = hosted
                 .checks
                 .as_mut()
@@ -67,6 +70,23 @@ impl Engine {
             let compares = open.map(|it| it.ask_soon()).is_some();
             hosted.is_checking |= compares;
             if hosted.group.doubt(host) || compares {
+                self.timetable.line_up(id, hosted, Line::Host);
+            }
+        }
+    }
+
+    /// Wakes the leaders of the groups that a host should lead, because it can do so again.
+    pub(super) fn offer_leadership(&mut self, host: NodeId) {
+        for (&id, hosted) in self.groups.iter_mut().filter(|it| it.1.is_leader()) {
+            if self
+                .placement
+                .scene
+                .catalog
+                .get(id.0)
+                .is_some_and(|it| it.leader == host.get())
+            {
+                hosted.catch_up(self.ticks);
+                hosted.group.wake();
                 self.timetable.line_up(id, hosted, Line::Host);
             }
         }

@@ -14,6 +14,7 @@ use crate::host_engine::hosted::{Hosted, Line, Place, Rest};
 use crate::host_engine::settings::FIRST_GROUP;
 use crate::host_engine::wire::{Features, Frame};
 use crate::log::GroupId;
+use crate::parts::placed::host_node;
 use crate::status::State;
 
 /// A replica that must not lead repeats this to its leader after this number of ticks.
@@ -25,7 +26,7 @@ pub(super) struct Timetable {
     /// The resting groups, by their next tick. Some of them may have woken up or ended.
     resting: BTreeMap<u64, Vec<GroupId>>,
     pub(super) turns: Turns,
-    /// The groups whose members are not [`Conditions::voters`].
+    /// The groups whose members are not [`Conditions::members`], and the placed groups that move or rely on other hosts.
     irregular: BTreeSet<GroupId>,
     conditions: Conditions,
     /// The other members that were lost at the last tick.
@@ -38,15 +39,12 @@ struct Conditions {
     is_removed: bool,
     may_lead: bool,
     member_changes: u64,
-    /// The voters that each group should have. `None` while the members change.
-    voters: Option<Vec<NodeId>>,
+    /// The members that each group on all hosts should have. `None` while the members change.
+    members: Option<Membership>,
+    /// The hosts whose keepalives are watched.
+    hosts: Vec<NodeId>,
     /// Whether all members know how groups sleep.
     can_sleep: bool,
-}
-
-/// Returns the voters if there are no other members, and no change is in progress.
-fn plain_voters(members: &Membership) -> Option<&[NodeId]> {
-    (!members.is_joint() && members.learners().is_empty()).then(|| members.incoming())
 }
 
 impl Timetable {
@@ -75,8 +73,18 @@ impl Timetable {
     }
 
     pub(super) fn check_members(&mut self, id: GroupId, hosted: &Hosted) {
-        let own = plain_voters(hosted.group.node().membership());
-        match own.is_some() && own == self.conditions.voters.as_deref() {
+        let (group, own) = (&hosted.group, hosted.group.node().membership());
+        let is_watched = |&it: &NodeId| self.conditions.hosts.contains(&host_node(it));
+        let is_regular = match group.is_placed() {
+            true => {
+                group.is_member()
+                    && group.is_complete()
+                    && !own.is_joint()
+                    && own.incoming().iter().all(is_watched)
+            }
+            false => Some(own) == self.conditions.members.as_ref(),
+        };
+        match is_regular {
             true => self.irregular.remove(&id),
             false => self.irregular.insert(id),
         };
@@ -103,7 +111,9 @@ impl Engine {
     /// Returns the groups that may have other members than the first group has.
     pub(super) fn irregular_groups(&self) -> impl Iterator<Item = &Hosted> {
         let irregular = self.timetable.irregular.iter();
-        irregular.filter_map(|id| self.groups.get(id).map(Box::as_ref))
+        irregular
+            .filter_map(|id| self.groups.get(id).map(Box::as_ref))
+            .filter(|it| !it.group.is_placed())
     }
 
     pub(super) fn is_time_for_all(&self, period: u64) -> bool {
@@ -135,17 +145,25 @@ impl Engine {
 
     fn conditions(&self, knows_members: bool) -> Conditions {
         let first = self.groups.get(&FIRST_GROUP).map(|it| &it.group);
-        let voters = first
-            .filter(|it| it.is_member() && it.is_complete())
-            .and_then(|it| plain_voters(it.node().membership()));
+        let own = first.filter(|it| it.is_member());
+        let complete = own.filter(|it| it.is_complete());
+        let hosts = if self.placement.is_enabled {
+            own
+        } else {
+            complete
+        }
+        .map(|it| it.node().membership().members());
         Conditions {
             is_removed: first.is_some_and(|it| it.is_removed()),
             may_lead: knows_members
                 && !self.storage.state.is_disk_full
                 && !self.storage.is_hanging(),
             member_changes: self.cluster.changes,
-            voters: voters.map(<[_]>::to_vec),
-            can_sleep: voters.is_some_and(|it| self.links.all_have(it, Features::SLEEP)),
+            members: complete.map(|it| it.node().membership().clone()),
+            can_sleep: hosts
+                .as_ref()
+                .is_some_and(|it| self.links.all_have(it, Features::SLEEP)),
+            hosts: hosts.unwrap_or_default(),
         }
     }
 
@@ -155,6 +173,7 @@ impl Engine {
         let is_removed = first.is_some_and(|it| it.group.is_removed());
         // Without the first group, this host learns of no changes of the members. As a leader, it could not carry them out.
         let knows_members = !is_removed && first.is_some_and(|it| !it.is_machine_stuck());
+        let knows_members = knows_members && !self.has_lost_catalog();
         if is_removed {
             // A removed host gets no keepalives, but must still pass its groups to the others.
             self.cluster.hosts.forget_conditions();
@@ -197,7 +216,7 @@ impl Engine {
     /// Doubts each member that has fallen silent, or has come back.
     fn watch_hosts(&mut self) {
         let (me, hosts) = (self.about.identity.replica.0, &self.cluster.hosts);
-        let members = self.timetable.conditions.voters.iter().flatten().copied();
+        let members = self.timetable.conditions.hosts.iter().copied();
         let lost: BTreeSet<_> = members
             .filter(|&it| it.get() != me && hosts.is_lost(it))
             .collect();
@@ -214,7 +233,10 @@ impl Engine {
         if !hosted.begin_tick(self.ticks) {
             return;
         }
-        if self.timetable.conditions.is_removed && !hosted.group.was_member() {
+        if self.timetable.conditions.is_removed
+            && !hosted.group.was_member()
+            && !hosted.group.is_placed()
+        {
             // A group that has never added this replica would not report its removal.
             hosted.removed();
         }
@@ -245,6 +267,11 @@ impl Engine {
         let has_work = has_work && !(may_sleep && self.try_sleep(id));
         let is_resting = self.plan_next_tick(id);
         if shows {
+            if self.placement.is_enabled
+                && self.groups.get(&id).is_some_and(|it| !it.shows_leader())
+            {
+                self.dismiss_guests(id);
+            }
             self.publish(id);
         }
         if has_work {

@@ -16,6 +16,7 @@ use crate::host_engine::net::Link;
 use crate::host_engine::wire::{Frame, MAX_FRAME_BYTES, read_frame, write_frame};
 use crate::log::{GroupId, GroupLog};
 use crate::parts::recovery::{Reach, later_entries, reaches};
+use crate::parts::storage::is_placed;
 
 type Frames = Box<dyn Iterator<Item = Result<Frame, StorageError>> + Send>;
 
@@ -132,11 +133,13 @@ impl Comparing {
 
 /// Returns the messages that bring all logs of another host up to date. `others` describes these logs.
 fn frames(log: GroupLog<AnyFiles>, others: Vec<Reach>, from: NodeId, to: NodeId) -> Frames {
-    let owns = match reaches(&log) {
+    let mut owns = match reaches(&log) {
         Ok(owns) => owns,
         Err(error) => return Box::new(iter::once(Err(error))),
     };
     let mut others: BTreeMap<u64, Reach> = others.into_iter().map(|it| (it.group, it)).collect();
+    // Only the catalog gives a host a replica of a placed group.
+    owns.retain(|it| others.contains_key(&it.group) || !is_placed(&log.other(GroupId(it.group))));
     Box::new(owns.into_iter().flat_map(move |own| {
         // The other host may not know all groups.
         let other = others

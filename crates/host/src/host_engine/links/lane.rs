@@ -75,7 +75,7 @@ fn is_bulk(frame: &Frame) -> bool {
     if let Frame::Message(_, message) = frame {
         return matches!(&message.body, Body::AppendEntries(it) if !it.entries.is_empty());
     }
-    matches!(frame, Frame::Commands(..))
+    matches!(frame, Frame::Commands(..) | Frame::Relay(..))
         || matches!(frame, Frame::Note(_, note) if note.len() > MAX_CONTROL_BYTES)
 }
 

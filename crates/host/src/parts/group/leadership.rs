@@ -98,7 +98,8 @@ impl<F: Files> Group<F> {
     pub(super) fn note_unfit_hosts(&mut self, hosts: &Liveness) {
         self.unfit_until.retain(|_, until| *until > self.now);
         for host in hosts.unable_to_lead() {
-            self.unfit_until.entry(host).or_insert(self.now + 1);
+            let replica = self.replica_on(host);
+            self.unfit_until.entry(replica).or_insert(self.now + 1);
         }
     }
 

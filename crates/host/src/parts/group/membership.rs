@@ -10,14 +10,37 @@ use super::{Group, MOMENT};
 use crate::log::Files;
 use crate::parts::formation::{Member, ReplicaId};
 use crate::parts::members::{Members, Step, View, naming};
+use crate::parts::placed::known_host;
+use crate::parts::roles::{NO_ROLES, Roles};
 
 impl<F: Files> Group<F> {
     /// Replaces the wanted members of the cluster and the names of its replicas.
     pub fn set_members(&mut self, members: &Arc<Members>) {
         if !Arc::ptr_eq(&self.members, members) {
             self.members = Arc::clone(members);
-            self.wake();
+            if !self.is_placed() {
+                self.wake();
+            }
         }
+    }
+
+    /// The roles change only together with the [members](Self::set_members).
+    pub(crate) fn set_roles(&mut self, roles: Option<&Arc<Roles>>) {
+        self.roles = roles.cloned();
+    }
+
+    fn roles(&self) -> &Roles {
+        self.roles.as_deref().unwrap_or(&NO_ROLES)
+    }
+
+    /// Returns whether a replica votes, or follows the group as a member that is not meant to vote.
+    pub(crate) fn takes_part(&self, id: NodeId) -> bool {
+        let members = self.node.membership();
+        members.is_voter(id)
+            || members.contains(id)
+                && self
+                    .name(id)
+                    .is_some_and(|it| self.roles().learners.contains(&it))
     }
 
     /// Records that a replica is running and wants to be a member of the group.
@@ -50,9 +73,11 @@ impl<F: Files> Group<F> {
                 .contains_key(&ReplicaId(self.node.id().get()))
     }
 
-    /// Returns whether a voter with this name is missing: the name is one of the wanted members, but no current voter has it.
+    /// Returns whether a wanted member with this name has no replica that takes part.
     fn has_place(&self, name: &str) -> bool {
-        self.members.wanted.contains(name) && self.voters().all(|(voter, _)| voter != name)
+        let has_name = |id| self.takes_part(id) && self.name(id).is_some_and(|it| it == name);
+        self.members.wanted.contains(name)
+            && !self.node.membership().members().into_iter().any(has_name)
     }
 
     /// Records that the group has removed this replica. Drops all unfinished writes and reads, because this replica no longer
@@ -80,30 +105,32 @@ impl<F: Files> Group<F> {
     /// removed member learns about its removal only from the answer.
     #[must_use]
     pub fn asks_for_admission(&self) -> bool {
-        !self.is_member() || self.node.leader().is_none()
+        !self.is_placed() && (!self.is_member() || self.node.leader().is_none())
     }
 
     /// Returns the name and the replica id of each voter.
     pub fn voters(&self) -> impl Iterator<Item = (String, u64)> {
         let voters = self.node.membership().voters().into_iter();
-        voters.filter_map(|id| {
-            let member = self.members.known.get(&ReplicaId(id.get()))?;
-            Some((member.name.clone(), id.get()))
-        })
+        voters.filter_map(|id| Some((self.name(id)?, id.get())))
     }
 
     /// Returns the name of the host to which a replica belongs, if the name is known.
     #[must_use]
     pub fn name(&self, of: NodeId) -> Option<String> {
-        let member = self.members.known.get(&ReplicaId(of.get()));
-        member.map(|member| member.name.clone())
+        let member = |id: &NodeId| self.members.known.get(&ReplicaId(id.get()));
+        member(&known_host(of, |it| member(it).is_some())).map(|member| member.name.clone())
     }
 
     /// Returns whether the voters of the group are exactly the wanted members, so that no change is left to do.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.members
-            .is_complete(&self.node.membership().to_conf_state())
+        match &self.placed {
+            Some(placed) => self.is_in_place(placed),
+            None => self.members.is_complete_with(
+                &self.node.membership().to_conf_state(),
+                &self.roles().learners,
+            ),
+        }
     }
 
     /// Starts the next step that is needed to reach the wanted members: a membership change, or a transfer of leadership.
@@ -115,6 +142,10 @@ impl<F: Files> Group<F> {
         if self.node.has_pending_conf_change() || !self.peers.are_known() {
             return;
         }
+        if self.is_placed() {
+            let step = self.next_placed_step();
+            return self.take_step(step);
+        }
         let candidates = self.peers.candidates(self.now);
         let has_caught_up = |peer| {
             let progress = self.node.progress(peer);
@@ -124,6 +155,7 @@ impl<F: Files> Group<F> {
         let view = View {
             leader,
             members: &self.members,
+            learners: &self.roles().learners,
             now: &replicas,
             candidates: &candidates,
             is_silent: &|peer| {
@@ -141,6 +173,10 @@ impl<F: Files> Group<F> {
             Some(_) => None,
             None => view.next_step(),
         };
+        self.take_step(step);
+    }
+
+    fn take_step(&mut self, step: Option<Step>) {
         match step {
             // If this is refused, the next tick tries it again.
             Some(Step::Change(change)) => drop(self.node.propose_conf_change("", change)),

@@ -11,9 +11,10 @@ use bytes::Bytes;
 use super::Group;
 use crate::log::{Files, GroupId};
 use crate::machine::Stamp;
-use crate::parts::command::{Decoded, LogCommand, is_write};
+use crate::parts::command::{Decoded, LogCommand, is_routed, is_write};
 use crate::parts::members::NamesChange;
 use crate::parts::pipeline::Work;
+use crate::parts::roles::ClusterChange;
 use crate::parts::storage::GroupStorage;
 
 /// The maximum size of the commands of other hosts that wait for room in the log of the leader, in bytes.
@@ -134,6 +135,11 @@ impl<F: Files> Group<F> {
         self.writes.add(encode, self.now)
     }
 
+    pub(crate) fn change_cluster(&mut self, change: &ClusterChange) -> Option<u64> {
+        let encode = |id, oldest| LogCommand::change_cluster(id, oldest, change);
+        self.writes.add(encode, self.now)
+    }
+
     /// Sends all unfinished writes to the leader again, because they or their results were probably lost.
     pub(crate) const fn send_again(&mut self) {
         self.writes.begin_again(self.now);
@@ -150,7 +156,10 @@ impl<F: Files> Group<F> {
     /// Like [`propose`](Self::propose), but the writes wait until [`work_within`](Self::work_within) has room for them.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
         self.wake();
-        self.requested();
+        // The leader itself sends the results of routed writes.
+        if !commands.first().is_some_and(|it| is_routed(it)) {
+            self.requested();
+        }
         if self.node.role() != RoleKind::Leader {
             return;
         }
@@ -170,14 +179,16 @@ impl<F: Files> Group<F> {
 
     fn append_forwarded(&mut self, room: &mut u64) {
         while let Some(command) = self.forwarded.commands.front().filter(|_| *room > 0) {
-            let bytes = command.len();
+            let (bytes, is_routed) = (command.len(), is_routed(command));
             if !self.stamping.append(&mut self.node, command) {
                 return;
             }
             *room = room.saturating_sub(bytes as u64);
             self.forwarded.bytes -= bytes;
             self.forwarded.commands.pop_front();
-            self.requested();
+            if !is_routed {
+                self.requested();
+            }
         }
     }
 
@@ -212,7 +223,7 @@ impl<F: Files> Group<F> {
             self.writes.begin_again(self.now);
         }
         if leader == self.node.id() {
-            let room = if self.is_disk_full || self.stamping.waits {
+            let room = if self.is_disk_full || self.stamping.waits || self.frozen().is_some() {
                 &mut 0
             } else {
                 room

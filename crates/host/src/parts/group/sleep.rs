@@ -71,7 +71,12 @@ impl<F: Files> Group<F> {
             .filter(|it| is_calm && it.last == self.applied)?;
         let (me, members) = (self.node.id(), self.node.membership());
         let mut supporters = Vec::new();
-        for &peer in members.incoming().iter().filter(|&&it| it != me) {
+        for &peer in members
+            .incoming()
+            .iter()
+            .chain(members.learners())
+            .filter(|&&it| it != me)
+        {
             let has_all = self.node.progress(peer)?.match_index() == lull.last;
             if hosts.is_lost(peer) || self.peers.is_silent(peer, self.now, ABSENT_TICKS) {
                 continue;
@@ -82,6 +87,9 @@ impl<F: Files> Group<F> {
             supporters.push(peer);
         }
         if !self.has_quorum(&supporters) || self.node.status().transferee.is_some() {
+            return None;
+        }
+        if self.awaits_successor(&supporters, hosts) {
             return None;
         }
         self.node.ping();

@@ -17,6 +17,8 @@ impl<M: Machine> Replica<M> {
         self.state.members = Arc::default();
         self.state.groups.clear();
         self.state.extras.deleted.clear();
+        self.state.extras.adopted.clear();
+        self.state.extras.roles = None;
     }
 
     /// Makes this state the first state of a new cluster, whose first members are in `plan`.
@@ -25,6 +27,12 @@ impl<M: Machine> Replica<M> {
         members.known.extend(plan.members.clone());
         let names = plan.members.values().map(|member| member.name.clone());
         members.wanted.extend(names);
+        if let Some(roles) = self.state.extras.roles.as_mut().map(Arc::make_mut) {
+            for member in plan.members.values() {
+                roles.learners.remove(&member.name);
+                roles.draining.remove(&member.name);
+            }
+        }
         let replicas = plan.conf_state();
         for voters in self.state.groups.values_mut() {
             voters.clone_from(&replicas.voters);
@@ -81,6 +89,9 @@ impl<M: Machine> Replica<M> {
     /// position.
     pub fn continue_with(&mut self, replicas: ConfState) {
         self.state.replicas = replicas;
+        if let Some(directed) = &mut self.state.extras.directed {
+            Arc::make_mut(directed).target = None;
+        }
         let LogId { term, index } = self.state.last_applied;
         // No entry has the term 0.
         self.state.last_applied = LogId::new(term.0.max(1), index.0 + 1);

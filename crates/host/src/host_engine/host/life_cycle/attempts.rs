@@ -22,13 +22,14 @@ use crate::host_engine::host::{Engine, job};
 use crate::host_engine::hosted::{Hosted, Line};
 use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::opening::{Beginning, Opening};
-use crate::host_engine::settings::FIRST_GROUP;
+use crate::host_engine::settings::{Divergence, FIRST_GROUP};
 use crate::host_engine::shared::{AnyReplica, Summary};
 use crate::host_engine::storage::Written;
 use crate::log::GroupId;
 use crate::parts::Owner;
 use crate::parts::group::Group;
 use crate::parts::members::Members;
+use crate::parts::placed::CATALOG;
 use crate::parts::replica::first_voters;
 use crate::parts::requests::Origin;
 use crate::parts::storage::{has_state, read_first_voters, write_first_voters};
@@ -97,8 +98,16 @@ impl Engine {
                 .replace_after
                 .div_duration_f64(self.settings.tick()) as u64,
             max_message_bytes: self.settings.max_message_bytes(),
-            divergence: self.settings.divergence,
+            divergence: self.divergence(key.group),
             seed: self.random.id(),
+        }
+    }
+
+    /// The comparison of replicas grows with the square of their number, and the catalog has one on each host.
+    fn divergence(&self, id: GroupId) -> Option<Divergence> {
+        match id == CATALOG && self.placement.is_enabled {
+            true => Some(Divergence::Ignore),
+            false => self.settings.divergence,
         }
     }
 
@@ -166,6 +175,10 @@ impl Engine {
             OpenError::Stopped
         } else if life.deleted.contains(&id.0) {
             OpenError::GroupDeleted(id.0)
+        } else if self.placement.owns(id)
+            && !matches!(request.beginning, Beginning::Catalog | Beginning::Placed(_))
+        {
+            OpenError::GroupPlaced(id.0)
         } else if is_cancelled || life.closing.contains_key(&id) {
             return life.deferred.push(request);
         } else if id == FIRST_GROUP
@@ -276,6 +289,9 @@ impl Engine {
             return;
         };
         attempt.start = start;
+        if matches!(attempt.beginning, Some(Beginning::Placed(_))) {
+            return self.life_cycle.ready.push_back(id);
+        }
         // A backup may be restored only if the current members allow it, and the request makes sure that they are current.
         let is_backup = matches!(attempt.beginning, Some(Beginning::Backup(_)));
         match read_first_voters(&self.log.other(id)).filter(|_| !is_backup) {
@@ -296,6 +312,9 @@ impl Engine {
         let error = match voters {
             None => OpenError::Stopped,
             Some(_) if attempt.caller.is_closed() => OpenError::Stopped,
+            Some(voters) if voters.is_empty() && self.placement.owns(id) => {
+                OpenError::GroupPlaced(id.0)
+            }
             Some(voters) if voters.is_empty() => OpenError::GroupDeleted(id.0),
             Some(voters)
                 if is_backup
@@ -348,9 +367,8 @@ impl Engine {
                 self.end_attempt(group, OpenError::Stopped);
                 continue;
             };
-            let is_light = matches!(beginning, Beginning::Empty)
-                && !replica.has_disk()
-                && !has_state(&self.log.other(group));
+            let is_light =
+                beginning.is_empty() && !replica.has_disk() && !has_state(&self.log.other(group));
             attempt.weight = if is_light { 1 } else { HEAVY };
             let members = Members::of_group(&voters);
             if *self.life_cycle.first_members != members {
@@ -415,11 +433,13 @@ impl Engine {
         else {
             return;
         };
-        if read_first_voters(&self.log.other(id)).is_none() {
+        if read_first_voters(&self.log.other(id)).is_none() && !group.is_placed() {
             write_first_voters(&mut self.storage.batch, id, &voters);
             self.storage.report(Written::Nothing);
         }
-        self.published.groups.lock().insert(id.0);
+        if !group.is_placed() {
+            self.published.groups.lock().insert(id.0);
+        }
         let status = Arc::new(Mutex::new(
             self.published.first.lock().of_new_group(self.now),
         ));
@@ -443,13 +463,20 @@ impl Engine {
         status: Arc<Mutex<GroupStatus>>,
     ) {
         group.set_members(&self.cluster.members);
+        group.set_roles(self.cluster.roles.as_ref());
+        if let Some(directed) = summary.directed.take() {
+            group.set_directed(directed);
+        }
         if self.cluster.is_leaving || self.life_cycle.closing.contains_key(&key.group) {
             group.leave();
         }
         let applier = Applier::new(
             key,
             replica,
-            Callers::new(self.origin(key)),
+            Callers::new(Origin {
+                replica: group.node().id().get(),
+                start: key.start,
+            }),
             self.snapshots.clone(),
         );
         let mut hosted = Hosted::new(group, applier, status, self.ticks);
@@ -458,7 +485,7 @@ impl Engine {
         hosted.checks = Checks::new(
             (node, key.start),
             summary.rules.take(),
-            &self.settings,
+            (&self.settings, self.divergence(key.group)),
             last,
         )
         .map(Box::new);

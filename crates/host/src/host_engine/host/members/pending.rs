@@ -1,13 +1,15 @@
 //! The changes of the members that are not complete yet, and what they wait for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::{LogIndex, NodeId};
 
 use super::Waiter;
+use crate::files::AnyFiles;
 use crate::host_engine::host::Engine;
 use crate::host_engine::settings::FIRST_GROUP;
 use crate::log::GroupId;
+use crate::parts::group::Group;
 use crate::problem::Obstacle;
 use crate::status::PendingChange;
 
@@ -111,6 +113,34 @@ impl Engine {
             .collect()
     }
 
+    /// Returns the members that are being drained, and the learners that have not joined.
+    fn changes_of_roles(&self, first: &Group<AnyFiles>) -> Vec<PendingChange> {
+        let (roles, joined) = (
+            self.cluster.roles(),
+            BTreeSet::from_iter(
+                self.member_ids()
+                    .into_iter()
+                    .filter_map(|id| first.name(id)),
+            ),
+        );
+        let draining = roles
+            .draining
+            .keys()
+            .map(|it| (it, false, Obstacle::Replicas(self.replicas_of(it))));
+        let missing = roles
+            .learners
+            .difference(&joined)
+            .map(|it| (it, true, Obstacle::HostMissing));
+        draining
+            .chain(missing)
+            .map(|(name, is_addition, obstacle)| PendingChange {
+                name: name.clone(),
+                is_addition,
+                obstacle,
+            })
+            .collect()
+    }
+
     fn changes_of_first_group(&self) -> Vec<PendingChange> {
         let Some(first) = self
             .groups
@@ -120,9 +150,10 @@ impl Engine {
         else {
             return Vec::new();
         };
-        let (wanted, voters): (_, BTreeMap<String, u64>) =
-            (&self.cluster.members.wanted, first.voters().collect());
-        let mut pending = Vec::new();
+        let wanted: BTreeSet<String> =
+            &self.cluster.members.wanted - &self.cluster.roles().learners;
+        let (voters, mut pending): (BTreeMap<String, u64>, _) =
+            (first.voters().collect(), self.changes_of_roles(first));
         let missing: Vec<&String> = wanted
             .iter()
             .filter(|it| !voters.contains_key(*it))

@@ -1,0 +1,141 @@
+//! Groups that live on a few hosts: the types for users, and the decisions about where the replicas are.
+//!
+//! The way of a move:
+//!
+//! 1. `planner` finds a better host for a replica, or `orders` turns a call of a user into a change.
+//! 2. `catalog` commits the new target in the `record` of the group. Each host follows the catalog, and the new one opens a replica.
+//! 3. The leader of the group changes its members. Each remaining voter confirms this to the catalog.
+//! 4. The catalog drops the old replica, and its host destroys it.
+//!
+//! These modules are pure functions of the catalog. `host_engine/host/placing` acts on them.
+
+pub(crate) mod catalog;
+mod choice;
+mod error;
+pub(crate) mod machine;
+pub(crate) mod orders;
+pub(crate) mod planner;
+pub(crate) mod record;
+pub(crate) mod report;
+pub(crate) mod scene;
+
+use std::{fmt, io};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+pub use self::error::PlacementError;
+use crate::machine::OnDisk;
+use crate::service::{Served, Service};
+
+/// A state machine of a placed group. It answers typed questions, because a closure cannot travel to another host.
+///
+/// Implement this in addition to [`Service`], [`StateMachine`](crate::StateMachine) or [`DiskStateMachine`](crate::DiskStateMachine).
+/// Questions and answers have the [format and the limits](Service#types) of the commands of a service.
+pub trait Placeable {
+    /// The argument of [`Placed::query`](crate::Placed::query). Usually, this is an enum.
+    type Question: Serialize + DeserializeOwned;
+    /// The result of [`Placed::query`](crate::Placed::query).
+    type Answer: Serialize + DeserializeOwned;
+
+    /// Answers a question on the host of the leader. It should be short, because it shares a thread with the commands of several groups.
+    fn answer(&self, question: Self::Question) -> Self::Answer;
+
+    /// Returns the size of the state for [`Placement::report`](crate::Placement::report). Default: `None`.
+    fn size_bytes(&self) -> Option<u64> {
+        None
+    }
+}
+
+macro_rules! delegate {
+    ($inner:ident) => {
+        type Question = $inner::Question;
+        type Answer = $inner::Answer;
+
+        fn answer(&self, question: Self::Question) -> Self::Answer {
+            $inner::answer(self, question)
+        }
+
+        fn size_bytes(&self) -> Option<u64> {
+            $inner::size_bytes(self)
+        }
+    };
+}
+
+impl<S: Service + Placeable> Placeable for Served<S> {
+    delegate!(S);
+}
+
+impl<M: Placeable> Placeable for OnDisk<M> {
+    delegate!(M);
+}
+
+/// The placed group for which a host opens or removes a state machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupInfo {
+    /// The id of the group. The cluster never uses it again, so it is a good name for files.
+    pub id: u64,
+    /// The name of the group. It can contain any text, and can be used again after a deletion.
+    pub name: String,
+    /// The id of the replica, or 0 for data that belongs to none. This is not part of the API.
+    #[doc(hidden)]
+    pub replica: u64,
+}
+
+pub(crate) type Remove = dyn Fn(&GroupInfo) -> io::Result<()> + Send + Sync;
+
+/// The rules for the replicas of a placed group. They always spread over as many [zones](crate::HostBuilder::zone) as possible.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Policy {
+    /// The number of replicas.
+    pub replicas: usize,
+    /// The zone in which the leader should be.
+    pub leader_zone: Option<String>,
+}
+
+impl Policy {
+    /// Creates a policy with this number of replicas. Three tolerate the loss of one host, and five that of two.
+    #[must_use]
+    pub const fn replicas(replicas: usize) -> Self {
+        Self {
+            replicas,
+            leader_zone: None,
+        }
+    }
+
+    /// Keeps a replica and the leader in this zone, while it has a usable host.
+    #[must_use]
+    pub fn leader_zone(self, zone: impl Into<String>) -> Self {
+        Self {
+            leader_zone: Some(zone.into()),
+            ..self
+        }
+    }
+}
+
+/// Why the replicas of a group move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MoveReason {
+    /// A replica is lost, broken or missing.
+    Repair,
+    /// A member is being removed.
+    Drain,
+    /// The group has more replicas than its policy says.
+    Policy,
+    /// The replicas can spread over more zones, or the zone of the leader has none.
+    Zones,
+    /// One host has more replicas than another one.
+    Balance,
+    /// A call has moved a replica, or has restored or adopted the group.
+    Operator,
+}
+
+impl fmt::Display for MoveReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}

@@ -1,0 +1,286 @@
+//! The catalog: the hosts and the placed groups of a cluster, and the commands that change them.
+//!
+//! A command contains a complete decision, and the catalog only checks that it is still valid. So the planner can change between releases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::record::{Description, Record, Seed, hosts_of};
+use super::{MoveReason, Policy};
+use crate::parts::placed::{RESERVED, host_of};
+
+/// A copy of the members in the first group.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Roster {
+    /// The id of the cluster, and the applied index of its first group.
+    pub(crate) version: (u64, u64),
+    pub(crate) names: BTreeMap<u64, String>,
+    pub(crate) draining: BTreeMap<String, u64>,
+}
+
+impl Roster {
+    /// A recovered cluster can continue with a lower index.
+    pub(crate) const fn is_before(&self, (cluster, index): (u64, u64)) -> bool {
+        self.version.0 != cluster || self.version.1 < index
+    }
+
+    /// Returns whether a host is a member that is not being removed.
+    pub(crate) fn stays(&self, host: u64) -> bool {
+        self.names
+            .get(&host)
+            .is_some_and(|it| !self.draining.contains_key(it))
+    }
+}
+
+/// What a host reports about itself.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Profile {
+    pub(crate) zone: String,
+    pub(crate) kinds: BTreeSet<String>,
+    pub(crate) is_nearly_full: bool,
+}
+
+/// Everything in the catalog except the groups.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Head {
+    /// The index of the last command.
+    pub(crate) index: u64,
+    created: u64,
+    pub(crate) is_paused: bool,
+    pub(crate) roster: Arc<Roster>,
+    pub(crate) profiles: Arc<BTreeMap<u64, Profile>>,
+}
+
+/// The numbers of groups for one host.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Load {
+    /// The replicas that exist, and those that will exist after all moves.
+    pub(crate) stored: isize,
+    pub(crate) replicas: isize,
+    pub(crate) leaders: isize,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Loads(BTreeMap<u64, Load>);
+
+impl Loads {
+    pub(crate) fn of(&self, host: u64) -> Load {
+        self.0.get(&host).copied().unwrap_or_default()
+    }
+
+    /// Adds a group with these replicas or hosts, or subtracts it.
+    pub(crate) fn count(&mut self, target: &[u64], leader: u64, sign: isize) {
+        for &replica in target {
+            self.0.entry(host_of(replica)).or_default().replicas += sign;
+        }
+        self.0.entry(leader).or_default().leaders += sign;
+    }
+}
+
+/// A command of the catalog. In each list of hosts, the first one is the wanted leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Roster(Roster),
+    Register(u64, Profile),
+    Pause(bool),
+    /// Creates a group. With the ticket of a backup, it begins only on the first host.
+    Create(Description, Vec<u64>, Option<u64>),
+    /// Takes over a group on all hosts: its id, its first voters, its current voters, and its target.
+    Adopt(Description, u64, [Vec<u64>; 3]),
+    /// Changes a group, unless an epoch is given and the group has another one.
+    Group(u64, Option<u64>, GroupChange),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum GroupChange {
+    Retarget(Vec<u64>, MoveReason),
+    /// This replica has reached the target with this epoch.
+    Confirm(u64, u64),
+    Lead(u64),
+    Policy(Policy),
+    /// Whether this replica is broken.
+    Broken(u64, bool),
+    Split(String, [Bytes; 2]),
+    /// The log of the parent has completed (true) or aborted the split with this child.
+    SplitEnded(u64, bool),
+    /// The group no longer needs its seed.
+    Began,
+    /// The group continues with only the data of this replica.
+    Recover(u64),
+    Delete,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Catalog {
+    pub(crate) head: Head,
+    pub(crate) records: BTreeMap<u64, Arc<Record>>,
+    pub(crate) names: BTreeMap<String, u64>,
+    pub(crate) loads: Loads,
+    pub(crate) moving: BTreeSet<u64>,
+    /// The groups whose records have changed since this list was last taken.
+    pub(crate) changed: Vec<u64>,
+}
+
+impl Catalog {
+    pub(crate) fn get(&self, id: u64) -> Option<&Arc<Record>> {
+        self.records.get(&id).filter(|it| !it.is_deleted())
+    }
+
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (u64, &Record)> {
+        self.records
+            .iter()
+            .map(|(&id, it)| (id, &**it))
+            .filter(|it| !it.1.is_deleted())
+    }
+
+    pub(crate) fn set(&mut self, id: u64, record: Option<Arc<Record>>) {
+        if let Some(old) = self.records.remove(&id).filter(|it| !it.is_deleted()) {
+            // In a snapshot, another group can have taken the name first.
+            if self.names.get(&old.about.name) == Some(&id) {
+                self.names.remove(&old.about.name);
+            }
+            self.moving.remove(&id);
+            self.count(&old, -1);
+        }
+        if let Some(new) = record.as_ref().filter(|it| !it.is_deleted()) {
+            self.names.insert(new.about.name.clone(), id);
+            self.moving.extend(new.moving.is_some().then_some(id));
+            self.count(new, 1);
+        }
+        self.records.extend(record.map(|it| (id, it)));
+        self.changed.push(id);
+    }
+
+    fn count(&mut self, record: &Record, sign: isize) {
+        self.loads.count(record.target(), record.leader, sign);
+        for &replica in &record.replicas {
+            self.loads.0.entry(host_of(replica)).or_default().stored += sign;
+        }
+    }
+
+    /// Returns the id of the group that a command has created or changed, or 0. Returns `None` if the command is no longer valid.
+    pub(crate) fn apply(&mut self, change: Change) -> Option<u64> {
+        let head = &mut self.head;
+        match change {
+            Change::Roster(roster) => {
+                head.roster.is_before(roster.version).then_some(())?;
+                Arc::make_mut(&mut head.profiles).retain(|id, _| roster.names.contains_key(id));
+                head.roster = Arc::new(roster);
+            }
+            Change::Register(host, profile) => {
+                head.roster.names.get(&host)?;
+                Arc::make_mut(&mut head.profiles).insert(host, profile);
+            }
+            Change::Pause(is_paused) => head.is_paused = is_paused,
+            Change::Create(about, hosts, ticket) => {
+                hosts
+                    .iter()
+                    .all(|&it| head.roster.stays(it))
+                    .then_some(())?;
+                let mut record = Record::new(
+                    about,
+                    hosts.get(..ticket.map_or(hosts.len(), |_| 1))?,
+                    false,
+                )?;
+                if let Some(ticket) = ticket {
+                    record.seed = Some(Box::new(Seed::Backup(ticket)));
+                    record.retarget(&hosts, MoveReason::Operator)?;
+                }
+                return self.add(None, record);
+            }
+            Change::Adopt(about, id, [founders, voters, target]) => {
+                voters
+                    .iter()
+                    .chain(&target)
+                    .all(|&it| head.roster.stays(it))
+                    .then_some(())?;
+                let mut record = Record::new(about, &voters, true)?;
+                record.founders = founders;
+                record.retarget(&target, MoveReason::Operator)?;
+                return self.add(Some(id), record);
+            }
+            Change::Group(id, epoch, change) => {
+                let record = self
+                    .get(id)
+                    .filter(|it| epoch.is_none_or(|epoch| epoch == it.epoch))?;
+                return self.change_group(id, Record::clone(record), change);
+            }
+        }
+        Some(0)
+    }
+
+    fn add(&mut self, id: Option<u64>, record: Record) -> Option<u64> {
+        let next = Some(RESERVED.start + self.head.created + 1).filter(|it| RESERVED.contains(it));
+        let id = id.or(next)?;
+        if self.names.contains_key(&record.about.name) || self.records.contains_key(&id) {
+            return None;
+        }
+        self.head.created += 1;
+        self.set(id, Some(Arc::new(record)));
+        Some(id)
+    }
+
+    fn change_group(&mut self, id: u64, mut record: Record, change: GroupChange) -> Option<u64> {
+        let mut result = id;
+        record.epoch += 1;
+        match change {
+            GroupChange::Retarget(hosts, reason) => {
+                let is_allowed =
+                    |&host: &u64| self.head.roster.stays(host) || record.replica_on(host).is_some();
+                let is_paused = self.head.is_paused && reason != MoveReason::Operator;
+                (hosts.iter().all(is_allowed) && !record.is_splitting() && !is_paused)
+                    .then_some(())?;
+                record.retarget(&hosts, reason)?;
+            }
+            GroupChange::Confirm(replica, epoch) => record.confirm(replica, epoch)?,
+            GroupChange::Lead(host) => record.leader = (!self.head.is_paused).then_some(host)?,
+            GroupChange::Policy(policy) => record.about.policy = policy,
+            GroupChange::Broken(replica, is_broken) => {
+                record.broken.retain(|&it| it != replica);
+                record
+                    .broken
+                    .extend((is_broken && record.replicas.contains(&replica)).then_some(replica));
+            }
+            GroupChange::Split(name, commands) => {
+                let about = record.is_at_rest().then(|| Description {
+                    name,
+                    ..record.about.clone()
+                })?;
+                let mut child = Record::new(about, &hosts_of(&record.voters), false)?;
+                (child.leader, child.seed) = (
+                    record.leader,
+                    Some(Box::new(Seed::Split(Some(id), commands))),
+                );
+                result = self.add(None, child)?;
+                record.child = Some(result);
+            }
+            GroupChange::SplitEnded(child, is_done) => {
+                record.child.take_if(|it| *it == child)?;
+                let mut begun = Record::clone(self.get(child)?);
+                if let Some(Seed::Split(parent, _)) = begun.seed.as_deref_mut() {
+                    *parent = None;
+                }
+                self.set(child, is_done.then(|| Arc::new(begun)));
+            }
+            GroupChange::Began => record.seed = record.parent().is_none().then_some(None)?,
+            GroupChange::Recover(replica) => {
+                (record.recovered_from, record.is_adopting) = (Some(replica), false);
+                record.found_on(&[host_of(replica)])?;
+            }
+            GroupChange::Delete => {
+                record.parent().is_none().then_some(())?;
+                if let Some(child) = record.child {
+                    self.set(child, None);
+                }
+                (record.replicas, record.is_adopting) = (Vec::new(), false);
+            }
+        }
+        // A host that has missed an adoption needs the record to remove its data.
+        let is_kept = !record.is_deleted() || !RESERVED.contains(&id);
+        self.set(id, is_kept.then(|| Arc::new(record)));
+        Some(result)
+    }
+}

@@ -1,0 +1,109 @@
+//! Which hosts are best for a group. Zones come first, and then the numbers of replicas and of leaders.
+
+use std::cmp::Reverse;
+
+use super::Policy;
+use super::scene::Scene;
+
+/// Returns a number that orders equally good hosts differently for each group. Otherwise the same hosts would always share groups, and the
+/// replicas of a lost host would all come from two others.
+const fn shuffle(group: u64, host: u64) -> u64 {
+    let mixed =
+        (group.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ host).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    (mixed ^ mixed >> 31).wrapping_mul(0x94D0_49BB_1331_11EB)
+}
+
+pub(super) struct Choice<'a> {
+    pub(super) scene: &'a Scene,
+    pub(super) policy: &'a Policy,
+    /// A number that differs between groups.
+    pub(super) salt: u64,
+}
+
+impl Choice<'_> {
+    pub(super) fn is_for_leader(&self, host: u64) -> bool {
+        self.policy
+            .leader_zone
+            .as_ref()
+            .is_none_or(|it| it == self.scene.zone(host))
+    }
+
+    /// Returns how badly a host fits to the other ones: the number of them in its zone, and whether the zone of the leader stays empty.
+    pub(super) fn misfit(&self, host: u64, hosts: &[u64]) -> (usize, bool) {
+        let zone = self.scene.zone(host);
+        let neighbors = hosts
+            .iter()
+            .filter(|&&it| it != host && self.scene.zone(it) == zone)
+            .count();
+        (
+            neighbors,
+            !hosts
+                .iter()
+                .chain([&host])
+                .any(|&it| self.is_for_leader(it)),
+        )
+    }
+
+    /// Returns the best further host. `cost` decides between those that fit equally well.
+    pub(super) fn best<C: Ord>(
+        &self,
+        hosts: &[u64],
+        candidates: &[u64],
+        cost: impl Fn(u64) -> C,
+    ) -> Option<u64> {
+        let others = candidates.iter().copied().filter(|it| !hosts.contains(it));
+        others.min_by_key(|&it| {
+            (
+                !self.scene.is_well(it),
+                self.misfit(it, hosts),
+                cost(it),
+                shuffle(self.salt, it),
+            )
+        })
+    }
+
+    /// Adds or removes hosts until their number is that of the policy, as far as there are candidates.
+    pub(super) fn resize<C: Ord>(
+        &self,
+        hosts: &mut Vec<u64>,
+        candidates: &[u64],
+        cost: impl Fn(u64) -> C,
+    ) {
+        while hosts.len() < self.policy.replicas {
+            let Some(next) = self.best(hosts, candidates, &cost) else {
+                break;
+            };
+            hosts.push(next);
+        }
+        while hosts.len() > self.policy.replicas {
+            let scene = self.scene;
+            let worst = hosts.iter().copied().max_by_key(|&it| {
+                (
+                    !scene.is_well(it),
+                    self.misfit(it, hosts),
+                    !self.is_for_leader(it),
+                    scene.replicas(it),
+                )
+            });
+            hosts.retain(|&it| Some(it) != worst);
+        }
+    }
+
+    /// Puts the best leader first. The `current` one stays unless another one is clearly better.
+    pub(super) fn put_leader_first(&self, hosts: &mut [u64], current: Option<u64>) {
+        hosts.sort_by_key(|&it| {
+            let is_current = Some(it) == current;
+            let is_away = if is_current {
+                self.scene.is_lost(it)
+            } else {
+                !self.scene.is_well(it)
+            };
+            (
+                is_away,
+                !self.is_for_leader(it),
+                self.scene.leaders(it) - isize::from(is_current),
+                Reverse(is_current),
+            )
+        });
+    }
+}

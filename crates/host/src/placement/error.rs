@@ -1,0 +1,92 @@
+//! The errors of calls that concern placed groups.
+
+use thiserror::Error;
+
+/// The maximum size of the name of a group, in bytes.
+pub(super) const MAX_NAME_BYTES: usize = 255;
+/// The maximum size of each command of a split, in bytes. The catalog stores them on all hosts.
+pub(super) const MAX_SPLIT_BYTES: usize = 256 << 10;
+
+/// Why a call of [`Placement`](crate::Placement) or [`Placed`](crate::Placed) has failed.
+///
+/// The call has changed nothing, except possibly after [`Stopped`](Self::Stopped), [`TimedOut`](Self::TimedOut) and
+/// [`Superseded`](Self::Superseded).
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum PlacementError {
+    /// The cluster does not use placement.
+    #[error("placement is not enabled. Call `Placement::enable` first")]
+    NotEnabled,
+    /// A member runs a release without placement.
+    #[error("not all members run a release with placement. Upgrade them, and try again")]
+    NeedsUpgrade,
+    /// The cluster has used ids that placement needs.
+    #[error(
+        "placement needs the 2^32 group ids from 2^52 on, and replica ids below 2^54. Restore backups in a new cluster"
+    )]
+    IdsInUse,
+    /// This host has no kind with this name.
+    #[error("this host does not know the kind {0:?}. Register it with `HostBuilder::kind`")]
+    UnknownKind(String),
+    /// The kind with this name has another type than the handle.
+    #[error("the kind {0:?} has state machines of the type {1}. Use this type for the handle")]
+    OtherType(String, &'static str),
+    /// The name of a group is empty, or has more than 255 bytes.
+    #[error("the name of a group must have 1 to {MAX_NAME_BYTES} bytes")]
+    Name,
+    /// A group with this name exists.
+    #[error("the group {0:?} already exists. Get it with `Placement::group`, or use another name")]
+    Exists(String),
+    /// The group with this name does not exist, or was deleted.
+    #[error("the group {0:?} does not exist, or was deleted. `Placement::names` lists the groups")]
+    NoSuchGroup(String),
+    /// The policy has no replicas, or more than the cluster can hold.
+    #[error(
+        "{wanted} replicas are not possible: a group needs at least 1, and {usable} hosts can take one. Such a host knows the kind, has free space, and is neither lost nor being removed"
+    )]
+    #[non_exhaustive]
+    Replicas {
+        /// The number in the policy.
+        wanted: usize,
+        /// The number of hosts that can take a replica.
+        usable: usize,
+    },
+    /// No host is in the zone that the policy names.
+    #[error("no host is in the zone {0:?}. Correct the policy, or set `HostBuilder::zone`")]
+    UnknownZone(String),
+    /// The member with this name cannot take part in the call, for this reason.
+    #[error("the member {0:?} {1}. `Placement::report` shows the hosts and their replicas")]
+    Member(String, &'static str),
+    /// The group with this name cannot take part in the call, for this reason.
+    #[error("the group {0:?} {1}")]
+    Group(String, &'static str),
+    /// A command of a split has more than 256 KiB.
+    #[error("each command of a split can have at most {MAX_SPLIT_BYTES} bytes")]
+    TooLarge,
+    /// A split was given up, and neither of its commands was applied.
+    #[error(
+        "the split was given up, because the new group did not start in time. Check the status of its hosts, and try again"
+    )]
+    SplitAborted,
+    /// A move got another target before it was complete.
+    #[error(
+        "the move got another target, for example because a host was lost. `Placement::report` shows the replicas"
+    )]
+    Superseded,
+    /// A value cannot be encoded or decoded, or the state machine has failed to answer.
+    #[error("the call has failed: {0}")]
+    Machine(String),
+    /// A backup cannot be written or restored.
+    #[error("the backup has failed: {0}")]
+    Backup(String),
+    /// This host takes no part in the catalog.
+    #[error(
+        "this host has stopped, was removed, or cannot follow the catalog. Check its status, or use another host"
+    )]
+    Stopped,
+    /// The time limit of the handle has passed.
+    #[error(
+        "the time limit has passed. `status` and `Placement::report` show what the call waits for"
+    )]
+    TimedOut,
+}

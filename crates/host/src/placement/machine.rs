@@ -1,0 +1,111 @@
+//! The catalog as a state machine. It passes its changes to the engine, which so reads its own copy without a lock.
+//!
+//! Commands and snapshots begin with the version of their format (1 byte), and continue with MessagePack.
+
+use std::collections::BTreeMap;
+use std::io::{self, Cursor, Read};
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::catalog::{Catalog, Change, Head};
+use super::record::Record;
+use crate::machine::{Command, StateMachine};
+
+const VERSION: u8 = 1;
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![VERSION];
+    rmp_serde::encode::write(&mut bytes, value).expect("all lengths are known");
+    bytes
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    rmp_serde::from_slice(bytes.strip_prefix(&[VERSION])?).ok()
+}
+
+/// Returns the value of [`Catalog::apply`] from the result of a command.
+pub(crate) fn decode_result(mut result: &[u8]) -> Option<u64> {
+    result.try_get_u64_le().ok()
+}
+
+/// The changes that the engine has not taken yet.
+#[derive(Default)]
+pub(crate) struct Updates {
+    head: Option<Head>,
+    records: BTreeMap<u64, Option<Arc<Record>>>,
+}
+
+impl Updates {
+    pub(crate) fn apply_to(self, catalog: &mut Catalog) {
+        if let Some(head) = self.head {
+            catalog.head = head;
+        }
+        for (id, record) in self.records {
+            catalog.set(id, record);
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct CatalogMachine {
+    pub(crate) catalog: Catalog,
+    pub(crate) updates: Arc<Mutex<Updates>>,
+}
+
+impl CatalogMachine {
+    fn publish(&mut self) {
+        let (mut updates, catalog) = (self.updates.lock(), &mut self.catalog);
+        updates.head = Some(catalog.head.clone());
+        for id in catalog.changed.drain(..) {
+            updates
+                .records
+                .insert(id, catalog.records.get(&id).cloned());
+        }
+    }
+}
+
+impl StateMachine for CatalogMachine {
+    type Output = Bytes;
+
+    fn apply(&mut self, command: &Command<'_>) -> Bytes {
+        let result = decode(command.data).and_then(|it| self.catalog.apply(it));
+        self.catalog.head.index = command.index.0;
+        self.publish();
+        result.map_or_else(Bytes::new, |it| Bytes::copy_from_slice(&it.to_le_bytes()))
+    }
+
+    fn knows(&self, command: &[u8]) -> bool {
+        decode::<Change>(command).is_some()
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(Cursor::new(encode(&(
+            &self.catalog.head,
+            &self.catalog.records,
+        )))))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        from.read_to_end(&mut bytes)?;
+        let (head, new): (Head, BTreeMap<u64, Arc<Record>>) =
+            decode(&bytes).ok_or(io::ErrorKind::Unsupported)?;
+        let old = &self.catalog.records;
+        let changed = old
+            .keys()
+            .chain(new.keys())
+            .filter(|&id| old.get(id) != new.get(id));
+        let records = changed.map(|id| (*id, new.get(id).cloned())).collect();
+        Updates {
+            head: Some(head),
+            records,
+        }
+        .apply_to(&mut self.catalog);
+        self.publish();
+        Ok(())
+    }
+}

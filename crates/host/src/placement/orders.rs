@@ -1,0 +1,264 @@
+//! The calls of users as commands of the catalog. An impossible call ends here, before it has changed anything.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::catalog::{Change, GroupChange};
+use super::choice::Choice;
+use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
+use super::record::{Description, Record, hosts_of};
+use super::scene::{Scene, Sighting};
+use super::{MoveReason, Policy};
+use crate::parts::placed::host_of;
+use crate::parts::recovery::Reach;
+
+const UNUSABLE: &str =
+    "cannot take the replica: it must be a running member that knows the kind and has free space";
+
+#[derive(Clone)]
+pub(crate) enum Order {
+    Create(Description),
+    /// Creates a group on this host from the backup with this ticket.
+    Restore(Description, u64, u64),
+    /// Adopts the group with this id, these first voters, and these current voters.
+    Adopt(Description, u64, [Vec<u64>; 2]),
+    Pause(bool),
+    /// Changes the group with this name. With an id, a later group with the same name does not count.
+    Group(String, Option<u64>, GroupOrder),
+}
+
+#[derive(Clone)]
+pub(crate) enum GroupOrder {
+    Delete,
+    Policy(Policy),
+    /// Moves a replica from the first member to the second one.
+    Move(String, String),
+    Split(String, [Bytes; 2]),
+    /// Recovers the group without the members with these names.
+    Recover(BTreeSet<String>, Vec<Sighting>),
+}
+
+impl Scene {
+    pub(crate) fn find(&self, name: &str) -> Result<(u64, &Record), PlacementError> {
+        let found = self
+            .catalog
+            .names
+            .get(name)
+            .and_then(|&id| Some((id, &**self.catalog.get(id)?)));
+        found.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))
+    }
+
+    /// Returns the command for an order, or `None` if the order has to wait.
+    pub(crate) fn decide(&self, order: Order) -> Result<Option<Change>, PlacementError> {
+        Ok(match order {
+            Order::Create(about) => self
+                .first_hosts(&about, None)?
+                .map(|it| Change::Create(about, it, None)),
+            Order::Restore(about, host, ticket) => self
+                .first_hosts(&about, Some(host))?
+                .map(|it| Change::Create(about, it, Some(ticket))),
+            Order::Adopt(about, id, [founders, voters]) => {
+                if self.catalog.records.contains_key(&id) {
+                    return Err(PlacementError::Group(id.to_string(), "is placed already"));
+                }
+                if !voters.iter().all(|&it| self.catalog.head.roster.stays(it)) {
+                    return Err(PlacementError::Group(
+                        about.name,
+                        "is changing its members. Try again afterwards",
+                    ));
+                }
+                self.first_hosts(&about, None)?
+                    .map(|it| Change::Adopt(about, id, [founders, voters, it]))
+            }
+            Order::Pause(is_paused) => Some(Change::Pause(is_paused)),
+            Order::Group(name, known, order) => {
+                let (id, record) = self.find(&name)?;
+                if known.is_some_and(|it| it != id) {
+                    return Err(PlacementError::NoSuchGroup(name));
+                }
+                self.decide_for(record, order)?
+                    .map(|it| Change::Group(id, Some(record.epoch), it))
+            }
+        })
+    }
+
+    fn check_name(&self, name: &str) -> Result<(), PlacementError> {
+        if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
+            return Err(PlacementError::Name);
+        }
+        self.find(name)
+            .map_or(Ok(()), |_| Err(PlacementError::Exists(name.to_owned())))
+    }
+
+    fn check_policy(&self, policy: &Policy, usable: usize) -> Result<(), PlacementError> {
+        let is_unknown = |zone: &&String| {
+            self.catalog
+                .head
+                .profiles
+                .values()
+                .all(|it| it.zone != **zone)
+        };
+        match policy.leader_zone.as_ref().filter(is_unknown) {
+            _ if !(1..=usable).contains(&policy.replicas) => Err(PlacementError::Replicas {
+                wanted: policy.replicas,
+                usable,
+            }),
+            Some(zone) => Err(PlacementError::UnknownZone(zone.clone())),
+            None => Ok(()),
+        }
+    }
+
+    fn first_hosts(
+        &self,
+        about: &Description,
+        first: Option<u64>,
+    ) -> Result<Option<Vec<u64>>, PlacementError> {
+        self.check_name(&about.name)?;
+        let usable: Vec<u64> = self.usable(&about.kind).collect();
+        let checked = match first.filter(|it| !usable.contains(it)) {
+            Some(host) => Err(PlacementError::Member(self.name(host), UNUSABLE)),
+            None => self.check_policy(&about.policy, usable.len()),
+        };
+        if checked.is_err() && !self.has_profiles() {
+            return Ok(None);
+        }
+        checked?;
+        let choice = Choice {
+            scene: self,
+            policy: &about.policy,
+            salt: crc32fast::hash(about.name.as_bytes()).into(),
+        };
+        let mut hosts = Vec::from_iter(first);
+        choice.resize(&mut hosts, &usable, |it| self.replicas(it));
+        if first.is_none() {
+            choice.put_leader_first(&mut hosts, None);
+        }
+        Ok(Some(hosts))
+    }
+
+    fn decide_for(
+        &self,
+        record: &Record,
+        order: GroupOrder,
+    ) -> Result<Option<GroupChange>, PlacementError> {
+        Ok(match order {
+            // Without a majority, the split would never end.
+            GroupOrder::Delete
+                if record.child.is_some()
+                    && record.voters.iter().all(|&it| self.is_lost(host_of(it))) =>
+            {
+                Some(GroupChange::Delete)
+            }
+            GroupOrder::Delete | GroupOrder::Recover(..) if record.parent().is_some() => {
+                return Err(PlacementError::Group(
+                    record.about.name.clone(),
+                    "is being split off. Try again afterwards. If its parent has lost its majority, recover or delete that first",
+                ));
+            }
+            GroupOrder::Delete if record.child.is_some() => {
+                return Err(PlacementError::Group(
+                    record.about.name.clone(),
+                    "is being split. Try again afterwards. If it has lost its majority, recover it first",
+                ));
+            }
+            GroupOrder::Delete => Some(GroupChange::Delete),
+            GroupOrder::Policy(policy) => {
+                let current = hosts_of(record.target())
+                    .into_iter()
+                    .filter(|&it| self.catalog.head.roster.stays(it));
+                let usable: BTreeSet<u64> =
+                    self.usable(&record.about.kind).chain(current).collect();
+                self.check_policy(&policy, usable.len())?;
+                Some(GroupChange::Policy(policy))
+            }
+            GroupOrder::Move(from, to) => {
+                Some(self.move_replica(record, from, to)?).filter(|_| !record.is_splitting())
+            }
+            GroupOrder::Split(name, commands) => {
+                self.check_name(&name)?;
+                if commands.iter().any(|it| it.len() > MAX_SPLIT_BYTES) {
+                    return Err(PlacementError::TooLarge);
+                }
+                record
+                    .is_at_rest()
+                    .then_some(GroupChange::Split(name, commands))
+            }
+            GroupOrder::Recover(lost, sightings) => Some(GroupChange::Recover(
+                self.survivor(record, &lost, sightings)?,
+            )),
+        })
+    }
+
+    fn move_replica(
+        &self,
+        record: &Record,
+        from: String,
+        to: String,
+    ) -> Result<GroupChange, PlacementError> {
+        let mut hosts = hosts_of(record.target());
+        hosts.sort_by_key(|&it| it != record.leader);
+        if hosts.iter().any(|&it| self.name(it) == to) {
+            return Err(PlacementError::Member(
+                to,
+                "already has a replica of the group",
+            ));
+        }
+        let old = hosts.iter().position(|&it| self.name(it) == from);
+        let old = old.ok_or(PlacementError::Member(from, "has no replica of the group"))?;
+        let mut usable = self.usable(&record.about.kind);
+        let new = usable
+            .find(|&it| self.name(it) == to && self.is_well(it) && record.next_stay(it).is_some());
+        hosts[old] = new.ok_or(PlacementError::Member(to, UNUSABLE))?;
+        Ok(GroupChange::Retarget(hosts, MoveReason::Operator))
+    }
+
+    /// Returns the replica with the latest log, if the group cannot continue without a recovery.
+    fn survivor(
+        &self,
+        record: &Record,
+        lost: &BTreeSet<String>,
+        mut sightings: Vec<Sighting>,
+    ) -> Result<u64, PlacementError> {
+        sightings.retain(|it| record.replicas.contains(&it.replica));
+        let answers = |replica: u64| sightings.iter().any(|it| it.replica == replica);
+        for &replica in record
+            .replicas
+            .iter()
+            .filter(|&&it| self.is_member(host_of(it)) && !record.broken.contains(&it))
+        {
+            let name = self.name(host_of(replica));
+            match (answers(replica), lost.contains(&name)) {
+                (true, true) => {
+                    return Err(PlacementError::Member(
+                        name,
+                        "still answers. Remove it from the list of lost hosts",
+                    ));
+                }
+                (false, false) => {
+                    return Err(PlacementError::Member(
+                        name,
+                        "does not answer for the group. Start it, or list it as lost",
+                    ));
+                }
+                _ => {}
+            }
+        }
+        let error = |text| PlacementError::Group(record.about.name.clone(), text);
+        let logs: Vec<_> = sightings
+            .iter()
+            .filter_map(|it| Some((it, it.reach.as_ref().filter(|it| it.index > 0)?)))
+            .collect();
+        let (latest, _) = Reach::latest(&logs, |it| it.1)
+            .ok_or_else(|| error("has no remaining data. Delete it, and restore a backup"))?;
+        let has_majority = |voters: &Vec<u64>| {
+            voters.is_empty() || voters.iter().filter(|&&it| answers(it)).count() > voters.len() / 2
+        };
+        match latest.voters.iter().all(has_majority) || sightings.iter().any(|it| it.has_leader) {
+            true => Err(error(
+                "still has a majority or a leader, and needs no recovery. If its hosts have just failed, try again",
+            )),
+            false => Ok(latest.replica),
+        }
+    }
+}

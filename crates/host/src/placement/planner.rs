@@ -1,0 +1,287 @@
+//! The planner: a pure function that returns the next moves. It runs on the leader of the catalog.
+//!
+//! It repairs, drains, spreads over zones, and balances replicas and then leaders, in this order. Each of the last three steps improves its
+//! own measure without harming an earlier one. So the planner comes to rest.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::MoveReason;
+use super::catalog::{Change, GroupChange};
+use super::choice::Choice;
+use super::record::{Record, hosts_of};
+use super::scene::Scene;
+use crate::parts::placed::host_of;
+
+/// The number of leaders that one plan changes for each allowed move. A transfer copies no data.
+const LEADERS_PER_MOVE: usize = 8;
+
+struct Planner {
+    scene: Scene,
+    /// The number of moves in which each host takes part.
+    moves: BTreeMap<u64, usize>,
+    max_moves: usize,
+    /// The hosts that can receive each kind now.
+    candidates: BTreeMap<String, Vec<u64>>,
+}
+
+/// Returns the next changes. Without `may_balance`, because hosts are joining or away, the numbers of replicas stay uneven.
+pub(crate) fn plan(mut scene: Scene, max_moves: usize, may_balance: bool) -> Vec<Change> {
+    let mut records = Vec::from_iter(std::mem::take(&mut scene.catalog.records));
+    records.retain(|(_, it)| !it.is_deleted() && !it.is_splitting());
+    let kinds: BTreeSet<&String> = records.iter().map(|it| &it.1.about.kind).collect();
+    let candidates = |kind: &String| {
+        (
+            kind.clone(),
+            scene.usable(kind).filter(|&it| scene.is_well(it)).collect(),
+        )
+    };
+    let candidates = kinds.into_iter().map(candidates).collect();
+    let mut planner = Planner {
+        scene,
+        moves: BTreeMap::new(),
+        max_moves,
+        candidates,
+    };
+    for (_, record) in records.iter().filter(|it| it.1.moving.is_some()) {
+        planner.count_move(record, &hosts_of(record.target()));
+    }
+
+    let mut changes = Vec::new();
+    let reasons = [
+        MoveReason::Repair,
+        MoveReason::Drain,
+        MoveReason::Policy,
+        MoveReason::Zones,
+    ];
+    for reason in reasons
+        .into_iter()
+        .chain(may_balance.then_some(MoveReason::Balance))
+    {
+        records.retain(|(id, record)| {
+            let change = planner.retarget(*id, record, reason);
+            change
+                .map(|it| changes.push(Change::Group(*id, Some(record.epoch), it)))
+                .is_none()
+        });
+    }
+    let leaders = records
+        .iter()
+        .filter_map(|(id, it)| Some(Change::Group(*id, Some(it.epoch), planner.lead(*id, it)?)));
+    changes.extend(leaders.take(max_moves.saturating_mul(LEADERS_PER_MOVE)));
+    changes
+}
+
+impl Scene {
+    pub(super) fn works(&self, record: &Record, replica: u64) -> bool {
+        self.is_running(host_of(replica)) && !record.broken.contains(&replica)
+    }
+
+    /// Returns the number of running voters that a group lacks for its policy.
+    pub(crate) fn missing(&self, record: &Record) -> usize {
+        let working = record.voters.iter().filter(|&&it| self.works(record, it));
+        record.about.policy.replicas.saturating_sub(working.count())
+    }
+
+    pub(super) fn has_majority(&self, record: &Record) -> bool {
+        record
+            .voters
+            .iter()
+            .filter(|&&it| self.works(record, it))
+            .count()
+            > record.voters.len() / 2
+    }
+}
+
+impl Planner {
+    fn choice<'a>(&'a self, salt: u64, record: &'a Record) -> Choice<'a> {
+        Choice {
+            scene: &self.scene,
+            policy: &record.about.policy,
+            salt,
+        }
+    }
+
+    fn is_busy(&self, host: u64) -> bool {
+        self.moves
+            .get(&host)
+            .is_some_and(|&it| it >= self.max_moves)
+    }
+
+    /// Returns the running hosts that gain or lose a replica.
+    fn involved(&self, record: &Record, target: &[u64]) -> Vec<u64> {
+        let voters = hosts_of(&record.voters);
+        let all = voters.iter().chain(target).copied();
+        all.filter(|it| voters.contains(it) != target.contains(it) && self.scene.is_running(*it))
+            .collect()
+    }
+
+    /// A move that waits for a host must not keep other groups from being repaired.
+    fn count_move(&mut self, record: &Record, target: &[u64]) {
+        if self.scene.has_majority(record) && target.iter().all(|&it| self.scene.is_running(it)) {
+            for host in self.involved(record, target) {
+                *self.moves.entry(host).or_default() += 1;
+            }
+        }
+    }
+
+    fn candidates(&self, record: &Record) -> Vec<u64> {
+        let is_possible = |&host: &u64| match record.replica_on(host) {
+            Some(replica) => !record.broken.contains(&replica),
+            None => record.next_stay(host).is_some(),
+        };
+        let mut hosts = self.candidates[&record.about.kind].clone();
+        // A voter that was about to leave can stay, even on a nearly full disk.
+        hosts.extend(
+            hosts_of(&record.voters)
+                .into_iter()
+                .filter(|&it| self.scene.is_well(it) && self.scene.catalog.head.roster.stays(it)),
+        );
+        hosts.retain(is_possible);
+        hosts
+    }
+
+    /// Returns why a replica has to leave the target.
+    fn fault(&self, record: &Record, replica: u64) -> Option<MoveReason> {
+        let (scene, host) = (&self.scene, host_of(replica));
+        let lacks_space = !record.voters.contains(&replica)
+            && scene.profile(host).is_some_and(|it| it.is_nearly_full);
+        if scene.is_lost(host) || record.broken.contains(&replica) || lacks_space {
+            return Some(MoveReason::Repair);
+        }
+        (!scene.catalog.head.roster.stays(host)).then_some(MoveReason::Drain)
+    }
+
+    fn retarget(&mut self, id: u64, record: &Record, reason: MoveReason) -> Option<GroupChange> {
+        let (target, wanted) = (record.target(), record.about.policy.replicas);
+        let has_fault = || {
+            target
+                .iter()
+                .any(|&it| self.fault(record, it) == Some(reason))
+        };
+        let mut hosts = match reason {
+            MoveReason::Repair if target.len() < wanted => self.mend(id, record, reason)?,
+            MoveReason::Repair | MoveReason::Drain if has_fault() => {
+                self.mend(id, record, reason)?
+            }
+            MoveReason::Policy if target.len() > wanted => self.mend(id, record, reason)?,
+            MoveReason::Zones | MoveReason::Balance => self.improve(id, record, reason)?,
+            MoveReason::Repair | MoveReason::Drain | MoveReason::Policy | MoveReason::Operator => {
+                return None;
+            }
+        };
+        // A group that moves already has its place in the limits.
+        if record.moving.is_none()
+            && self
+                .involved(record, &hosts)
+                .into_iter()
+                .any(|it| self.is_busy(it))
+        {
+            return None;
+        }
+        self.count_move(record, &hosts);
+        self.choice(id, record)
+            .put_leader_first(&mut hosts, Some(record.leader));
+        self.count_change(record, &hosts);
+        Some(GroupChange::Retarget(hosts, reason))
+    }
+
+    fn count_change(&mut self, record: &Record, hosts: &[u64]) {
+        self.scene.planned.count(record.target(), record.leader, -1);
+        self.scene.planned.count(hosts, hosts[0], 1);
+    }
+
+    /// Replaces the replicas with faults, and corrects their number.
+    fn mend(&self, id: u64, record: &Record, reason: MoveReason) -> Option<Vec<u64>> {
+        let (scene, target) = (&self.scene, record.target());
+        if record.moving.is_none() && !scene.has_majority(record) {
+            return None;
+        }
+        let (sound, mut faulty): (Vec<u64>, Vec<u64>) = target
+            .iter()
+            .partition(|&&it| self.fault(record, it).is_none());
+        let mut hosts = hosts_of(&sound);
+        // A repair does not wait for the emptiest host.
+        let cost = |it| {
+            (
+                record.replica_on(it).is_none(),
+                reason == MoveReason::Repair && self.is_busy(it),
+                scene.replicas(it),
+                self.is_busy(it),
+            )
+        };
+        self.choice(id, record)
+            .resize(&mut hosts, &self.candidates(record), cost);
+        // Without a replacement, a voter stays if it works or may come back. A broken one makes room for a new stay on its host.
+        let may_return =
+            |it| !record.broken.contains(&it) && scene.catalog.head.roster.stays(host_of(it));
+        faulty
+            .retain(|&it| scene.works(record, it) || record.voters.contains(&it) && may_return(it));
+        faulty.sort_by_key(|&it| !scene.works(record, it));
+        hosts.extend(hosts_of(&faulty));
+        hosts.truncate(record.about.policy.replicas);
+        let is_same =
+            hosts.len() == target.len() && target.iter().all(|&it| hosts.contains(&host_of(it)));
+        (!is_same && !hosts.is_empty()).then_some(hosts)
+    }
+
+    /// Exchanges one host of a healthy group.
+    fn improve(&self, id: u64, record: &Record, reason: MoveReason) -> Option<Vec<u64>> {
+        let (scene, choice, hosts) = (
+            &self.scene,
+            self.choice(id, record),
+            hosts_of(&record.voters),
+        );
+        let is_healthy = |&it: &u64| self.fault(record, it).is_none() && scene.is_well(host_of(it));
+        if !record.is_at_rest()
+            || hosts.len() != record.about.policy.replicas
+            || !record.voters.iter().all(is_healthy)
+        {
+            return None;
+        }
+        let is_for_zones = reason == MoveReason::Zones;
+        if is_for_zones
+            && hosts
+                .iter()
+                .all(|&it| choice.misfit(it, &hosts) == (0, false))
+            || hosts.iter().all(|&it| self.is_busy(it))
+        {
+            return None;
+        }
+        let mut candidates = self.candidates(record);
+        candidates.retain(|it| !hosts.contains(it));
+        let exchange = |&old: &u64| {
+            let mut others = hosts.clone();
+            others.retain(|&it| it != old);
+            let new = choice.best(&others, &candidates, |it| {
+                (scene.replicas(it), self.is_busy(it))
+            })?;
+            let (before, after) = (choice.misfit(old, &others), choice.misfit(new, &others));
+            let gain = scene.replicas(old) - scene.replicas(new);
+            let is_better = if is_for_zones {
+                after < before
+            } else {
+                after == before && gain > 1
+            };
+            others.push(new);
+            is_better.then_some(((gain, Reverse(self.is_busy(old))), others))
+        };
+        hosts
+            .iter()
+            .filter_map(exchange)
+            .max_by_key(|it| it.0)
+            .map(|it| it.1)
+    }
+
+    fn lead(&mut self, id: u64, record: &Record) -> Option<GroupChange> {
+        let mut hosts = hosts_of(record.target());
+        self.choice(id, record)
+            .put_leader_first(&mut hosts, Some(record.leader));
+        let leader = hosts
+            .first()
+            .copied()
+            .filter(|&it| it != record.leader && record.is_at_rest() && self.scene.is_well(it))?;
+        self.count_change(record, &hosts);
+        Some(GroupChange::Lead(leader))
+    }
+}

@@ -1,0 +1,175 @@
+//! What the catalog stores about one group.
+
+use bytes::Bytes;
+use litemap::LiteMap;
+use serde::{Deserialize, Serialize};
+
+use super::{MoveReason, Policy};
+use crate::parts::placed::{ROUTE, Target, host_of, replica_id};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Description {
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    pub(crate) policy: Policy,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) about: Description,
+    /// Rises with each change, so that a decision from an older record is refused.
+    pub(crate) epoch: u64,
+    /// The voters at the beginning of the log.
+    pub(crate) founders: Vec<u64>,
+    /// The voters after the last complete move.
+    pub(crate) voters: Vec<u64>,
+    /// All replicas that must exist, at most one on each host. Empty for an adopted group that was deleted.
+    pub(crate) replicas: Vec<u64>,
+    pub(crate) broken: Vec<u64>,
+    /// The host that should lead.
+    pub(crate) leader: u64,
+    /// The last stay on each host.
+    stays: LiteMap<u64, u16>,
+    pub(crate) moving: Option<Box<Move>>,
+    pub(crate) seed: Option<Box<Seed>>,
+    /// The group that is being split off.
+    pub(crate) child: Option<u64>,
+    /// The former id of the only founder, which continues with the data of that replica.
+    pub(crate) recovered_from: Option<u64>,
+    /// Whether the group was on all hosts before its current move. Any host may then have a voter with stay 0.
+    pub(crate) is_adopting: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Move {
+    pub(crate) target: Target,
+    pub(crate) reason: MoveReason,
+    /// The voters that durably know that the target is reached.
+    pub(crate) confirmed: Vec<u64>,
+}
+
+/// The source of the first state of a group that has not begun yet.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Seed {
+    /// The only founder has a backup under this ticket.
+    Backup(u64),
+    /// The parent until it has completed the split, and the commands for the parent and for the child.
+    Split(Option<u64>, [Bytes; 2]),
+}
+
+pub(crate) fn hosts_of(replicas: &[u64]) -> Vec<u64> {
+    replicas.iter().copied().map(host_of).collect()
+}
+
+impl Record {
+    /// Creates the record of a group whose first voters are on these hosts. The first one leads.
+    pub(super) fn new(about: Description, hosts: &[u64], is_adopting: bool) -> Option<Self> {
+        let mut record = Self {
+            about,
+            epoch: 0,
+            founders: Vec::new(),
+            voters: Vec::new(),
+            replicas: Vec::new(),
+            broken: Vec::new(),
+            leader: 0,
+            stays: LiteMap::new(),
+            moving: None,
+            seed: None,
+            child: None,
+            recovered_from: None,
+            is_adopting,
+        };
+        record.found_on(hosts)?;
+        Some(record)
+    }
+
+    pub(super) fn found_on(&mut self, hosts: &[u64]) -> Option<()> {
+        (self.replicas, self.broken, self.moving) = Default::default();
+        self.voters = self.replicas_on(hosts)?;
+        self.founders = self.voters.clone();
+        Some(())
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.replicas.is_empty()
+    }
+
+    pub(crate) fn replica_on(&self, host: u64) -> Option<u64> {
+        self.replicas
+            .iter()
+            .copied()
+            .find(|&it| host_of(it) == host)
+    }
+
+    /// Returns the voters that the group has, or will have after its move.
+    pub(crate) fn target(&self) -> &[u64] {
+        self.moving
+            .as_ref()
+            .map_or(&self.voters, |it| &it.target.voters)
+    }
+
+    pub(crate) fn parent(&self) -> Option<u64> {
+        match self.seed.as_deref()? {
+            Seed::Split(parent, _) => *parent,
+            Seed::Backup(_) => None,
+        }
+    }
+
+    /// Both groups of a split have to stay on the same hosts.
+    pub(crate) fn is_splitting(&self) -> bool {
+        self.child.is_some() || self.parent().is_some()
+    }
+
+    pub(crate) const fn is_at_rest(&self) -> bool {
+        self.moving.is_none() && self.seed.is_none() && self.child.is_none()
+    }
+
+    pub(super) fn next_stay(&self, host: u64) -> Option<u16> {
+        let next = self.stays.get(&host).map_or(1, |last| last + 1);
+        (next < ROUTE).then_some(if self.is_adopting { 0 } else { next })
+    }
+
+    /// Returns the replicas on these hosts, after creating the missing ones. The first host becomes the wanted leader.
+    fn replicas_on(&mut self, hosts: &[u64]) -> Option<Vec<u64>> {
+        self.leader = *hosts.first()?;
+        for &host in hosts {
+            if self.replica_on(host).is_none() {
+                let stay = self.next_stay(host)?;
+                self.stays.insert(host, stay);
+                self.replicas.push(replica_id(host, stay));
+            }
+        }
+        hosts.iter().map(|&it| self.replica_on(it)).collect()
+    }
+
+    pub(super) fn retarget(&mut self, hosts: &[u64], reason: MoveReason) -> Option<()> {
+        let target = Target {
+            epoch: self.epoch,
+            voters: self.replicas_on(hosts)?,
+        };
+        self.moving = Some(Box::new(Move {
+            target,
+            reason,
+            confirmed: Vec::new(),
+        }));
+        Some(())
+    }
+
+    /// Completes the move when all its voters have confirmed it. A voter that does not know the new members would still need the old ones.
+    pub(super) fn confirm(&mut self, replica: u64, epoch: u64) -> Option<()> {
+        let Move {
+            target, confirmed, ..
+        } = self
+            .moving
+            .as_deref_mut()
+            .filter(|it| it.target.epoch == epoch)?;
+        confirmed.push(replica);
+        if target.voters.iter().all(|it| confirmed.contains(it)) {
+            self.voters = self.moving.take()?.target.voters;
+            self.replicas = self.voters.clone();
+            self.broken.retain(|it| self.voters.contains(it));
+            self.is_adopting = false;
+        }
+        Some(())
+    }
+}

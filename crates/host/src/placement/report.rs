@@ -1,0 +1,236 @@
+//! The report that shows where the groups live, and what is moving.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Serialize;
+
+use super::planner::plan;
+use super::record::Record;
+use super::scene::{Scene, Sighting};
+use super::{MoveReason, Policy};
+use crate::parts::placed::host_of;
+
+/// The result of [`Placement::report`](crate::Placement::report). `Display` writes the hosts, and the groups that move or have a problem.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct PlacementReport {
+    /// The members, ordered by name.
+    pub hosts: Vec<HostReport>,
+    /// The placed groups, ordered by name.
+    pub groups: Vec<GroupReport>,
+    /// Whether the planner is [paused](crate::Placement::pause).
+    pub is_paused: bool,
+    /// Whether nothing moves, and the planner has nothing to do. Groups can still [lack replicas](GroupReport::missing).
+    pub is_at_rest: bool,
+    /// Whether the leader of the catalog has confirmed this data. If not, it is from the copy on this host.
+    pub is_current: bool,
+}
+
+/// One member in a [`PlacementReport`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct HostReport {
+    /// The name of the member.
+    pub name: String,
+    /// The zone. Empty if the host has none.
+    pub zone: String,
+    /// The number of placed replicas, including those that arrive or leave.
+    pub replicas: usize,
+    /// The number of placed groups that the host leads.
+    pub leaders: usize,
+    /// Whether the host was heard within the last election timeout.
+    pub is_reachable: bool,
+    /// Whether the member is being removed.
+    pub is_draining: bool,
+    /// Whether the host has too little [free space](crate::HostBuilder::min_free_bytes) for further replicas.
+    pub is_nearly_full: bool,
+}
+
+/// One group in a [`PlacementReport`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct GroupReport {
+    /// The id under which problems and log messages name the group.
+    pub id: u64,
+    /// The name of the group.
+    pub name: String,
+    /// The kind of its state machine.
+    pub kind: String,
+    /// Its policy.
+    pub policy: Policy,
+    /// The members with a replica, in alphabetical order. During a move, these are the old ones.
+    pub replicas: Vec<String>,
+    /// The member that leads. `None` if no leader has answered.
+    pub leader: Option<String>,
+    /// The number of running replicas that the group lacks for its policy.
+    pub missing: usize,
+    /// The [size](crate::Placeable::size_bytes) of the state on the leader.
+    pub size_bytes: Option<u64>,
+    /// Whether the group takes part in an unfinished split.
+    pub is_splitting: bool,
+    /// The current move.
+    pub moving: Option<MoveReport>,
+}
+
+/// A move in a [`PlacementReport`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct MoveReport {
+    /// The reason for the move.
+    pub reason: MoveReason,
+    /// The members that lose their replicas.
+    pub from: Vec<String>,
+    /// The members that receive replicas.
+    pub to: Vec<String>,
+    /// How much of the snapshot or of the log the slowest new replica has, in percent.
+    pub percent: u8,
+    /// The remaining members that have not confirmed the end of the move. The old replicas stay until all have.
+    pub waits_for: Vec<String>,
+}
+
+impl Scene {
+    pub(crate) fn report(self, mut sightings: Vec<Sighting>, is_current: bool) -> PlacementReport {
+        sightings.retain(|it| {
+            self.catalog
+                .get(it.group)
+                .is_some_and(|record| record.replicas.contains(&it.replica))
+        });
+        sightings.sort_by_key(|it| it.term);
+        let leaders: BTreeMap<u64, &Sighting> = sightings.iter().map(|it| (it.group, it)).collect();
+        let mut groups: Vec<_> = self
+            .catalog
+            .groups()
+            .map(|(id, it)| self.describe(id, it, leaders.get(&id).copied()))
+            .collect();
+        groups.sort_by(|first, second| first.name.cmp(&second.name));
+        let head = &self.catalog.head;
+        let describe = |(&host, name): (&u64, &String)| HostReport {
+            name: name.clone(),
+            zone: self.zone(host).to_owned(),
+            replicas: self.catalog.loads.of(host).stored.unsigned_abs(),
+            leaders: leaders
+                .values()
+                .filter(|it| host_of(it.replica) == host)
+                .count(),
+            is_reachable: self.is_running(host),
+            is_draining: !head.roster.stays(host),
+            is_nearly_full: self.profile(host).is_some_and(|it| it.is_nearly_full),
+        };
+        let mut hosts: Vec<_> = head.roster.names.iter().map(describe).collect();
+        hosts.sort_by(|first, second| first.name.cmp(&second.name));
+        let is_calm = |(id, it): (u64, &Record)| {
+            let is_led = leaders.get(&id).map_or(!self.has_majority(it), |leader| {
+                host_of(leader.replica) == it.leader || !self.is_well(it.leader)
+            });
+            it.is_at_rest() && is_led
+        };
+        let (is_paused, is_calm) = (
+            head.is_paused,
+            self.has_profiles() && self.catalog.groups().all(is_calm),
+        );
+        let is_at_rest = is_calm
+            && (is_paused
+                || self.health.silent == self.health.lost && plan(self, 1, true).is_empty());
+        PlacementReport {
+            hosts,
+            groups,
+            is_paused,
+            is_at_rest,
+            is_current,
+        }
+    }
+
+    /// Returns the names of the hosts of those `replicas` that are not among the `others`.
+    fn names_without(&self, replicas: &[u64], others: &[u64]) -> Vec<String> {
+        let mut names: Vec<_> = replicas
+            .iter()
+            .filter(|it| !others.contains(it))
+            .map(|&it| self.name(host_of(it)))
+            .collect();
+        names.sort();
+        names
+    }
+
+    fn describe(&self, id: u64, record: &Record, leader: Option<&Sighting>) -> GroupReport {
+        let percent = |replica: &u64| {
+            let learner = leader?.learners.iter().find(|it| it.0 == *replica);
+            learner
+                .map(|it| it.1)
+                .or(leader?.voters[0].contains(replica).then_some(100))
+        };
+        let (voters, target) = (&record.voters, record.target());
+        GroupReport {
+            id,
+            name: record.about.name.clone(),
+            kind: record.about.kind.clone(),
+            policy: record.about.policy.clone(),
+            replicas: self.names_without(voters, &[]),
+            leader: leader.map(|it| self.name(host_of(it.replica))),
+            missing: self.missing(record),
+            size_bytes: leader.and_then(|it| it.size_bytes),
+            is_splitting: record.is_splitting(),
+            moving: record.moving.as_ref().map(|it| MoveReport {
+                reason: it.reason,
+                from: self.names_without(voters, target),
+                to: self.names_without(target, voters),
+                percent: target.iter().map(percent).min().flatten().unwrap_or(0),
+                waits_for: self.names_without(target, &it.confirmed),
+            }),
+        }
+    }
+}
+
+fn remarks<const N: usize>(all: [(bool, &str); N]) -> String {
+    all.iter()
+        .filter(|it| it.0)
+        .flat_map(|it| [", ", it.1])
+        .collect()
+}
+
+impl fmt::Display for PlacementReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = [
+            (self.is_at_rest, "at rest"),
+            (self.is_paused, "the planner is paused"),
+            (!self.is_current, "the catalog does not answer"),
+        ];
+        write!(f, "{} groups{}", self.groups.len(), remarks(state))?;
+        for it in &self.hosts {
+            let zone = format!("zone {}", it.zone);
+            let state = [
+                (!it.zone.is_empty(), &*zone),
+                (!it.is_reachable, "does not answer"),
+                (it.is_draining, "being drained"),
+                (it.is_nearly_full, "nearly full"),
+            ];
+            write!(
+                f,
+                "\nhost {}: {} replicas, {} leaders{}",
+                it.name,
+                it.replicas,
+                it.leaders,
+                remarks(state)
+            )?;
+        }
+        for it in &self.groups {
+            let missing = format!("lacks {} of {} replicas", it.missing, it.policy.replicas);
+            let moving = it.moving.as_ref().map(|it| {
+                format!(
+                    "moves from {:?} to {:?} ({}, {} %)",
+                    it.from, it.to, it.reason, it.percent
+                )
+            });
+            let state = remarks([
+                (it.leader.is_none(), "no leader"),
+                (it.missing > 0, &missing),
+                (it.is_splitting, "splits"),
+                (moving.is_some(), &moving.unwrap_or_default()),
+            ]);
+            if !state.is_empty() {
+                write!(f, "\ngroup {:?}: on {:?}{state}", it.name, it.replicas)?;
+            }
+        }
+        Ok(())
+    }
+}

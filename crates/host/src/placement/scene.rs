@@ -1,0 +1,101 @@
+//! What one host knows when it makes a decision: its copy of the catalog, and the condition of the other hosts.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::catalog::{Catalog, Loads, Profile};
+use crate::parts::recovery::Reach;
+
+/// The result of failure detection. It can be wrong, so safety never depends on it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Health {
+    /// The members that have been silent for an election timeout, and for the time after which they are repaired.
+    pub(crate) silent: BTreeSet<u64>,
+    pub(crate) lost: BTreeSet<u64>,
+    /// The members that are about to stop, or whose disks do not work.
+    pub(crate) unfit: BTreeSet<u64>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Scene {
+    pub(crate) catalog: Catalog,
+    pub(crate) health: Health,
+    /// The decisions of this host that the catalog does not contain yet.
+    pub(crate) planned: Loads,
+}
+
+impl Scene {
+    pub(crate) fn is_running(&self, host: u64) -> bool {
+        self.is_member(host) && !self.health.silent.contains(&host)
+    }
+
+    pub(super) fn is_member(&self, host: u64) -> bool {
+        self.catalog.head.roster.names.contains_key(&host)
+    }
+
+    pub(super) fn is_lost(&self, host: u64) -> bool {
+        !self.is_member(host) || self.health.lost.contains(&host)
+    }
+
+    pub(super) fn is_well(&self, host: u64) -> bool {
+        self.is_running(host) && !self.health.unfit.contains(&host)
+    }
+
+    pub(super) fn profile(&self, host: u64) -> Option<&Profile> {
+        self.catalog.head.profiles.get(&host)
+    }
+
+    pub(super) fn zone(&self, host: u64) -> &str {
+        self.profile(host).map_or("", |it| &it.zone)
+    }
+
+    pub(super) fn replicas(&self, host: u64) -> isize {
+        self.catalog.loads.of(host).replicas + self.planned.of(host).replicas
+    }
+
+    pub(super) fn leaders(&self, host: u64) -> isize {
+        self.catalog.loads.of(host).leaders + self.planned.of(host).leaders
+    }
+
+    pub(crate) fn name(&self, host: u64) -> String {
+        let name = self.catalog.head.roster.names.get(&host).cloned();
+        name.unwrap_or_else(|| format!("former host {host}"))
+    }
+
+    /// Returns whether all running members have reported their zones and their kinds.
+    pub(crate) fn has_profiles(&self) -> bool {
+        let names = &self.catalog.head.roster.names;
+        !names.is_empty()
+            && names
+                .keys()
+                .all(|&it| !self.is_well(it) || self.profile(it).is_some())
+    }
+
+    /// Returns the hosts that may receive a replica of a kind. Some of them may be down for the moment.
+    pub(super) fn usable(&self, kind: &str) -> impl Iterator<Item = u64> {
+        let head = &self.catalog.head;
+        let able = head
+            .profiles
+            .iter()
+            .filter(move |(_, it)| !it.is_nearly_full && it.kinds.contains(kind));
+        able.map(|it| *it.0)
+            .filter(|&it| head.roster.stays(it) && !self.is_lost(it))
+    }
+}
+
+/// What a running replica reports about its group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Sighting {
+    pub(crate) group: u64,
+    pub(crate) replica: u64,
+    pub(crate) term: u64,
+    pub(crate) has_leader: bool,
+    /// The voters, and the former voters during a joint change.
+    pub(crate) voters: [Vec<u64>; 2],
+    /// How much of the data each learner has, in percent.
+    pub(crate) learners: Vec<(u64, u8)>,
+    pub(crate) size_bytes: Option<u64>,
+    /// Only a recovery asks for this.
+    pub(crate) reach: Option<Reach>,
+}
