@@ -154,6 +154,9 @@ fn run<const DISK: bool>(
         Course::Random => world.run(false),
         Course::Recovery => world.run(true),
         Course::Cramped => world.run_cramped(),
+        Course::Placement => world.run_placement(),
+        Course::OfPlacement(number) => world.check_promise_of_placement(number),
+        Course::Large(hosts, groups) => world.run_large(hosts, groups),
     })) {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let message = text
@@ -248,6 +251,39 @@ pub fn check_services(seed: u64) -> Totals {
         ),
     };
     run_programs(seed, programs, repetition, course)
+}
+
+/// Tests the placement of `almadia-host` itself, with up to nine hosts in three zones.
+///
+/// Groups are created, moved, split, restored, adopted and deleted, while hosts fail, join and leave. Every tenth seed has a fixed course.
+///
+/// # Panics
+///
+/// Panics if a check fails. The message contains the events of the run, and the command that repeats it.
+#[must_use]
+pub fn check_placement(seed: u64) -> Totals {
+    let repetition = &format!("run `almadia-harness host --placement --seeds 1 --from {seed}`");
+    let course = match seed % 10 {
+        3 => Course::OfPlacement((seed / 20) as usize),
+        _ => Course::Placement,
+    };
+    run_chain(seed, (seed % 4 == 1, false), repetition, course)
+}
+
+/// Creates placed groups on hosts in three zones, loses one zone, and waits for the repair. Prints the costs of each stage.
+///
+/// # Panics
+///
+/// Panics if a check fails, or unless there are 6 to 200 hosts.
+#[must_use]
+pub fn check_large_cluster(seed: u64, hosts: usize, groups: usize) -> Totals {
+    assert!((6..=200).contains(&hosts), "use 6 to 200 hosts");
+    run_chain(
+        seed,
+        (false, false),
+        &format!("pass the seed {seed}"),
+        Course::Large(hosts, groups),
+    )
 }
 
 /// A simple state machine with empty commands.

@@ -9,10 +9,13 @@ use std::num::NonZero;
 use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use almadia_harness::service::{Totals, check_engine, check_services};
+use almadia_harness::service::{
+    Totals, check_engine, check_large_cluster, check_placement, check_services,
+};
 
 /// Tests almadia-host with random runs of simulated clusters.
 ///
@@ -32,6 +35,12 @@ pub(crate) struct Arguments {
     /// Run typed services, with upgrades, timers, keys and wrong clocks.
     #[arg(long)]
     services: bool,
+    /// Run placed groups on up to nine hosts in three zones, with moves, splits and learners.
+    #[arg(long, conflicts_with = "services")]
+    placement: bool,
+    /// Let each run have 50 hosts and 10,000 groups, and lose a whole zone. It prints its costs.
+    #[arg(long, requires = "placement")]
+    large: bool,
 }
 
 /// The time between two progress reports.
@@ -58,17 +67,18 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
     let mut reported = Instant::now();
     let end = arguments.from.saturating_add(arguments.seeds);
     let mut next = arguments.from;
+    let check = match arguments {
+        Arguments { large: true, .. } => |seed| check_large_cluster(seed, 50, 10_000),
+        Arguments {
+            placement: true, ..
+        } => check_placement,
+        Arguments { services: true, .. } => check_services,
+        _ => check_engine,
+    };
     while next < end && !(arguments.quick && failed > 0) {
         let block = next..end.min(next.saturating_add(BLOCK));
         next = block.end;
-        for (seed, outcome) in run_all(
-            &block,
-            if arguments.services {
-                check_services
-            } else {
-                check_engine
-            },
-        ) {
+        for (seed, outcome) in run_all(&block, check) {
             match outcome {
                 Ok(run) => {
                     totals.add(run);
@@ -97,9 +107,11 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
 /// Makes one run for each seed, and uses all processors. Returns the results in the order of the seeds.
 fn run_all(seeds: &Range<u64>, check: fn(u64) -> Totals) -> Vec<(u64, Result<Totals, String>)> {
     let threads = thread::available_parallelism().map_or(1, NonZero::get);
+    let next = AtomicU64::new(seeds.start);
     let mut outcomes = thread::scope(|scope| {
-        let run = |first| {
-            let own = seeds.clone().skip(first).step_by(threads);
+        let run = |_| {
+            let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
+                .take_while(|it| seeds.contains(it));
             scope.spawn(move || {
                 own.map(|seed| (seed, run_one(seed, check)))
                     .collect::<Vec<_>>()

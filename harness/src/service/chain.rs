@@ -65,6 +65,13 @@ pub(super) struct StoredChain {
 pub(super) struct Disks(Mutex<BTreeMap<u64, Arc<Mutex<Transactions>>>>);
 
 impl Disks {
+    pub(super) fn remove(&self, number: u64) {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&number);
+    }
+
     /// Opens the state machine on the disk with this number. If the disk was open before, this call
     /// simulates a restart after a crash.
     pub(super) fn open(&self, number: u64) -> StoredChain {

@@ -95,6 +95,17 @@ impl Files for Unreliable<SimDisk> {
     fn sync_names(&self) -> io::Result<()> {
         self.0.sync_directory()
     }
+
+    fn space_bytes(&self) -> Option<(u64, u64)> {
+        Some((
+            if self.1.is_nearly_full.load(Relaxed) {
+                5
+            } else {
+                50
+            },
+            100,
+        ))
+    }
 }
 
 impl File for Unreliable<SimFile> {

@@ -43,6 +43,9 @@ pub(super) struct Order {
     positions: BTreeMap<u64, usize>,
     /// The number of commands that the calls that have ended have seen.
     pub(super) seen: u64,
+    /// Whether the group begins with a copy of another one, and the number of commands in this copy.
+    pub(super) is_copy: bool,
+    pub(super) inherited: Option<u64>,
 }
 
 impl History {
@@ -143,6 +146,18 @@ impl Order {
 
     pub(super) fn result(&self, number: u64) -> Option<Bytes> {
         Some(self.applied[*self.positions.get(&number)?].1.clone())
+    }
+
+    /// Records that a replica has loaded a state with this number of commands. The first one is the copy.
+    pub(super) fn loaded(&mut self, count: u64) {
+        if self.is_copy && self.inherited.is_none() {
+            (self.inherited, self.seen) = (Some(count), count);
+            self.applied.resize(count as usize, (0, Bytes::new()));
+        }
+    }
+
+    pub(super) fn position(&self, number: u64) -> Option<u64> {
+        self.positions.get(&number).map(|&it| it as u64)
     }
 
     pub(super) fn contains(&self, number: u64) -> bool {

@@ -15,7 +15,7 @@ pub(super) type Time = u64;
 pub(super) const MILLISECOND: Time = 1000;
 pub(super) const SECOND: Time = 1000 * MILLISECOND;
 
-/// The number of machines.
+/// The number of machines in a run without placement.
 pub(super) const MACHINES: usize = 5;
 /// The size of the buffers of the system, in bytes. A stream that is closed loses what does not fit into them.
 const BUFFER_BYTES: usize = 8 << 10;
@@ -60,18 +60,34 @@ pub(super) struct Network {
     opened: u64,
     pub(super) latency: Time,
     /// The time until which nothing arrives from one machine at another.
-    pub(super) cut_until: [[Time; MACHINES]; MACHINES],
+    pub(super) cut_until: Vec<Vec<Time>>,
     /// The bytes per second of each stream of a machine, and the time until which this limit holds.
-    pub(super) slow_until: [(u64, Time); MACHINES],
+    pub(super) slow_until: Vec<(u64, Time)>,
     /// The process that accepts connections on each machine.
-    pub(super) listeners: [Option<ProcessId>; MACHINES],
+    pub(super) listeners: Vec<Option<ProcessId>>,
     /// The deliveries that the world has to schedule, and the events that it has to pass on.
     pub(super) due: Vec<(Time, Direction)>,
     pub(super) events: Vec<(ProcessId, NetEvent)>,
     pub(super) delivered_bytes: u64,
+    /// The number of writes to all streams.
+    pub(super) packets: u64,
 }
 
 impl Network {
+    pub(super) fn new(machines: usize, latency: Time) -> Self {
+        Self {
+            latency,
+            cut_until: vec![vec![0; machines]; machines],
+            slow_until: vec![(0, 0); machines],
+            listeners: vec![None; machines],
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn cut_all(&mut self, until: Time) {
+        self.cut_until.iter_mut().for_each(|it| it.fill(until));
+    }
+
     pub(super) fn connect(&mut self, now: Time, from: ProcessId, id: ConnectionId, to: usize) {
         self.opened += 1;
         let end = |machine, owner| End {
@@ -98,6 +114,7 @@ impl Network {
         receipt: Option<u64>,
     ) {
         if let Some(&direction) = self.owners.get(&owner) {
+            self.packets += 1;
             while bytes.len() > PIECE_BYTES {
                 self.push(
                     now,
@@ -268,7 +285,7 @@ impl Network {
 
     /// Ends the limits of all links, also for the bytes that are on their way.
     pub(super) fn end_slowness(&mut self, now: Time) {
-        self.slow_until = Default::default();
+        self.slow_until.fill((0, 0));
         let soon = now + SECOND;
         for (&stream, ends) in &mut self.streams {
             for (side, end) in ends.iter_mut().enumerate() {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use almadia_host::host_engine::{Agenda, Evidence, Rules, Stamp};
-use almadia_host::{Command, Machine, Output};
+use almadia_host::{Command, Machine, Output, Placeable};
 use bytes::{Buf, BufMut, Bytes};
 
 use super::history::History;
@@ -102,6 +102,9 @@ pub(super) struct Breakdown {
     pub(super) apply_panic: AtomicBool,
     /// The host cannot read its own files.
     pub(super) reads: AtomicBool,
+    pub(super) is_nearly_full: AtomicBool,
+    /// Placed state machines can be neither opened nor removed.
+    pub(super) kinds: AtomicBool,
     pub(super) skew: Mutex<Skew>,
     pub(super) machine: usize,
     /// The groups of the state machines that exist.
@@ -116,6 +119,8 @@ impl Breakdown {
             &self.snapshot_panic,
             &self.apply_panic,
             &self.reads,
+            &self.is_nearly_full,
+            &self.kinds,
         ] {
             flag.store(false, Relaxed);
         }
@@ -226,6 +231,15 @@ impl<const DISK: bool> Observed<DISK> {
                 "`position` must return the position that the last transaction has received";
             self.history.lock().violate(advice.to_owned());
         }
+    }
+}
+
+impl<const DISK: bool> Placeable for Observed<DISK> {
+    type Question = ();
+    type Answer = u64;
+
+    fn answer(&self, (): ()) -> u64 {
+        self.count
     }
 }
 
@@ -375,6 +389,7 @@ impl<const DISK: bool> Machine for Observed<DISK> {
         self.check_position(&position);
         self.count = count;
         self.history.lock().restores += 1;
+        self.history.lock().group(self.group).loaded(count);
         Ok(())
     }
 }

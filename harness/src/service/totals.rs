@@ -2,33 +2,30 @@
 
 use std::fmt;
 
-/// Defines [`Totals`]. Each field has its documentation, and the words that follow its number in a report. The fields after
-/// the semicolon concern only services.
+/// Defines [`Totals`]. Each field has its documentation, and the words that follow its number in a report. The sections after
+/// the semicolons concern only services, and only placement.
 macro_rules! totals {
-    ($($(#[$doc:meta])* $field:ident: $words:literal,)* ; $($(#[$rare_doc:meta])* $rare:ident: $rare_words:literal,)*) => {
+    ($($($(#[$doc:meta])* $field:ident: $words:literal,)+);*) => {
         /// The statistics of one or several runs.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct Totals {
-            $($(#[$doc])* pub $field: u64,)*
-            $($(#[$rare_doc])* pub $rare: u64,)*
+            $($($(#[$doc])* pub $field: u64,)+)*
         }
 
         impl Totals {
             /// Adds the statistics of other runs.
             pub const fn add(&mut self, other: Self) {
-                $(self.$field += other.$field;)*
-                $(self.$rare += other.$rare;)*
+                $($(self.$field += other.$field;)+)*
             }
 
-            /// Returns each number together with the name of what it counts. Leaves out the numbers for services if all are zero.
+            /// Returns each number together with the name of what it counts. Leaves out the numbers for services, and those for
+            /// placement, if all are zero.
             #[must_use]
             pub fn counts(&self) -> Vec<(u64, &'static str)> {
-                let (mut counts, rare) = (vec![$((self.$field, $words)),*], [$((self.$rare, $rare_words)),*]);
-                if rare.iter().any(|it| it.0 > 0) {
-                    counts.extend(rare);
-                }
-                counts
+                let sections = [$(vec![$((self.$field, $words)),+]),*].into_iter().enumerate();
+                let used = sections.filter(|(at, all)| *at == 0 || all.iter().any(|it| it.0 > 0));
+                used.flat_map(|it| it.1).collect()
             }
         }
     };
@@ -145,6 +142,31 @@ totals! {
     verified: "verified states",
     /// The number of replicas that were made to diverge, and have reported it.
     divergences: "detected divergences",
+    ;
+    /// The number of placed replicas that were created.
+    replicas_created: "replicas created",
+    /// The number of placed replicas that were destroyed.
+    replicas_destroyed: "replicas destroyed",
+    /// The number of replicas on a host that has had an earlier one of the same group.
+    returns: "returns to a host",
+    /// The number of members that were promoted or demoted.
+    roles_changed: "changed roles",
+    /// The number of replicas that the operator has moved.
+    manual_moves: "moves by the operator",
+    /// The number of policies that were changed.
+    policies_changed: "changed policies",
+    /// The number of splits that were completed.
+    splits: "splits",
+    /// The number of splits that were given up.
+    splits_aborted: "aborted splits",
+    /// The number of groups on all hosts that have become placed groups.
+    adoptions: "adoptions",
+    /// The number of placed groups that were created from backups.
+    groups_restored: "groups restored",
+    /// The number of placed groups that were recovered after the loss of their majority.
+    groups_recovered: "groups recovered",
+    /// The number of times that a disk became nearly full.
+    nearly_full: "nearly full disks",
 }
 
 impl fmt::Display for Totals {

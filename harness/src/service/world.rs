@@ -8,6 +8,7 @@
 //! * `faults` breaks things, and `losses` destroys data as far as the cluster can bear it.
 //! * `operator` restarts hosts, opens groups and changes members. `disasters` recovers and restores whole clusters.
 //! * `services` adds typed calls, clocks and upgrades.
+//! * `placement` adds learners, zones and placed groups.
 //! * `healing` checks that everything heals, and `scenarios` and `promises` contain runs with a fixed course.
 
 mod clients;
@@ -16,6 +17,7 @@ mod faults;
 mod healing;
 mod losses;
 mod operator;
+mod placement;
 mod process;
 mod promises;
 mod scenarios;
@@ -32,6 +34,7 @@ use almadia_host::{HostBuilder, Replicated, Verification};
 
 use self::disasters::Backups;
 use self::operator::{Change, Group};
+use self::placement::Placing;
 use self::process::{JobQueue, Running};
 use self::services::Services;
 use super::history::History;
@@ -72,6 +75,11 @@ pub(super) enum Course {
     /// The fixed course for the promise with this number.
     Promise(usize),
     OfServices(usize),
+    /// A random run with placed groups.
+    Placement,
+    OfPlacement(usize),
+    /// The loss of a zone, with these numbers of hosts and groups.
+    Large(usize, usize),
 }
 
 /// Something that happens at a given time.
@@ -159,6 +167,9 @@ pub(super) struct World<'a, const DISK: bool> {
     cluster: Option<u64>,
     /// The machines that the operator wants as members.
     members: BTreeSet<usize>,
+    /// The members that do not vote.
+    learners: BTreeSet<usize>,
+    placing: Placing,
     change: Option<Change>,
     groups: BTreeMap<u64, Group>,
     deleted: BTreeSet<u64>,
@@ -198,8 +209,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
         };
         let machines = (0..MACHINES).map(|at| Machine::new(at, at < members, 980 + dice.below(41)));
         let machines = machines.collect();
-        let mut network = Network::default();
-        network.latency = [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)];
+        let latency = [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)];
         let totals = Totals {
             lease_runs: climate.has_leases.into(),
             ..Totals::default()
@@ -221,13 +231,15 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             agenda: BTreeMap::new(),
             counter: MACHINES as u64,
             machines,
-            network,
+            network: Network::new(MACHINES, latency),
             dns_fault: (0, false),
             lookups: BTreeSet::new(),
             tool: None,
             machine_disks: BTreeMap::new(),
             cluster: None,
             members: (0..members).collect(),
+            learners: BTreeSet::new(),
+            placing: Placing::default(),
             change: None,
             groups: BTreeMap::new(),
             deleted: BTreeSet::new(),
@@ -276,6 +288,11 @@ impl<'a, const DISK: bool> World<'a, DISK> {
     }
 
     pub(super) fn run_cramped(&mut self) {
+        self.lower_limits();
+        self.run(false);
+    }
+
+    fn lower_limits(&mut self) {
         self.climate.is_cramped = true;
         self.climate.limits = Limits {
             turns: 1,
@@ -287,10 +304,9 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             queued_bytes: 4 << 10 << self.dice.below(4),
             large_bytes: 1 << 10,
             // Each other host needs two lanes.
-            accepted: 3 * MACHINES,
+            accepted: 3 * self.machines.len(),
             receiving: 1,
         };
-        self.run(false);
     }
 
     /// Lets the cluster form without faults, and gives it some data. Losses and changes of the members are then possible at once.
@@ -397,7 +413,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             }
             Happening::Resolve(process, address) => {
                 self.lookups.remove(&(process, address.clone()));
-                let at = (0..MACHINES).find(|&at| self.address(at) == address);
+                let at = (0..self.machines.len()).find(|&at| self.address(at) == address);
                 let found = at.filter(|_| self.now >= self.dns_fault.0 || !self.dns_fault.1);
                 let sockets = found
                     .map(|at| vec![self.machines[at].socket])
@@ -475,7 +491,10 @@ impl<'a, const DISK: bool> World<'a, DISK> {
 
 /// Returns the name of the member on a machine.
 fn name(machine: usize) -> String {
-    ["a", "b", "c", "d", "e"][machine].to_owned()
+    match machine {
+        0..26 => char::from(b'a' + machine as u8).into(),
+        _ => format!("z{machine}"),
+    }
 }
 
 impl<const DISK: bool> Machine<DISK> {

@@ -49,7 +49,16 @@ impl Mover<'_> {
             };
         }
         // The planner may have taken a running replica for lost, and a lost one for running.
-        match leaving.filter(|&it| !(self.is_complete)(it) || staying().all(self.is_complete))? {
+        let keeps_majority =
+            voters.iter().filter(|&&it| (self.is_complete)(it)).count() > (voters.len() - 1) / 2;
+        let is_spare = |&old: &NodeId| {
+            if (self.is_complete)(old) {
+                staying().all(self.is_complete)
+            } else {
+                keeps_majority
+            }
+        };
+        match leaving.filter(is_spare)? {
             old if old == self.leader => transfer(),
             old => change([MemberChange::Remove(old)]),
         }

@@ -213,8 +213,10 @@ impl Planner {
         self.choice(id, record)
             .resize(&mut hosts, &self.candidates(record), cost);
         // Without a replacement, a voter stays if it works or may come back. A broken one makes room for a new stay on its host.
-        let may_return =
-            |it| !record.broken.contains(&it) && scene.catalog.head.roster.stays(host_of(it));
+        let may_return = |it| {
+            !record.broken.contains(&it)
+                && (scene.catalog.head.roster.stays(host_of(it)) || !scene.is_lost(host_of(it)))
+        };
         faulty
             .retain(|&it| scene.works(record, it) || record.voters.contains(&it) && may_return(it));
         faulty.sort_by_key(|&it| !scene.works(record, it));

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::operator::Presence;
 use super::{FIRST, Handle, World, name};
-use crate::service::network::{MACHINES, ProcessId, SECOND, Time};
+use crate::service::network::{ProcessId, SECOND, Time};
 use crate::service::observed::encode;
 
 /// The result of a call. `seen` is the number of commands that other calls had seen when this call began.
@@ -41,8 +41,12 @@ pub(super) enum Outcome<const DISK: bool> {
     Changed(Result<(), WriteError>),
     /// The addition of a member that never runs has ended.
     AddedGhost(Result<(), WriteError>),
+    /// This function processes the result.
+    Then(Then<DISK>),
     Nothing,
 }
+
+type Then<const DISK: bool> = Box<dyn FnOnce(&mut World<'_, DISK>)>;
 
 struct Woken(AtomicBool);
 
@@ -121,7 +125,7 @@ impl<const DISK: bool> World<'_, DISK> {
         }
     }
 
-    fn returned(&mut self, at: usize, outcome: Outcome<DISK>) {
+    pub(super) fn returned(&mut self, at: usize, outcome: Outcome<DISK>) {
         match outcome {
             Outcome::Write {
                 group,
@@ -172,6 +176,7 @@ impl<const DISK: bool> World<'_, DISK> {
             }
             Outcome::Verified(group, result) => self.verified(group, result),
             Outcome::Deleted(group, result) => self.deletion_returned(group, result),
+            Outcome::Then(then) => then(self),
             Outcome::Changed(result) => self.change_returned(at, result),
             Outcome::AddedGhost(result) => {
                 assert_ne!(result, Ok(()), "a host that never ran was added");
@@ -224,14 +229,16 @@ impl<const DISK: bool> World<'_, DISK> {
 
     /// Returns a random member whose host takes part in the cluster.
     pub(super) fn any_member(&mut self) -> Option<usize> {
-        let first = self.dice.position(MACHINES);
+        let first = self.dice.position(self.machines.len());
         let takes_part = |&at: &usize| {
             let running = self.machines[at].running.as_ref();
             self.members.contains(&at)
                 && running
                     .is_some_and(|it| !it.is_leaving && it.first.status().state == State::Running)
         };
-        (first..MACHINES).chain(0..first).find(takes_part)
+        (first..self.machines.len())
+            .chain(0..first)
+            .find(takes_part)
     }
 
     /// Makes some random calls on a random member.
@@ -302,7 +309,7 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     /// Drops the future of a write or of a read, as a caller with a time limit does.
-    fn give_up(&mut self, at: usize) {
+    pub(super) fn give_up(&mut self, at: usize) {
         if let Some(Some(calls)) = self
             .machines
             .get_mut(at)

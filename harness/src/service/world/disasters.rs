@@ -12,7 +12,7 @@ use super::clients::Outcome;
 use super::operator::Presence;
 use super::process::Tool;
 use super::{FIRST, World, name};
-use crate::service::network::{MACHINES, SECOND};
+use crate::service::network::SECOND;
 use crate::service::observed::Observed;
 
 /// The last backup of each group, and the number of commands in it.
@@ -74,7 +74,7 @@ impl<const DISK: bool> World<'_, DISK> {
 
     /// Forgets the old cluster. The machine `at` has the new one, and the machines in `members` join it with empty directories.
     fn begin_new_cluster(&mut self, at: usize, members: BTreeSet<usize>) {
-        (0..MACHINES)
+        (0..self.machines.len())
             .filter(|&it| it != at)
             .for_each(|it| self.retire(it));
         for &member in &members {
@@ -90,7 +90,7 @@ impl<const DISK: bool> World<'_, DISK> {
             return;
         };
         let (at, backups) = (
-            self.dice.position(MACHINES),
+            self.dice.position(self.machines.len()),
             std::mem::take(&mut self.backups.0),
         );
         self.note(format_args!(
@@ -120,7 +120,7 @@ impl<const DISK: bool> World<'_, DISK> {
             self.restore_group(at, group, &content);
         }
         self.totals.restored += 1;
-        self.begin_change(Some((at + 1) % MACHINES), None);
+        self.begin_change(Some((at + 1) % self.machines.len()), None);
     }
 
     fn restore_group(&mut self, at: usize, group: u64, content: &[u8]) {
@@ -159,7 +159,7 @@ impl<const DISK: bool> World<'_, DISK> {
             return;
         };
         // The logs of the remaining hosts should differ.
-        for other in 0..MACHINES {
+        for other in 0..self.machines.len() {
             self.network.cut_until[other][first] = self.now + SECOND / 2;
         }
         for _ in 0..10 {

@@ -6,7 +6,7 @@ use almadia_host::host_engine::{Features, Limits};
 
 use super::clients::Outcome;
 use super::{FIRST, World, name};
-use crate::service::network::{MACHINES, SECOND, Time};
+use crate::service::network::{SECOND, Time};
 use crate::storage::Place;
 
 impl<const DISK: bool> World<'_, DISK> {
@@ -22,7 +22,8 @@ impl<const DISK: bool> World<'_, DISK> {
 
     /// Returns the machine that leads the first group, if there is one.
     pub(super) fn leader(&self) -> Option<usize> {
-        let statuses = (0..MACHINES).filter_map(|at| Some((at, self.handle(at, FIRST)?.status())));
+        let statuses =
+            (0..self.machines.len()).filter_map(|at| Some((at, self.handle(at, FIRST)?.status())));
         statuses
             .filter(|it| it.1.is_leader)
             .max_by_key(|it| it.1.term)
@@ -30,7 +31,7 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     pub(super) fn break_something(&mut self) {
-        let used: Vec<usize> = (0..MACHINES)
+        let used: Vec<usize> = (0..self.machines.len())
             .filter(|&at| self.machines[at].starts_at.is_some())
             .collect();
         let at = used[self.dice.position(used.len())];
@@ -82,7 +83,7 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     fn leave_together(&mut self, at: usize, until: Time) -> &'static str {
-        let other = self.dice.position(MACHINES);
+        let other = self.dice.position(self.machines.len());
         let count = [at, other]
             .into_iter()
             .filter(|&it| self.shut_down(it, until))
@@ -116,7 +117,7 @@ impl<const DISK: bool> World<'_, DISK> {
         if !self.climate.has_names {
             return "restarts";
         }
-        let other = self.dice.position(MACHINES);
+        let other = self.dice.position(self.machines.len());
         if other != at && !self.machines[other].is_old_copy && self.dice.chance(500) {
             self.crash(other);
             (self.machines[at].socket, self.machines[other].socket) =
@@ -131,7 +132,7 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     fn break_network(&mut self, at: usize, until: Time) -> &'static str {
-        let (other, kind) = (self.dice.position(MACHINES), self.dice.below(9));
+        let (other, kind) = (self.dice.position(self.machines.len()), self.dice.below(9));
         let mut directions = self.network.directions_to(at);
         if self.dice.chance(500) {
             directions.retain(|_| self.dice.chance(300));
@@ -141,7 +142,8 @@ impl<const DISK: bool> World<'_, DISK> {
         match kind {
             0 | 1 => {
                 let is_inside = |it| it == at || it == other && kind == 1;
-                for (from, to) in (0..MACHINES * MACHINES).map(|it| (it / MACHINES, it % MACHINES))
+                for (from, to) in (0..self.machines.len() * self.machines.len())
+                    .map(|it| (it / self.machines.len(), it % self.machines.len()))
                 {
                     if is_inside(from) != is_inside(to) {
                         network.cut_until[from][to] = until;
@@ -194,6 +196,7 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     fn break_machine(&mut self, at: usize, until: Time) -> &'static str {
+        let count = self.machines.len();
         let (machine, totals) = (&mut self.machines[at], &mut self.totals);
         match self.dice.below(9) {
             8 => {
@@ -213,11 +216,7 @@ impl<const DISK: bool> World<'_, DISK> {
                 "has a hanging disk"
             }
             3 => {
-                let last = if self.dice.chance(300) {
-                    MACHINES
-                } else {
-                    at + 1
-                };
+                let last = if self.dice.chance(300) { count } else { at + 1 };
                 (at..last).for_each(|it| self.fill_disk(it, until));
                 "has a full disk, perhaps with other hosts"
             }
@@ -298,7 +297,7 @@ impl<const DISK: bool> World<'_, DISK> {
                 *end = now.min(*end);
             }
         }
-        self.network.cut_until = Default::default();
+        self.network.cut_all(0);
         self.network.end_slowness(now);
         self.dns_fault.0 = 0;
         self.reset_clocks_and_keys();

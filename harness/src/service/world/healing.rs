@@ -8,7 +8,7 @@ use almadia_host::{Problem, Status};
 
 use super::{FIRST, Handle, World, name};
 use crate::service::history::ADVICE;
-use crate::service::network::{MACHINES, SECOND, Time};
+use crate::service::network::{SECOND, Time};
 use crate::service::observed::Observed;
 
 /// The time within which everything has to heal.
@@ -92,15 +92,15 @@ impl<const DISK: bool> World<'_, DISK> {
 
     /// Returns a fault of the state machine that a host reports. It is the likely cause of everything else.
     fn machine_problem(&self) -> Option<Problem> {
-        let mut problems = (0..MACHINES)
+        let mut problems = (0..self.machines.len())
             .filter_map(|at| self.handle(at, FIRST))
             .flat_map(|it| it.status().problems);
         problems.find(|it| matches!(it, Problem::Machine { .. } | Problem::Timer { .. }))
     }
 
     /// Returns something that has not healed yet.
-    fn illness(&self) -> Option<String> {
-        let waiting = (0..MACHINES)
+    pub(super) fn illness(&self) -> Option<String> {
+        let waiting = (0..self.machines.len())
             .filter_map(|at| Some((at, self.machines[at].running.as_ref()?.calls.first()?.what)));
         if let Some((at, (call, group))) = waiting.min() {
             return Some(format!(
@@ -217,7 +217,7 @@ impl<const DISK: bool> World<'_, DISK> {
     /// Describes all hosts for the report of a failed run.
     pub(super) fn describe(&self) -> String {
         let mut lines = Vec::new();
-        for (at, group) in (0..MACHINES).flat_map(|at| {
+        for (at, group) in (0..self.machines.len()).flat_map(|at| {
             self.group_ids()
                 .into_iter()
                 .chain(self.deleted.clone())
@@ -253,6 +253,7 @@ impl<const DISK: bool> World<'_, DISK> {
                 ));
             }
         }
+        lines.extend(self.describe_placement());
         lines.join("\n")
     }
 }

@@ -11,7 +11,7 @@ use almadia_host::{OpenError, State, Status, WriteError};
 
 use super::clients::Outcome;
 use super::{FIRST, Handle, World, name};
-use crate::service::network::{MACHINES, SECOND, Time};
+use crate::service::network::{SECOND, Time};
 use crate::service::observed::PANIC;
 
 /// The name of a member whose host never runs.
@@ -41,13 +41,15 @@ pub(super) enum Presence<const DISK: bool> {
 pub(super) struct Change {
     add: Option<usize>,
     remove: Option<usize>,
+    /// Whether the added machine does not vote. If it is a member already, only its role changes.
+    is_learner: bool,
 }
 
 impl<const DISK: bool> World<'_, DISK> {
     /// Looks at all machines, and does what is due.
     pub(super) fn look(&mut self) {
         self.repair();
-        for at in 0..MACHINES {
+        for at in 0..self.machines.len() {
             let machine = &mut self.machines[at];
             if machine.running.is_some() {
                 self.look_at_host(at);
@@ -60,6 +62,7 @@ impl<const DISK: bool> World<'_, DISK> {
                 self.start(at);
             }
         }
+        self.check_replicas();
         self.continue_changes();
         self.whole_since = self
             .is_whole()
@@ -190,6 +193,11 @@ impl<const DISK: bool> World<'_, DISK> {
             {
                 Presence::Closed(Time::MAX)
             }
+            Err(OpenError::GroupPlaced(_) | OpenError::GroupClosed(_))
+                if self.placing.adopting == Some(group) =>
+            {
+                Presence::Closed(Time::MAX)
+            }
             Err(OpenError::Stopped) => Presence::Closed(self.now + SECOND),
             Err(error) => {
                 self.cannot_open(at, &error);
@@ -216,12 +224,17 @@ impl<const DISK: bool> World<'_, DISK> {
             .iter()
             .map(|(at, _, it)| (name(*at), it.replica))
             .collect();
+        let mut voters = members.clone();
+        for &at in &self.learners {
+            voters.remove(&name(at));
+        }
         let is_complete = |it: &Status| {
             let are_reachable = it.replicas.len() == members.len()
                 && it.replicas.values().all(|it| it.is_reachable);
             it.state == State::Running
                 && it.leader.is_some()
-                && it.members == members
+                && it.members == voters
+                && members.values().all(|id| it.replicas.contains_key(id))
                 && are_reachable
                 && it.wanted_members.iter().eq(members.keys())
         };
@@ -402,7 +415,7 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     pub(super) fn begin_random_change(&mut self) {
-        let unused = (0..MACHINES)
+        let unused = (0..self.machines.len())
             .filter(|&at| self.machines[at].starts_at.is_none())
             .collect::<Vec<_>>();
         let add = unused
@@ -427,7 +440,18 @@ impl<const DISK: bool> World<'_, DISK> {
         }
     }
 
+    /// Adds a member in a role, or changes the role of a member.
+    pub(super) fn begin_role(&mut self, at: usize, is_learner: bool) {
+        self.note(format_args!(
+            "{} is to be a learner: {is_learner}",
+            name(at)
+        ));
+        self.begin_change(Some(at), None);
+        self.change = self.change.map(|it| Change { is_learner, ..it });
+    }
+
     pub(super) fn begin_change(&mut self, add: Option<usize>, remove: Option<usize>) {
+        let is_learner = remove.is_some_and(|it| self.learners.contains(&it));
         self.note(format_args!(
             "the operator adds {:?} and removes {:?}",
             add.map(name),
@@ -435,7 +459,15 @@ impl<const DISK: bool> World<'_, DISK> {
         ));
         self.totals.changed += 1;
         self.reset_clocks_and_keys();
-        (self.change, self.whole_since, self.old_copy) = (Some(Change { add, remove }), None, None);
+        (self.change, self.whole_since, self.old_copy) = (
+            Some(Change {
+                add,
+                remove,
+                is_learner,
+            }),
+            None,
+            None,
+        );
         if let Some(at) = add {
             (self.machines[at].starts_at, self.machines[at].may_form) = (Some(self.now), false);
         }
@@ -481,10 +513,20 @@ impl<const DISK: bool> World<'_, DISK> {
                 Outcome::Deleted(group, host.delete_group(group).await)
             });
         }
-        if let Some(Change { add, remove }) = change {
+        if let Some(Change {
+            add,
+            remove,
+            is_learner,
+        }) = change
+        {
+            let is_member =
+                add.is_some_and(|it| self.members.contains(&it)) && self.placing.is_on();
             self.call(at, ("change", FIRST), async move {
                 Outcome::Changed(match (add.map(name), remove.map(name)) {
                     (Some(new), Some(old)) => host.replace_member(old, new).await,
+                    (Some(it), None) if is_member && is_learner => host.demote_member(it).await,
+                    (Some(it), None) if is_member => host.promote_member(it).await,
+                    (Some(new), None) if is_learner => host.add_learner(new).await,
                     (Some(new), None) => host.add_member(new).await,
                     (None, old) => host.remove_member(old.unwrap_or_default()).await,
                 })
@@ -501,11 +543,20 @@ impl<const DISK: bool> World<'_, DISK> {
             matches!(result, Ok(()) | Err(WriteError::Stopped)),
             "a change of the members has failed: {result:?}"
         );
-        let Some(Change { add, remove }) = self.change.take_if(|_| result.is_ok()) else {
+        let Some(Change {
+            add,
+            remove,
+            is_learner,
+        }) = self.change.take_if(|_| result.is_ok())
+        else {
             return;
         };
+        self.learners
+            .retain(|&it| Some(it) != add && Some(it) != remove);
+        self.learners.extend(add.filter(|_| is_learner));
         self.members.extend(add);
         if let Some(at) = remove {
+            self.check_drained(at);
             self.members.remove(&at);
             self.retire(at);
         }

@@ -9,13 +9,13 @@ use almadia_host::host_engine::{
     self, AnyFiles, Effect, Engine, Environment, Event, Job, JobContext, Mailbox, NetEvent,
     Process, Queue, Settings, SharedReplica, Started,
 };
-use almadia_host::{Divergence, Host, OpenError, Replicated};
+use almadia_host::{Divergence, Host, OpenError, Placed, Replicated};
 
 use super::clients::{Call, Pending};
 use super::operator::Presence;
 use super::{FIRST, Handle, Happening, World, name};
 use crate::service::disk::Unreliable;
-use crate::service::network::{MACHINES, MILLISECOND, ProcessId, SECOND, Time};
+use crate::service::network::{MILLISECOND, ProcessId, SECOND, Time};
 use crate::service::observed::Observed;
 use crate::service::typed::Program;
 use crate::storage::{Place, SimDisk};
@@ -29,7 +29,9 @@ pub(super) struct Running<const DISK: bool> {
     pub(super) calls: Vec<Pending<DISK>>,
     jobs: BTreeMap<JobQueue, VecDeque<Job>>,
     mailbox: Mailbox,
-    engine: Engine,
+    pub(super) engine: Engine,
+    /// The handles of placed groups, by their ids.
+    pub(super) placed: BTreeMap<u64, Placed<Observed<DISK>>>,
     pub(super) first: Handle<DISK>,
     first_replica: Arc<SharedReplica<Observed<DISK>>>,
     pub(super) groups: BTreeMap<u64, Presence<DISK>>,
@@ -108,7 +110,7 @@ impl<const DISK: bool> World<'_, DISK> {
         let listed = if machine.may_form {
             self.climate.listed
         } else {
-            MACHINES
+            self.machines.len()
         };
         let mut builder = Host::builder(name(at))
             .name(name(at))
@@ -126,7 +128,7 @@ impl<const DISK: bool> World<'_, DISK> {
         if self.service.is_compared && self.service.programs.is_none() {
             builder = builder.on_divergence(Divergence::Stop);
         }
-        let mut settings = (machine.adjust)(builder)
+        let mut settings = (machine.adjust)(self.placing.adjust(at, builder))
             .settings()
             .expect("the settings are valid");
         (settings.limits, settings.has_tls) = (self.climate.limits, self.climate.is_cramped);
@@ -143,6 +145,9 @@ impl<const DISK: bool> World<'_, DISK> {
 
     /// Opens the state machine of a group on a machine.
     pub(super) fn state_machine(&mut self, at: usize, group: u64) -> Observed<DISK> {
+        if let Some(workshop) = self.workshop(at) {
+            return workshop.machine(group, false);
+        }
         let (machine, next) = (&self.machines[at], self.machine_disks.len() as u64);
         let disk = *self
             .machine_disks
@@ -176,7 +181,10 @@ impl<const DISK: bool> World<'_, DISK> {
         }
     }
 
-    pub(super) fn launch(&mut self, at: usize, started: Started<Observed<DISK>>) {
+    pub(super) fn launch(&mut self, at: usize, mut started: Started<Observed<DISK>>) {
+        if let Some(workshop) = self.workshop(at) {
+            started.0.set_kinds(workshop.kinds::<DISK>());
+        }
         let id = ProcessId {
             machine: at,
             run: self.next_number(),
@@ -199,6 +207,7 @@ impl<const DISK: bool> World<'_, DISK> {
             first_replica,
             groups: BTreeMap::new(),
             neglected: Vec::new(),
+            placed: BTreeMap::new(),
             wakes_at: Time::MAX,
             started: self.now,
             is_leaving: false,
@@ -255,11 +264,15 @@ impl<const DISK: bool> World<'_, DISK> {
                 Effect::Run(job) => self.add_job(id, job),
             }
         }
+        let has_placement = self.placing.is_on();
         self.poll_calls(id);
         let Some(running) = self.process(id) else {
             return;
         };
-        if !running.engine.is_finished() {
+        if has_placement && !running.mailbox.events.is_empty() {
+            // A call has taken its next step.
+            self.wake_at(id, now + 1);
+        } else if !running.engine.is_finished() {
             let deadline = running.engine.next_deadline();
             self.wake_at(id, self.time_of(id.machine, deadline));
         } else if running.jobs.is_empty() {
@@ -344,6 +357,7 @@ impl<const DISK: bool> World<'_, DISK> {
             running.jobs.insert(queue, jobs);
             self.schedule_job(id, queue, 0);
         }
+        self.check_workshop();
         self.check_history();
         self.totals.snapshots += if is_apply {
             self.history.lock().restores - restores
@@ -417,7 +431,7 @@ impl<const DISK: bool> World<'_, DISK> {
 
     /// Adds the numbers of the hosts that still run to the totals.
     pub(in crate::service) fn finish(&mut self) {
-        (0..MACHINES).for_each(|at| self.end_process(at, false));
+        (0..self.machines.len()).for_each(|at| self.end_process(at, false));
         self.totals.bytes = self.network.delivered_bytes;
         self.totals.timers = self.history.lock().duties;
     }

@@ -17,7 +17,7 @@ use super::clients::Outcome;
 use super::{FIRST, SMALL_LOG_BYTES, World, name};
 use crate::service::network::{MACHINES, SECOND, Time};
 
-const FOREVER: Time = Time::MAX / 2;
+pub(super) const FOREVER: Time = Time::MAX / 2;
 
 const PROMISES: usize = 57;
 // Every fourth seed has a state machine on a disk.
@@ -136,7 +136,7 @@ impl<const DISK: bool> World<'_, DISK> {
         });
     }
 
-    fn stop_for_long(&mut self, at: usize) {
+    pub(super) fn stop_for_long(&mut self, at: usize) {
         self.end_process(at, false);
         self.machines[at].starts_at = Some(FOREVER);
     }

@@ -42,7 +42,7 @@ impl<const DISK: bool> World<'_, DISK> {
         self.calm();
         self.begin_change(Some(3), Some(0));
         self.calm();
-        self.network.cut_until = [[Time::MAX; MACHINES]; MACHINES];
+        self.network.cut_all(Time::MAX);
         (1..=3).for_each(|at| self.crash(at));
         self.pass(3 * SECOND);
         (1..=3).all(|at| {
@@ -81,7 +81,7 @@ mod tests {
                 return false;
             }
             world.crash(leaving);
-            world.network.cut_until = [[world.now + SECOND; MACHINES]; MACHINES];
+            world.network.cut_all(world.now + SECOND);
             world.start(leaving);
             world.pass(SECOND / 2);
             let knows = |at: usize| Some(world.handle(at, FIRST)?.groups().contains(&group));

@@ -71,7 +71,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
     /// Returns the clock of a machine. Unlike its monotonic clock, it does not drift.
     pub(super) fn wall_clock(&self, at: usize) -> WallClock {
         let (epoch, speed) = (self.epoch, self.machines[at].clock_speed);
-        let offsets = [&self.services.jumps, &self.services.errors[at]].map(Arc::clone);
+        let offsets = [&self.services.jumps, &self.services.errors[at % MACHINES]].map(Arc::clone);
         WallClock(Arc::new(move |now| {
             let passed = (now - epoch).as_micros() as u64 / speed;
             (BEGINNING + passed as i64 + offsets.iter().map(|it| it.load(Relaxed)).sum::<i64>())

@@ -17,6 +17,7 @@ use crate::host_engine::settings::ELECTION_TICKS;
 use crate::log::GroupId;
 use crate::parts::placed::CATALOG;
 use crate::parts::recovery::Reach;
+use crate::placement::machine::encode;
 use crate::placement::report::PlacementReport;
 use crate::placement::scene::Sighting;
 
@@ -205,6 +206,12 @@ impl Engine {
                 hard_state: self.log.other(id).hard_state(),
                 last_index: self.log.other(id).last_index().0,
             })
+    }
+
+    /// Returns the size of the records in a snapshot of the catalog, in bytes.
+    #[must_use]
+    pub fn catalog_bytes(&self) -> usize {
+        encode(&self.placement.scene.catalog.records).len()
     }
 
     /// Returns the ids of all groups that have data in the log.
