@@ -3,6 +3,7 @@
 //! Each fault is behind a switch in a copy of the workspace, below `target/host-bugs`.
 
 mod faults;
+mod placement;
 mod plant;
 mod services;
 
@@ -12,6 +13,7 @@ use std::path::Path;
 use std::process::Command;
 
 use self::faults::{IN_ENGINE, IN_PARTS};
+use self::placement::IN_PLACEMENT;
 use self::services::IN_SERVICES;
 use crate::hunt::{RUNS, SWITCH, run_for};
 use crate::tree;
@@ -59,7 +61,7 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
         return Err("the workspace with the faults does not build".into());
     }
     let program = folder.join("build/release/almadia-harness");
-    for id in ["none", "service-none"] {
+    for id in ["none", "service-none", "placed-none"] {
         if let Some(failure) = hunt(id, &program, CONTROL_SEEDS)? {
             return Err(format!("a run fails without any fault: {failure}").into());
         }
@@ -70,6 +72,7 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
         .iter()
         .chain(IN_ENGINE)
         .chain(IN_SERVICES)
+        .chain(IN_PLACEMENT)
         .filter(|(id, ..)| id.contains(only))
     {
         if only.is_empty() && MISSED.contains(id) {
@@ -95,7 +98,11 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
 
 fn put_all_in(tree: &Path) -> Outcome<()> {
     plant::put_in(
-        IN_PARTS.iter().chain(IN_ENGINE).chain(IN_SERVICES),
+        IN_PARTS
+            .iter()
+            .chain(IN_ENGINE)
+            .chain(IN_SERVICES)
+            .chain(IN_PLACEMENT),
         &tree.join("crates/host/src"),
     )
 }
@@ -103,6 +110,7 @@ fn put_all_in(tree: &Path) -> Outcome<()> {
 fn hunt(id: &str, program: &Path, seeds: &str) -> Outcome<Option<String>> {
     let mut arguments = vec!["host", "--quick", "--seeds", seeds];
     arguments.extend(id.starts_with("service-").then_some("--services"));
+    arguments.extend(id.starts_with("placed-").then_some("--placement"));
     let said = program.with_extension("txt");
     let Some((text, seconds)) = run_for(id, program, &arguments, RUNS, &said)? else {
         return Ok(None);

@@ -8,6 +8,7 @@ mod groups;
 mod life_cycle;
 mod limits;
 mod network;
+mod placement;
 mod problems;
 mod services;
 mod tls;

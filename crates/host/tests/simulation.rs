@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_harness::service::simulate;
 use almadia_harness::service::{
-    Totals, check_engine, check_services, reads_with_full_disks, remembers_change_of_members,
-    simulate_service, ticks_until_leadership_moves,
+    Totals, check_engine, check_large_cluster, check_placement, check_services,
+    reads_with_full_disks, remembers_change_of_members, simulate_service,
+    ticks_until_leadership_moves,
 };
 use almadia_host::{Command, Context, Service, StateMachine};
 
@@ -27,6 +28,32 @@ fn services_keep_their_promises() {
             check_variety(&totals, seed + 1);
         }
     }
+}
+
+#[test]
+fn placement_keeps_its_invariants() {
+    let mut totals = Totals::default();
+    (0..20).for_each(|seed| totals.add(check_placement(seed)));
+    let events = [
+        totals.replicas_destroyed,
+        totals.returns,
+        totals.splits,
+        totals.changed,
+        totals.groups_restored,
+    ];
+    assert!(events.iter().all(|&it| it > 1), "{totals}");
+}
+
+#[test]
+fn the_fixed_courses_of_placement_pass() {
+    for course in 0..13 {
+        assert!(check_placement(20 * course + 3 + course % 2 * 10).replicas_created > 2);
+    }
+}
+
+#[test]
+fn a_cluster_repairs_the_loss_of_a_zone() {
+    assert!(check_large_cluster(0, 6, 20).replicas_created >= 4 * 20);
 }
 
 /// Without enough events of each kind, the runs do not show much.

@@ -5,7 +5,8 @@
 //! last value of 10,000 keys: the hosts in memory, and etcd in its database on the disk. If the program `etcd` is not installed,
 //! only the hosts are measured.
 //!
-//! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `snapshots` and `many` take minutes each.
+//! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `snapshots`, `many`, `placement`
+//! and `growth` take minutes each.
 
 mod etcd;
 #[path = "../../../store/src/bench/etcd.rs"]
@@ -13,6 +14,8 @@ mod etcd_servers;
 mod figure;
 mod many;
 mod openraft;
+mod placed_host;
+mod placement;
 mod processes;
 mod service;
 mod snapshots;
@@ -45,6 +48,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
         if first == "many-groups" {
             return many::serve(directory, address, cluster);
+        }
+        if first == "placed" {
+            return placed_host::serve(directory, address, cluster);
         }
         if first == "typed" {
             return typed::serve(directory, address, cluster);
@@ -82,6 +88,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     if is_named("snapshots") {
         snapshots::measure(directory.path())?;
+    }
+    if is_named("placement") {
+        placement::compare(directory.path())?;
+    }
+    if is_named("growth") {
+        placement::grow(directory.path())?;
     }
     if is_named("many") {
         many::measure(directory.path())?;

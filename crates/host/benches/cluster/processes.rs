@@ -140,7 +140,7 @@ pub(crate) fn addresses(count: usize) -> Result<Vec<String>, Box<dyn Error>> {
     addresses.collect()
 }
 
-/// Three processes that run a host each.
+/// Processes that run a host each.
 pub(crate) struct Hosts {
     program: PathBuf,
     kind: &'static str,
@@ -170,11 +170,21 @@ impl Hosts {
         kind: &'static str,
         directory: &Path,
     ) -> Result<Self, Box<dyn Error>> {
+        Self::start_some(program, kind, directory, HOSTS)
+    }
+
+    /// Starts three hosts, and chooses this number of addresses.
+    pub(crate) fn start_some(
+        program: PathBuf,
+        kind: &'static str,
+        directory: &Path,
+        count: usize,
+    ) -> Result<Self, Box<dyn Error>> {
         let mut hosts = Self {
             program,
             kind,
             directory: directory.to_owned(),
-            addresses: addresses(HOSTS)?,
+            addresses: addresses(count)?,
             running: Vec::new(),
         };
         (0..HOSTS).try_for_each(|_| hosts.start_next())?;
@@ -198,6 +208,10 @@ impl Hosts {
     pub(crate) fn answer(&mut self, at: usize, line: &str) -> Result<String, Box<dyn Error>> {
         writeln!(self.running[at].input, "{line}")?;
         Ok(self.running[at].output.recv().map_err(|_| ENDED)?)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.running.len()
     }
 
     pub(crate) fn kill_last(&mut self) {

@@ -93,6 +93,10 @@ pub(super) fn is_routed(command: &[u8]) -> bool {
         .is_some_and(|mut it| is_route(it.get_u64_le()))
 }
 
+pub(super) fn is_thaw(command: &[u8]) -> bool {
+    command.first() == Some(&THAW)
+}
+
 pub(crate) fn is_verify(command: &[u8]) -> bool {
     command.first() == Some(&VERIFY)
 }

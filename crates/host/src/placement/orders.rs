@@ -143,10 +143,13 @@ impl Scene {
         order: GroupOrder,
     ) -> Result<Option<GroupChange>, PlacementError> {
         Ok(match order {
-            // Without a majority, the split would never end.
+            // Nothing is left to recover, so the split would never end.
             GroupOrder::Delete
                 if record.child.is_some()
-                    && record.voters.iter().all(|&it| self.is_lost(host_of(it))) =>
+                    && record
+                        .voters
+                        .iter()
+                        .all(|it| self.is_lost(host_of(*it)) || record.broken.contains(it)) =>
             {
                 Some(GroupChange::Delete)
             }

@@ -217,8 +217,9 @@ impl Planner {
             !record.broken.contains(&it)
                 && (scene.catalog.head.roster.stays(host_of(it)) || !scene.is_lost(host_of(it)))
         };
-        faulty
-            .retain(|&it| scene.works(record, it) || record.voters.contains(&it) && may_return(it));
+        // A new replica may have taken the vote of an old one already.
+        let keeps_voters = record.voters.iter().all(|&it| hosts.contains(&host_of(it)));
+        faulty.retain(|&it| !keeps_voters && may_return(it));
         faulty.sort_by_key(|&it| !scene.works(record, it));
         hosts.extend(hosts_of(&faulty));
         hosts.truncate(record.about.policy.replicas);

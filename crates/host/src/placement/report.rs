@@ -21,7 +21,8 @@ pub struct PlacementReport {
     pub groups: Vec<GroupReport>,
     /// Whether the planner is [paused](crate::Placement::pause).
     pub is_paused: bool,
-    /// Whether nothing moves, and the planner has nothing to do. Groups can still [lack replicas](GroupReport::missing).
+    /// Whether nothing moves, no host is away for the moment, and the planner has nothing to do.
+    /// Groups can still [lack replicas](GroupReport::missing).
     pub is_at_rest: bool,
     /// Whether the leader of the catalog has confirmed this data. If not, it is from the copy on this host.
     pub is_current: bool,
@@ -129,9 +130,8 @@ impl Scene {
             head.is_paused,
             self.has_profiles() && self.catalog.groups().all(is_calm),
         );
-        let is_at_rest = is_calm
-            && (is_paused
-                || self.health.silent == self.health.lost && plan(self, 1, true).is_empty());
+        let is_at_rest =
+            is_calm && (is_paused || self.health.is_settled() && plan(self, 1, true).is_empty());
         PlacementReport {
             hosts,
             groups,

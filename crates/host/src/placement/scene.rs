@@ -17,6 +17,13 @@ pub(crate) struct Health {
     pub(crate) unfit: BTreeSet<u64>,
 }
 
+impl Health {
+    /// Returns whether each host either works or is lost.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.silent == self.lost && self.unfit.is_subset(&self.lost)
+    }
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct Scene {
     pub(crate) catalog: Catalog,

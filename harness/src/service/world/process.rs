@@ -282,6 +282,9 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     fn add_job(&mut self, id: ProcessId, job: Job) {
+        if let Queue::Apply(group) = job.queue {
+            self.check_replica_on(id.machine, group);
+        }
         let (queue, pause) = match job.queue {
             Queue::Inline | Queue::Log | Queue::Apply(_) => ((job.queue, 0), 0),
             Queue::Background => ((Queue::Background, self.next_number()), 0),

@@ -181,7 +181,7 @@ impl Engine {
         if !hosted.shows_leader() {
             // A caller may look at the status as soon as the new leader has served it.
             self.publish(id);
-            self.dismiss_guests(id);
+
             hosted = self.groups.get_mut(&id).expect("the group runs");
         }
         hosted.answer_reads(&reads);
@@ -199,9 +199,7 @@ impl Engine {
             self.compaction.queue(hosted);
         }
         self.review_place(id);
-        if !reads.is_empty() {
-            self.answer_guests(id);
-        }
+        self.attend_guests(id, !reads.is_empty());
         for message in messages {
             match matches!(message.body, Body::InstallSnapshot(_)) {
                 true => self.send_snapshot(id, message),

@@ -267,11 +267,6 @@ impl Engine {
         let has_work = has_work && !(may_sleep && self.try_sleep(id));
         let is_resting = self.plan_next_tick(id);
         if shows {
-            if self.placement.is_enabled
-                && self.groups.get(&id).is_some_and(|it| !it.shows_leader())
-            {
-                self.dismiss_guests(id);
-            }
             self.publish(id);
         }
         if has_work {

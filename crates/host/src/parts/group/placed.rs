@@ -27,6 +27,8 @@ pub(super) struct Placed {
     leader: u64,
     last_directive: LogId,
     next_transfer: u64,
+    /// The command that waits for the stamp of a service.
+    thaw: Option<Bytes>,
 }
 
 impl<F: Files> Group<F> {
@@ -129,17 +131,24 @@ impl<F: Files> Group<F> {
 
     /// Appends a directive if this is possible now. Repeat the call until the state shows its effect.
     pub(crate) fn direct(&mut self, directive: &Directive) {
-        self.append_directive(|| LogCommand::directive(directive));
+        self.wake();
+        self.append_directive(&LogCommand::directive(directive));
     }
 
     /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split.
     pub(crate) fn thaw(&mut self, child: u64, command: &[u8]) {
-        self.append_directive(|| LogCommand::thaw(child, command));
+        self.wake();
+        self.placed.get_or_insert_default().thaw = Some(LogCommand::thaw(child, command));
     }
 
-    fn append_directive(&mut self, encode: impl FnOnce() -> Bytes) {
-        self.wake();
-        if self.may_direct() && self.node.propose("", encode()).is_ok() {
+    pub(super) fn append_thaw(&mut self) {
+        if let Some(command) = self.placed.as_mut().and_then(|it| it.thaw.take()) {
+            self.append_directive(&command);
+        }
+    }
+
+    fn append_directive(&mut self, command: &Bytes) {
+        if self.may_direct() && self.stamping.append(&mut self.node, command) {
             self.placed.get_or_insert_default().last_directive = self.node.last_log();
             self.requested();
         }

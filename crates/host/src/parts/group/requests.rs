@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::Group;
 use crate::log::{Files, GroupId};
 use crate::machine::Stamp;
-use crate::parts::command::{Decoded, LogCommand, is_routed, is_write};
+use crate::parts::command::{Decoded, LogCommand, is_routed, is_thaw, is_write};
 use crate::parts::members::NamesChange;
 use crate::parts::pipeline::Work;
 use crate::parts::roles::ClusterChange;
@@ -41,8 +41,12 @@ pub(super) struct Stamping {
 
 impl Stamping {
     /// Appends a command. Returns false if the node refuses it.
-    fn append<F: Files>(&mut self, node: &mut RawNode<GroupStorage<F>>, command: &Bytes) -> bool {
-        let stamp = self.next.filter(|_| is_write(command));
+    pub(super) fn append<F: Files>(
+        &mut self,
+        node: &mut RawNode<GroupStorage<F>>,
+        command: &Bytes,
+    ) -> bool {
+        let stamp = self.next.filter(|_| is_write(command) || is_thaw(command));
         let context = stamp.map(Stamp::encode).unwrap_or_default();
         let is_appended = node.propose(context, command.clone()).is_ok();
         let used = self.next.take_if(|_| is_appended && stamp.is_some());
@@ -223,6 +227,9 @@ impl<F: Files> Group<F> {
             self.writes.begin_again(self.now);
         }
         if leader == self.node.id() {
+            if !self.stamping.waits {
+                self.append_thaw();
+            }
             let room = if self.is_disk_full || self.stamping.waits || self.frozen().is_some() {
                 &mut 0
             } else {

@@ -193,6 +193,18 @@ impl<const DISK: bool> World<'_, DISK> {
             .for_each(|it| self.check_replica(&it.1));
     }
 
+    /// Checks a replica that has received committed entries. So no change of the members is missed.
+    pub(in crate::service::world) fn check_replica_on(&mut self, at: usize, group: u64) {
+        let running = self.machines[at]
+            .running
+            .as_ref()
+            .filter(|_| self.placing.watch.names.contains_key(&group));
+        if let Some(replica) = running.and_then(|it| it.engine.placed_replicas(Some(group)).next())
+        {
+            self.check_replica(&replica);
+        }
+    }
+
     fn check_replica(&mut self, replica: &PlacedReplica) {
         let (watch, now) = (&mut self.placing.watch, replica.hard_state);
         if let Some(before) = watch.stored.insert((replica.group, replica.replica), now) {

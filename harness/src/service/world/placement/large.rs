@@ -36,7 +36,7 @@ impl<const DISK: bool> World<'_, DISK> {
         let span = |of: fn(&almadia_host::HostReport) -> usize| {
             running().map(of).min().unwrap_or(0)..=running().map(of).max().unwrap_or(0)
         };
-        println!(
+        eprintln!(
             "without one zone: at rest after {} s and {} new replicas; each host has {:?} replicas and {:?} leaders",
             (self.now - start) / SECOND,
             self.totals.replicas_created - created,
@@ -90,7 +90,7 @@ impl<const DISK: bool> World<'_, DISK> {
             .running
             .as_ref()
             .map_or(0, |it| it.engine.catalog_bytes());
-        println!(
+        eprintln!(
             "{groups} groups: the catalog has {size} bytes; a creation sends {creation} bytes to each host; an idle host sends {packets} messages and {bytes} bytes a second"
         );
     }

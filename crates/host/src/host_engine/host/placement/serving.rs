@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use almadia::Term;
 use bytes::Bytes;
 use litemap::LiteMap;
 use parking_lot::Mutex;
@@ -45,6 +46,8 @@ struct Fetch {
 #[derive(Default)]
 pub(super) struct Guests {
     replica: u64,
+    /// The term in which the hosts take this replica for the leader.
+    term: Option<Term>,
     /// The hosts that have called, and the copies, each with the tick of its last use.
     hosts: LiteMap<u64, u64>,
     copies: BTreeMap<u64, (Arc<Mutex<Fetch>>, u64)>,
@@ -85,7 +88,11 @@ impl Engine {
             .get(&id)
             .is_some_and(|it| it.mark.replica == replica);
         if is_here {
-            let guests = self.placement.guests.entry(id).or_default();
+            let term = self.leading_term(id);
+            let guests = self.placement.guests.entry(id).or_insert_with(|| Guests {
+                term,
+                ..Guests::default()
+            });
             guests.replica = replica;
             guests.hosts.insert(from, self.ticks);
         }
@@ -125,13 +132,35 @@ impl Engine {
         }
     }
 
+    fn leading_term(&self, id: GroupId) -> Option<Term> {
+        Some(
+            self.groups
+                .get(&id)
+                .filter(|it| it.is_leader())?
+                .group
+                .node()
+                .current_term(),
+        )
+    }
+
+    /// Reacts to the output of a group.
+    pub(in crate::host_engine::host) fn attend_guests(&mut self, id: GroupId, has_reads: bool) {
+        match self.placement.guests.get(&id) {
+            Some(guests) if guests.term != self.leading_term(id) => self.dismiss_guests(id),
+            Some(_) if has_reads => self.answer_guests(id),
+            Some(_) | None => {}
+        }
+    }
+
     /// Makes the calling hosts send their calls again, because the leader or a split has changed, or the replica has ended.
     pub(in crate::host_engine::host) fn dismiss_guests(&mut self, id: GroupId) {
+        let term = self.leading_term(id);
         let Some(guests) = self.placement.guests.get_mut(&id) else {
             return;
         };
         let (replica, hosts) = (guests.replica, Vec::from_iter(guests.hosts.keys().copied()));
-        let leads = self.groups.get(&id).is_some_and(|it| it.is_leader());
+        let leads = term.is_some();
+        guests.term = term;
         guests.waiting.clear();
         guests.copies.retain(|_, _| leads);
         for host in hosts {
@@ -168,7 +197,7 @@ impl Engine {
     }
 
     /// Answers the questions whose reads were granted.
-    pub(in crate::host_engine::host) fn answer_guests(&mut self, id: GroupId) {
+    fn answer_guests(&mut self, id: GroupId) {
         // The parent may still abort the split, and the copy would then be outdated.
         let is_unborn = self
             .groups
