@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use almadia_host::{Bytes, Command, Host, Placeable, Placed, Policy, StateMachine};
 use pollster::block_on;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
 use crate::processes::HOSTS;
 use crate::service::all;
-use crate::writers;
+use crate::writers::{self, Latencies, ROUND};
 
 pub(crate) const GROUPS: usize = 1000;
 const COMMAND: Bytes = Bytes::from_static(&[7; 128]);
@@ -101,7 +103,8 @@ pub(crate) fn serve(
                     .into_iter()
                     .collect::<Result<_, _>>()?
             }
-            "write" => answer = measure(&groups, number)?,
+            "writers" => answer = measure(saturate(&groups, number))?,
+            "writes/s" => answer = measure(pace(&groups, number))?,
             "load" => load.extend((0..number).map(|_| keep_writing(groups.to_vec()))),
             "check" => answer = check(&groups, std::mem::take(&mut load))?.to_string(),
             "opened" => answer = OPENED.load(Relaxed).to_string(),
@@ -112,7 +115,19 @@ pub(crate) fn serve(
     Ok(())
 }
 
-fn measure(groups: &Rc<[Placed<Counter>]>, writers: usize) -> io::Result<String> {
+fn measure(round: impl Future<Output = Latencies>) -> io::Result<String> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()?;
+    Ok(runtime
+        .block_on(round)
+        .iter()
+        .map(u64::to_string)
+        .collect::<Vec<_>>()
+        .join(" "))
+}
+
+async fn saturate(groups: &Rc<[Placed<Counter>]>, writers: usize) -> Latencies {
     let writer = |_| {
         let groups = Rc::clone(groups);
         async move || {
@@ -122,14 +137,25 @@ fn measure(groups: &Rc<[Placed<Counter>]>, writers: usize) -> io::Result<String>
                 .expect("the host runs")
         }
     };
-    let latencies = tokio::runtime::Builder::new_current_thread()
-        .build()?
-        .block_on(writers::run((0..writers).map(writer).collect()));
-    Ok(latencies
-        .iter()
-        .map(u64::to_string)
-        .collect::<Vec<_>>()
-        .join(" "))
+    writers::run((0..writers).map(writer).collect()).await
+}
+
+/// Begins writes at random times, whether earlier ones have ended or not.
+async fn pace(groups: &[Placed<Counter>], per_second: usize) -> Latencies {
+    let write = |_| {
+        let (group, start) = (
+            groups[rand::random_range(0..GROUPS)].clone(),
+            Instant::now() + ROUND.mul_f64(rand::random()),
+        );
+        async move {
+            sleep_until(start).await;
+            group.write(COMMAND).await.expect("the host runs");
+            start.elapsed().as_micros() as u64
+        }
+    };
+    JoinSet::from_iter((0..per_second * ROUND.as_secs() as usize).map(write))
+        .join_all()
+        .await
 }
 
 /// The thread returns the number of its acknowledged writes to each group.

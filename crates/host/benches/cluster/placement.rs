@@ -88,7 +88,7 @@ fn rest(hosts: &mut Hosts, start: Instant) -> Outcome<()> {
     Ok(())
 }
 
-/// Compares the processor time of a write on nine hosts and on three. The writers are spread evenly over all hosts.
+/// Compares the processor time of a write on nine hosts and on three. The calls are spread evenly over all hosts.
 pub(crate) fn compare(directory: &Path) -> Outcome<()> {
     let mut clusters = Vec::new();
     for count in [3, 9] {
@@ -99,12 +99,18 @@ pub(crate) fn compare(directory: &Path) -> Outcome<()> {
         assert!(hosts.ask(0..count, "find", PATIENCE)?);
         clusters.push(hosts);
     }
-    for writers in [9, 99, 999, 9999] {
-        println!("{GROUPS} groups with three replicas, {writers} writers, 128 bytes");
+    // With writers that wait for their results, the faster cluster gets more writes, and so has larger batches.
+    for (load, unit) in [
+        (900, "writes/s"),
+        (4500, "writes/s"),
+        (18_000, "writes/s"),
+        (99, "writers"),
+    ] {
+        println!("{GROUPS} groups with three replicas, {load} {unit}, 128 bytes");
         let mut rounds = [Vec::new(), Vec::new()];
         for _ in 0..ROUNDS {
             for (hosts, reports) in clusters.iter_mut().zip(&mut rounds) {
-                reports.push(hosts.measure_line(&format!("write {}", writers / hosts.count()))?);
+                reports.push(hosts.measure_line(&format!("{unit} {}", load / hosts.count()))?);
                 // The groups fall asleep.
                 sleep(Duration::from_secs(1) / 2);
             }
@@ -114,7 +120,10 @@ pub(crate) fn compare(directory: &Path) -> Outcome<()> {
             .zip(&rounds[1])
             .map(|(few, many)| many.cpu_per_call() / few.cpu_per_call());
         let (ratio, [few, many]) = (median(ratios.collect()), rounds.map(Report::median_of));
-        println!("3 hosts: {few}\n9 hosts: {many}\nRATIO nine_hosts_{writers} {ratio:.2}\n");
+        println!(
+            "3 hosts: {few}\n9 hosts: {many}\nRATIO nine_hosts_{load}_{} {ratio:.2}\n",
+            unit.replace("/", "_per_")
+        );
     }
     Ok(())
 }
