@@ -168,7 +168,7 @@ pub enum WriteError {
     Busy,
     /// No member has the given name. Also returned if the member to remove is the last one.
     #[error(
-        "not applied: this member does not exist, or is the last member that votes. `status` lists the members"
+        "not applied: this member does not exist, does not vote, or is the last voter. `status` lists the members"
     )]
     NoSuchMember,
     /// The new member in a call of [`Replicated::replace_member`](crate::Replicated::replace_member) is already a member. The call would only remove the old one.

@@ -165,6 +165,14 @@ pub enum Problem {
     },
     /// The disk has less than [`min_free_bytes`](crate::HostBuilder::min_free_bytes), so the host receives no further placed replicas.
     DiskNearlyFull,
+    /// A placed group has had no majority for [`repair_after`](crate::HostBuilder::repair_after), so it cannot be repaired.
+    #[non_exhaustive]
+    MajorityLost {
+        /// The id of the group.
+        group: u64,
+        /// The name of the group.
+        name: String,
+    },
     /// The replica of a placed group has failed, or cannot be opened or removed.
     #[non_exhaustive]
     ReplicaFailed {
@@ -217,6 +225,9 @@ impl Problem {
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::DiskFull | Self::DiskNearlyFull => "Free some space on the disk",
+            Self::MajorityLost { .. } => {
+                "Start its hosts. If they are lost, call `Placement::recover`, or delete the group and restore a backup"
+            }
             Self::ReplicaFailed { .. } => {
                 "Remove the cause. The host tries again, and after `repair_after` the cluster replaces the replica"
             }
@@ -273,6 +284,10 @@ impl fmt::Display for Problem {
             Self::DiskNearlyFull => {
                 f.write_str("the disk is nearly full, so this host receives no replicas")
             }
+            Self::MajorityLost { group, name } => write!(
+                f,
+                "group {group} ({name:?}) has lost the majority of its replicas"
+            ),
             Self::ReplicaFailed { group, error } => {
                 write!(f, "the replica of group {group} has failed: {error}")
             }

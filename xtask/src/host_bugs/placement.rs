@@ -29,5 +29,6 @@ pub(super) const IN_PLACEMENT: &[Fault] = &[
     ("placed-zones", "replicas are not spread over the zones", "placement/choice.rs", "&& «self.scene.zone(it) == zone»", Never),
     ("placed-restless", "the planner moves replicas back and forth", "placement/planner.rs", "gain > «1»", Use("0")),
     ("placed-full-host", "a nearly full host receives replicas", "placement/scene.rs", "!«it.is_nearly_full»", Never),
-    ("placed-broken-stays", "a broken replica is not replaced", "placement/planner.rs", "|| «record.broken.contains(&replica)» ||", Never),
+    ("placed-broken-stays", "a broken replica is not replaced", "placement/scene.rs", "|| «record.broken.contains(&replica)»", Never),
+    ("placed-former-unfit", "a host that has left keeps the planner from resting", "host_engine/host/placement/steering.rs", "«unfit.retain(|it| names.contains_key(it));»", Skip),
 ];

@@ -205,6 +205,8 @@ impl HostBuilder {
     ///
     /// `open` opens or creates this data. `remove` removes it durably, after the host has dropped the state machine. It must also
     /// succeed if the data does not exist. Both can block, and the host calls them again after an error.
+    ///
+    /// Only the directory of the host records which data exists. If you delete that directory, delete this data too.
     pub fn kind_on_disk<M: Machine + Placeable>(
         mut self,
         name: impl Into<String>,

@@ -130,7 +130,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// # Errors
     ///
-    /// If there is no such member, or if this host stops or is removed.
+    /// If no such member votes, or if this host stops or is removed.
     pub async fn transfer_leader(&self, to: impl Into<String>) -> Result<(), WriteError> {
         let leads = self
             .host

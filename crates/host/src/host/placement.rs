@@ -171,7 +171,7 @@ impl Placement {
     ///
     /// # Errors
     ///
-    /// If there is no such group, or if its kind has another type than `M`.
+    /// If there is no such group, or if this host has not registered its kind with the type `M`.
     pub async fn group<M: Machine + Placeable>(
         &self,
         name: &str,
@@ -185,11 +185,9 @@ impl Placement {
                 self.find(name).await
             })
             .await?;
-        match self.0.host.kinds.check::<M>(&kind) {
-            // A host can call groups of which it takes no replicas.
-            Ok(()) | Err(PlacementError::UnknownKind(_)) => Ok(Placed::new(&self.0, id, name)),
-            Err(error) => Err(error),
-        }
+        // A command for another type would pause or damage the group.
+        self.0.host.kinds.check::<M>(&kind)?;
+        Ok(Placed::new(&self.0, id, name))
     }
 
     async fn find(&self, name: &str) -> Outcome<(u64, String)> {
@@ -205,13 +203,13 @@ impl Placement {
             .await?
     }
 
-    /// Returns the names of all placed groups, in alphabetical order.
+    /// Returns the names of all placed groups, in alphabetical order. While the catalog has no leader, the list can lack recent changes.
     ///
     /// # Errors
     ///
     /// If placement is not enabled, or this host stops.
     pub async fn names(&self) -> Result<Vec<String>, PlacementError> {
-        self.0.in_time(self.0.read()).await?;
+        self.0.in_time(self.0.try_read()).await?;
         self.0
             .watch(|it| Some(it.scene.catalog.names.keys().cloned().collect()))
             .await
@@ -328,8 +326,15 @@ impl Placement {
         backup: impl AsRef<Path>,
     ) -> Result<Placed<M>, PlacementError> {
         let path = backup.as_ref().to_owned();
-        self.restore_from(kind, name, policy, || backup::reader(&path))
+        match self
+            .restore_from(kind, name, policy, || backup::reader(&path))
             .await
+        {
+            Err(PlacementError::Backup(it)) => {
+                Err(PlacementError::Backup(format!("{}: {it}", path.display())))
+            }
+            restored => restored,
+        }
     }
 
     /// Like [`restore`](Self::restore), but without a file. This is not part of the API.
@@ -378,8 +383,8 @@ impl Placement {
     /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the same data.
     ///
     /// Each host closes the group, and opens it again through `kind`. So a kind on a disk must find the existing data under this id. The old
-    /// handles end with an error, and [`group`](Replicated::group) refuses the id from now on. The call returns when the group has only the
-    /// replicas of its policy.
+    /// handles end with an error, and [`group`](Replicated::group) refuses the id on each host that has learned of this. The call waits
+    /// for a leader of the group, so it must be open on a majority. It returns when the group has only the replicas of its policy.
     ///
     /// # Errors
     ///

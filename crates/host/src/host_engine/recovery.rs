@@ -150,7 +150,17 @@ fn check<M: Machine>(
     if others.len() == voters {
         return Err(OpenError::Identity);
     }
-    let is_unknown = |name: &&String| others.iter().all(|(_, other)| other != *name);
+    let learners: Vec<_> = replicas
+        .learners
+        .iter()
+        .filter_map(|id| name(ReplicaId(id.get())))
+        .collect();
+    let is_unknown = |name: &&String| {
+        others
+            .iter()
+            .chain(&learners)
+            .all(|(_, other)| other != *name)
+    };
     if let Some(name) = lost.iter().find(is_unknown) {
         return Err(OpenError::UnknownMember(name.clone()));
     }

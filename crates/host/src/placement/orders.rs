@@ -146,10 +146,7 @@ impl Scene {
             // Nothing is left to recover, so the split would never end.
             GroupOrder::Delete
                 if record.child.is_some()
-                    && record
-                        .voters
-                        .iter()
-                        .all(|it| self.is_lost(host_of(*it)) || record.broken.contains(it)) =>
+                    && record.voters.iter().all(|&it| self.is_gone(record, it)) =>
             {
                 Some(GroupChange::Delete)
             }

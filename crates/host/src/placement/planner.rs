@@ -72,27 +72,6 @@ pub(crate) fn plan(mut scene: Scene, max_moves: usize, may_balance: bool) -> Vec
     changes
 }
 
-impl Scene {
-    pub(super) fn works(&self, record: &Record, replica: u64) -> bool {
-        self.is_running(host_of(replica)) && !record.broken.contains(&replica)
-    }
-
-    /// Returns the number of running voters that a group lacks for its policy.
-    pub(crate) fn missing(&self, record: &Record) -> usize {
-        let working = record.voters.iter().filter(|&&it| self.works(record, it));
-        record.about.policy.replicas.saturating_sub(working.count())
-    }
-
-    pub(super) fn has_majority(&self, record: &Record) -> bool {
-        record
-            .voters
-            .iter()
-            .filter(|&&it| self.works(record, it))
-            .count()
-            > record.voters.len() / 2
-    }
-}
-
 impl Planner {
     fn choice<'a>(&'a self, salt: u64, record: &'a Record) -> Choice<'a> {
         Choice {
@@ -146,7 +125,7 @@ impl Planner {
         let (scene, host) = (&self.scene, host_of(replica));
         let lacks_space = !record.voters.contains(&replica)
             && scene.profile(host).is_some_and(|it| it.is_nearly_full);
-        if scene.is_lost(host) || record.broken.contains(&replica) || lacks_space {
+        if scene.is_gone(record, replica) || lacks_space {
             return Some(MoveReason::Repair);
         }
         (!scene.catalog.head.roster.stays(host)).then_some(MoveReason::Drain)

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Loads, Profile};
+use super::record::Record;
+use crate::parts::placed::host_of;
 use crate::parts::recovery::Reach;
 
 /// The result of failure detection. It can be wrong, so safety never depends on it.
@@ -77,6 +79,66 @@ impl Scene {
             && names
                 .keys()
                 .all(|&it| !self.is_well(it) || self.profile(it).is_some())
+    }
+
+    pub(crate) fn works(&self, record: &Record, replica: u64) -> bool {
+        self.is_running(host_of(replica)) && !record.broken.contains(&replica)
+    }
+
+    /// Returns whether a replica has not worked for the time after which it is repaired.
+    pub(super) fn is_gone(&self, record: &Record, replica: u64) -> bool {
+        self.is_lost(host_of(replica)) || record.broken.contains(&replica)
+    }
+
+    fn working(&self, record: &Record) -> usize {
+        record
+            .voters
+            .iter()
+            .filter(|&&it| self.works(record, it))
+            .count()
+    }
+
+    /// Returns the number of running voters that a group lacks for its policy.
+    pub(crate) fn missing(&self, record: &Record) -> usize {
+        record
+            .about
+            .policy
+            .replicas
+            .saturating_sub(self.working(record))
+    }
+
+    pub(super) fn has_majority(&self, record: &Record) -> bool {
+        self.working(record) > record.voters.len() / 2
+    }
+
+    /// Returns whether a group needs an operator, because no majority is left that could repair it.
+    pub(crate) fn is_stranded(&self, record: &Record) -> bool {
+        record
+            .voters
+            .iter()
+            .filter(|&&it| !self.is_gone(record, it))
+            .count()
+            <= record.voters.len() / 2
+    }
+
+    /// Returns whether a group on the member `name` would lack hosts of its kind among the `remaining` members.
+    pub(crate) fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
+        let names = &self.catalog.head.roster.names;
+        self.catalog.groups().any(|(_, record)| {
+            let is_unable = |&(&host, name): &(&u64, &String)| {
+                remaining.contains(name)
+                    && self
+                        .profile(host)
+                        .is_some_and(|it| !it.kinds.contains(&record.about.kind))
+            };
+            let is_here = record
+                .target()
+                .iter()
+                .any(|&it| names.get(&host_of(it)).is_some_and(|it| it == name));
+            is_here
+                && record.about.policy.replicas + names.iter().filter(is_unable).count()
+                    > remaining.len()
+        })
     }
 
     /// Returns the hosts that may receive a replica of a kind. Some of them may be down for the moment.

@@ -317,3 +317,43 @@ fn a_group_is_adopted_and_recovered() {
     wait_until(|| block_on(placement.recover("a", ["1", "2"])).is_ok());
     assert_eq!((adopted.id(), block_on(adopted.write("x"))), (7, Ok(3)));
 }
+
+#[test]
+fn a_host_without_the_kind_takes_no_part() {
+    let mut cluster = Cluster::new(3);
+    cluster.hosts.pop();
+    let plain = builder(
+        &cluster.directory.path().join("2"),
+        &cluster.sockets.0[2],
+        &cluster.sockets.1[..1],
+    )
+    .name("2")
+    .open(Counter::default())
+    .unwrap();
+    create(&cluster.enable(), "a", 2).unwrap();
+    assert_eq!(
+        block_on(plain.placement().group::<Served<Words>>("a")).err(),
+        Some(PlacementError::UnknownKind("counter".to_owned()))
+    );
+    assert_eq!(cluster.rest().groups[0].replicas, ["0", "1"]);
+    assert_eq!(
+        block_on(cluster.hosts[0].remove_member("1")),
+        Err(WriteError::TooFewHosts)
+    );
+}
+
+#[test]
+fn a_recovery_accepts_the_name_of_a_lost_learner() {
+    let mut cluster = Cluster::new(3);
+    block_on(cluster.hosts[0].promote_member("1")).unwrap();
+    cluster.hosts.clear();
+    let first = builder(
+        &cluster.directory.path().join("0"),
+        &cluster.sockets.0[0],
+        &cluster.sockets.1[..1],
+    );
+    assert_eq!(
+        first.recover(["1", "2"], Counter::default()).unwrap().len(),
+        1
+    );
+}

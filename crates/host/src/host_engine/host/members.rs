@@ -263,24 +263,17 @@ impl Engine {
 
     /// Returns whether a placed group wants more replicas than members would remain.
     fn leaves_too_few(&self, change: &NamesChange) -> bool {
-        let members = self
+        let mut remaining: BTreeSet<_> = self
             .cluster
             .members
             .wanted
             .iter()
             .filter(|it| self.cluster.stays(it))
-            .count();
+            .collect();
         change.add.is_none()
-            && change
-                .remove
-                .as_ref()
-                .is_some_and(|it| self.cluster.stays(it) && self.replicas_of(it) > 0)
-            && self
-                .placement
-                .scene
-                .catalog
-                .groups()
-                .any(|it| it.1.about.policy.replicas >= members)
+            && change.remove.as_ref().is_some_and(|it| {
+                remaining.remove(it) && self.placement.scene.needs(it, &remaining)
+            })
     }
 
     pub(super) fn change_members(&mut self, change: NamesChange, caller: Caller) {

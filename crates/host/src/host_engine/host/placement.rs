@@ -214,7 +214,7 @@ impl Engine {
         });
         catalog
             .into_iter()
-            .chain(steering.problem())
+            .chain(steering.problems())
             .chain(self.problems_of_stays())
             .chain(self.problems_of_routes())
     }

@@ -60,6 +60,9 @@ impl Engine {
     pub(super) fn doubt(&mut self, host: NodeId) {
         self.doubt_routes(host);
         let is_lost = self.cluster.hosts.is_lost(host);
+        if self.placement.is_enabled && !is_lost {
+            self.offer_leadership(host);
+        }
         for (&id, hosted) in &mut self.groups {
             hosted.catch_up(self.ticks);
             let host = hosted.group.replica_on(host);

@@ -203,11 +203,11 @@ impl<F: Files> Group<F> {
             return mover.next_step();
         }
         let is_due = self.now >= placed.next_transfer;
-        let successor = self
-            .wanted_leader()
-            .filter(|&it| self.peers.is_there(it, self.now, MOMENT) && self.can_lead(it))?;
-        // An idle leader receives too few messages to know which replicas run.
-        self.wake();
+        let successor = self.wanted_leader()?;
+        if self.is_idle() && !self.peers.is_silent(successor, self.now, TRANSFER_TICKS) {
+            // An idle leader receives too few messages to know which replicas run.
+            self.wake();
+        }
         if !is_due || !self.can_pass_leadership(successor) {
             return None;
         }

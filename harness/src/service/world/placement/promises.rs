@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::{PlacementError, Policy};
+use almadia_host::{PlacementError, Policy, Problem};
 
 use super::workshop::PLAIN;
 use crate::service::network::{MILLISECOND, SECOND};
 use crate::service::world::promises::FOREVER;
-use crate::service::world::{World, name};
+use crate::service::world::{FIRST, World, name};
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise_of_placement(&mut self, number: usize) {
@@ -147,6 +147,11 @@ impl<const DISK: bool> World<'_, DISK> {
                 .for_each(|it| self.use_group(at, it));
         }
         assert!(!self.report(4).is_current);
+        assert_eq!(
+            self.complete(4, |it| async move { it.names().await })
+                .map(|it| it.len()),
+            Ok(2)
+        );
     }
 
     fn old_replicas_stay_until_all_voters_know(&mut self) {
@@ -308,7 +313,17 @@ impl<const DISK: bool> World<'_, DISK> {
         let id = self.create_with_data();
         self.come_to_rest();
         self.lose_majority();
-        self.heal();
+        self.wait_until(
+            "a group without a majority is not reported",
+            60 * SECOND,
+            |world| {
+                let mut problems = world
+                    .handle(0, FIRST)
+                    .into_iter()
+                    .flat_map(|it| it.status().problems);
+                world.is_whole() && problems.any(|it| matches!(it, Problem::MajorityLost { .. }))
+            },
+        );
         self.pass(SECOND);
         assert_eq!(self.recover_placed(0, id, &[]), Ok(()));
         self.use_group(1, id);
@@ -352,7 +367,7 @@ impl<const DISK: bool> World<'_, DISK> {
         let ids = [(); 3].map(|()| self.create_with_data());
         self.wait_for_calls("demote");
         let (lost, created) = (1 + self.dice.position(8), self.totals.replicas_created);
-        self.stop_for_long(lost);
+        self.shut_down(lost, FOREVER);
         self.pass(2 * SECOND);
         assert_eq!(
             self.totals.replicas_created, created,
@@ -360,5 +375,7 @@ impl<const DISK: bool> World<'_, DISK> {
         );
         self.wait_for_repair();
         ids.into_iter().for_each(|it| self.use_group(0, it));
+        self.begin_change(None, Some(lost));
+        self.retire(lost);
     }
 }

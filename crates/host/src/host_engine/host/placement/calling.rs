@@ -145,12 +145,14 @@ impl Engine {
             .iter()
             .filter(|it| it.1.waited(self.ticks) > WAITING_TICKS);
         waiting.filter_map(|(id, _)| {
-            let members = scene
-                .catalog
-                .get(id.0)?
+            let record = scene.catalog.get(id.0)?;
+            let (working, absent): (Vec<u64>, _) = record
                 .voters
                 .iter()
-                .map(|&it| scene.name(host_of(it)))
+                .partition(|&&it| scene.works(record, it));
+            let members = if absent.is_empty() { working } else { absent }
+                .into_iter()
+                .map(|it| scene.name(host_of(it)))
                 .collect();
             Some(Problem::CallsWait {
                 group: id.0,

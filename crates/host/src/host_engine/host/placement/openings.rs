@@ -19,6 +19,19 @@ use crate::placement::catalog::GroupChange;
 use crate::placement::record::{Record, Seed};
 use crate::placement::{GroupInfo, PlacementError};
 
+/// Describes an error without the advice for a whole host, because the cluster replaces a single replica by itself.
+fn cause(error: &OpenError) -> String {
+    if let OpenError::State(ReplicaError::Disk(error) | ReplicaError::Io(error))
+    | OpenError::Directory { error, .. } = error
+    {
+        error.to_string()
+    } else if let OpenError::State(ReplicaError::OtherDirectory(_)) = error {
+        "the data of its state machine is missing, or does not fit its log".to_owned()
+    } else {
+        error.to_string()
+    }
+}
+
 impl Engine {
     fn is_log_empty(&self, id: GroupId) -> bool {
         self.log.other(id).last_index() == LogIndex::ZERO
@@ -140,10 +153,8 @@ impl Engine {
                 Some(OpenError::State(ReplicaError::OtherDirectory(_)))
             );
         if let Some(error) = error.filter(|_| !stay.has_leftovers) {
-            restorer
-                .into_iter()
-                .for_each(|it| reply(it, error.to_string()));
-            self.stay_failed(id, error.to_string());
+            restorer.into_iter().for_each(|it| reply(it, cause(&error)));
+            self.stay_failed(id, cause(&error));
         }
         parent.into_iter().for_each(|it| self.copy_was_read(it));
     }

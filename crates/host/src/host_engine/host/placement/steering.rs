@@ -21,6 +21,7 @@ use crate::problem::Problem;
 const STEER_TICKS: u64 = 2;
 /// Balancing waits for this number of ticks after a host has come or gone, because further ones often follow.
 const CALM_TICKS: u64 = 2 * ELECTION_TICKS;
+const MAX_STRANDED: usize = 16;
 const SPACE_TICKS: u64 = 2 * ELECTION_TICKS;
 /// By default, a disk is nearly full with less than a tenth of its size, but never with more than this number of free bytes.
 const AMPLE_BYTES: u64 = 10 << 30;
@@ -35,11 +36,14 @@ pub(super) struct Steering {
     planned: Option<(u64, Health, bool)>,
     /// The tick from which the planner may balance.
     calm_from: u64,
+    /// Some of the groups that the planner cannot repair.
+    stranded: Vec<Problem>,
 }
 
 impl Steering {
-    pub(super) fn problem(&self) -> Option<Problem> {
-        self.is_nearly_full?.then_some(Problem::DiskNearlyFull)
+    pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
+        let full = (self.is_nearly_full == Some(true)).then_some(Problem::DiskNearlyFull);
+        full.into_iter().chain(self.stranded.iter().cloned())
     }
 }
 
@@ -99,6 +103,7 @@ impl Engine {
         unfit.extend(
             (self.cluster.is_leaving || self.storage.state.is_disk_full).then_some(self.me()),
         );
+        unfit.retain(|it| names.contains_key(it));
         Health {
             silent: silent_for(ELECTION_TICKS),
             lost: silent_for(self.settings.repair_ticks()),
@@ -277,8 +282,19 @@ impl Engine {
         self.propose(Author::Planner, changes);
     }
 
-    fn record_placement(&self) {
+    fn record_placement(&mut self) {
         let scene = &self.placement.scene;
+        let stranded = scene
+            .catalog
+            .groups()
+            .filter(|it| scene.is_stranded(it.1))
+            .take(MAX_STRANDED);
+        self.placement.steering.stranded = stranded
+            .map(|(group, it)| Problem::MajorityLost {
+                group,
+                name: it.about.name.clone(),
+            })
+            .collect();
         gauge!("almadia_placed_groups").set(scene.catalog.names.len() as f64);
         gauge!("almadia_placed_groups_lacking").set(
             scene
