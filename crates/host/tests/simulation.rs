@@ -51,6 +51,14 @@ fn the_fixed_courses_of_placement_pass() {
     }
 }
 
+/// In these runs, a split has the first command of a service, a parent is deleted on a suspected host, and a repair finds no spare host.
+#[test]
+fn rare_runs_of_placement_pass() {
+    for seed in [1046, 2506, 2751] {
+        assert!(check_placement(seed).replicas_created > 0);
+    }
+}
+
 #[test]
 fn a_cluster_repairs_the_loss_of_a_zone() {
     assert!(check_large_cluster(0, 6, 20).replicas_created >= 4 * 20);

@@ -225,7 +225,7 @@ impl Placement {
     ///
     /// # Errors
     ///
-    /// If there is no such group, or if it takes part in an unfinished split.
+    /// If there is no such group, or if it is being split.
     pub async fn delete(&self, name: &str) -> Result<(), PlacementError> {
         self.0
             .in_time(self.change(name, GroupOrder::Delete))
@@ -388,7 +388,7 @@ impl Placement {
     ///
     /// # Errors
     ///
-    /// The same errors as [`create`](Self::create). Also for the first group, and for a group that is closed.
+    /// The same errors as [`create`](Self::create). Also for the first group, for a closed one, and if a voter lacks the kind.
     pub async fn adopt<M: Machine + Placeable>(
         &self,
         kind: &str,

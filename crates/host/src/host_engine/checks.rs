@@ -479,7 +479,7 @@ mod tests {
         let mut checks = Checks::new(
             (NODES[at], start),
             Some(rules),
-            &Settings::new("".into()),
+            (&Settings::new("".into()), None),
             0,
         )
         .unwrap();

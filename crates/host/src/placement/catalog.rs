@@ -271,9 +271,16 @@ impl Catalog {
                 record.found_on(&[host_of(replica)])?;
             }
             GroupChange::Delete => {
-                record.parent().is_none().then_some(())?;
-                if let Some(child) = record.child {
-                    self.set(child, None);
+                // Only the log of a parent shows whether its child has begun.
+                record.child.is_none().then_some(())?;
+                if let Some(parent) = record.parent() {
+                    return self
+                        .apply(Change::Group(
+                            parent,
+                            None,
+                            GroupChange::SplitEnded(id, false),
+                        ))
+                        .map(|_| id);
                 }
                 (record.replicas, record.is_adopting) = (Vec::new(), false);
             }

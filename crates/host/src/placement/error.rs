@@ -63,7 +63,7 @@ pub enum PlacementError {
     /// A command of a split has more than 256 KiB.
     #[error("each command of a split can have at most {MAX_SPLIT_BYTES} bytes")]
     TooLarge,
-    /// A split was given up, and neither of its commands was applied.
+    /// A split was given up, and neither of its commands was applied. Also returned if the new group is deleted during the call.
     #[error(
         "the split was given up, because the new group did not start in time. Check the status of its hosts, and try again"
     )]

@@ -68,6 +68,13 @@ impl Scene {
                         "is changing its members. Try again afterwards",
                     ));
                 }
+                // All voters have to open the group again before it can move.
+                if let Some(&host) = voters.iter().find(|&&it| self.lacks_kind(it, &about.kind)) {
+                    return Err(PlacementError::Member(
+                        self.name(host),
+                        "votes in the group, so it must register the kind first",
+                    ));
+                }
                 self.first_hosts(&about, None)?
                     .map(|it| Change::Adopt(about, id, [founders, voters, it]))
             }
@@ -143,23 +150,16 @@ impl Scene {
         order: GroupOrder,
     ) -> Result<Option<GroupChange>, PlacementError> {
         Ok(match order {
-            // Nothing is left to recover, so the split would never end.
-            GroupOrder::Delete
-                if record.child.is_some()
-                    && record.voters.iter().all(|&it| self.is_gone(record, it)) =>
-            {
-                Some(GroupChange::Delete)
-            }
-            GroupOrder::Delete | GroupOrder::Recover(..) if record.parent().is_some() => {
+            GroupOrder::Recover(..) if record.parent().is_some() => {
                 return Err(PlacementError::Group(
                     record.about.name.clone(),
-                    "is being split off. Try again afterwards. If its parent has lost its majority, recover or delete that first",
+                    "is being split off. Recover its parent first",
                 ));
             }
             GroupOrder::Delete if record.child.is_some() => {
                 return Err(PlacementError::Group(
                     record.about.name.clone(),
-                    "is being split. Try again afterwards. If it has lost its majority, recover it first",
+                    "is being split. Try again afterwards, or delete the new group first",
                 ));
             }
             GroupOrder::Delete => Some(GroupChange::Delete),

@@ -196,15 +196,24 @@ impl Planner {
             !record.broken.contains(&it)
                 && (scene.catalog.head.roster.stays(host_of(it)) || !scene.is_lost(host_of(it)))
         };
-        // A new replica may have taken the vote of an old one already.
-        let keeps_voters = record.voters.iter().all(|&it| hosts.contains(&host_of(it)));
-        faulty.retain(|&it| !keeps_voters && may_return(it));
+        faulty.extend(
+            record
+                .voters
+                .iter()
+                .filter(|&&it| !target.contains(&it) && !hosts.contains(&host_of(it))),
+        );
+        faulty.retain(|&it| may_return(it));
         faulty.sort_by_key(|&it| !scene.works(record, it));
         hosts.extend(hosts_of(&faulty));
         hosts.truncate(record.about.policy.replicas);
         let is_same =
             hosts.len() == target.len() && target.iter().all(|&it| hosts.contains(&host_of(it)));
-        (!is_same && !hosts.is_empty()).then_some(hosts)
+        // The target becomes too small only if the rest is a running majority, or if the group keeps all its voters.
+        let wanted = record.about.policy.replicas;
+        let is_enough = hosts.len() >= wanted.min(target.len())
+            || hosts.len() > wanted / 2 && hosts.iter().all(|&it| scene.is_running(it))
+            || record.voters.iter().all(|&it| hosts.contains(&host_of(it)));
+        (!is_same && is_enough).then_some(hosts)
     }
 
     /// Exchanges one host of a healthy group.

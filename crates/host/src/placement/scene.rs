@@ -55,6 +55,11 @@ impl Scene {
         self.catalog.head.profiles.get(&host)
     }
 
+    pub(super) fn lacks_kind(&self, host: u64, kind: &str) -> bool {
+        self.profile(host)
+            .is_some_and(|it| !it.kinds.contains(kind))
+    }
+
     pub(super) fn zone(&self, host: u64) -> &str {
         self.profile(host).map_or("", |it| &it.zone)
     }
@@ -126,10 +131,7 @@ impl Scene {
         let names = &self.catalog.head.roster.names;
         self.catalog.groups().any(|(_, record)| {
             let is_unable = |&(&host, name): &(&u64, &String)| {
-                remaining.contains(name)
-                    && self
-                        .profile(host)
-                        .is_some_and(|it| !it.kinds.contains(&record.about.kind))
+                remaining.contains(name) && self.lacks_kind(host, &record.about.kind)
             };
             let is_here = record
                 .target()

@@ -340,6 +340,15 @@ fn a_host_without_the_kind_takes_no_part() {
         block_on(cluster.hosts[0].remove_member("1")),
         Err(WriteError::TooFewHosts)
     );
+    block_on(plain.promote_member("2")).unwrap();
+    let groups =
+        [&cluster.hosts[0], &plain].map(|it| it.group_blocking(7, Counter::default()).unwrap());
+    let adopted = block_on(
+        cluster
+            .enable()
+            .adopt("counter", "b", Policy::replicas(1), &groups[0]),
+    );
+    assert!(matches!(adopted, Err(PlacementError::Member(name, _)) if name == "2"));
 }
 
 #[test]

@@ -242,13 +242,25 @@ impl<const DISK: bool> World<'_, DISK> {
     fn a_split_without_its_child_is_aborted(&mut self) {
         let id = self.begin_course(4);
         let [leader, first, second] = self.cast(id);
-        [first, second]
-            .into_iter()
-            .for_each(|at| self.break_kinds(at));
+        // In the second case, the child has a majority, but the leader of the parent does not see this.
+        let broken = if self.dice.chance(400) {
+            vec![first, second]
+        } else {
+            vec![leader]
+        };
+        broken.iter().for_each(|&at| self.break_kinds(at));
         self.split_placed(leader, id);
         self.wait_until("a split does not begin", 10 * SECOND, |world| {
             world.replicas(None).len() > 3
         });
+        if broken.len() > 1 && self.dice.chance(500) {
+            let child = self.placing.splits[0].name.clone();
+            self.placing.doomed.insert(child.clone());
+            assert_eq!(
+                self.complete(0, |it| async move { it.delete(&child).await }),
+                Ok(())
+            );
+        }
         self.stop_for_long(0);
         self.use_group(first, id);
         self.machines[0].starts_at = Some(self.now);

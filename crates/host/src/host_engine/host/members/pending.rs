@@ -73,7 +73,8 @@ impl Engine {
         }
         let is_closed = |&id: &u64| !self.groups.contains_key(&GroupId(id));
         let has_entries = |&id: &u64| self.log.other(GroupId(id)).last_index() > LogIndex(0);
-        let are_all_open = self.published.groups.lock().len() < self.groups.len();
+        let are_all_open =
+            !self.placement.is_enabled && self.published.groups.lock().len() < self.groups.len();
         let closed: Vec<u64> = match first.is_removed() {
             _ if are_all_open => Vec::new(),
             true => self
