@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(90);
 const IDLE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-struct Counter(u64);
+pub(crate) struct Counter(pub(crate) u64);
 
 impl StateMachine for Counter {
     type Output = ();

@@ -1,18 +1,19 @@
 //! One of the hosts of a cluster with placed groups. It writes to random groups, wherever they live.
 
 use std::error::Error;
-use std::io::{self, Read};
+use std::io;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use almadia_host::{Bytes, Command, Host, Placeable, Placed, Policy, StateMachine};
+use almadia_host::{Bytes, Host, Placeable, Placed, Policy};
 use pollster::block_on;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use crate::many::Counter;
 use crate::processes::HOSTS;
 use crate::service::all;
 use crate::writers::{self, Latencies, ROUND};
@@ -23,26 +24,6 @@ const COMMAND: Bytes = Bytes::from_static(&[7; 128]);
 /// The number of replicas that this process has opened.
 static OPENED: AtomicU64 = AtomicU64::new(0);
 static IS_LOADING: AtomicBool = AtomicBool::new(true);
-
-struct Counter(u64);
-
-impl StateMachine for Counter {
-    type Output = ();
-
-    fn apply(&mut self, _: &Command<'_>) {
-        self.0 += 1;
-    }
-
-    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-        Ok(Box::new(io::Cursor::new(self.0.to_string())))
-    }
-
-    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        serde_json::from_reader(from)
-            .map(|it| self.0 = it)
-            .map_err(io::Error::from)
-    }
-}
 
 impl Placeable for Counter {
     type Question = ();
