@@ -59,6 +59,12 @@ fn rare_runs_of_placement_pass() {
     }
 }
 
+/// In this run, a large command follows a failed snapshot on a host with several groups.
+#[test]
+fn a_probe_leaves_room_for_the_other_groups() {
+    let _totals = check_placement(21_039);
+}
+
 #[test]
 fn a_cluster_repairs_the_loss_of_a_zone() {
     assert!(check_large_cluster(0, 6, 20).replicas_created >= 4 * 20);

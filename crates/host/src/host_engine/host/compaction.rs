@@ -43,6 +43,9 @@ const MAX_PAUSE_TICKS: u32 = 2;
 /// The number of ticks between two checks that the snapshot files still exist.
 const CHECK_TICKS: u64 = 5 * ELECTION_TICKS;
 
+/// The room that a probe leaves for each group, in bytes: for its votes, and for its values at the beginning of each new file.
+const GROUP_BYTES: u64 = 512;
+
 /// Entries of a group that have to leave the log.
 #[derive(Clone, Copy)]
 struct Demand {
@@ -183,7 +186,9 @@ impl Engine {
     /// until its entries are close to twice the limit. A command can remove the cause of the failure, for example by deleting data.
     pub(super) fn may_probe(&self, id: GroupId) -> bool {
         self.compaction.probes.contains(&id)
-            && self.storage.used_bytes() + self.compaction.kept_bytes(id)
+            && self.storage.used_bytes()
+                + self.compaction.kept_bytes(id)
+                + self.groups.len() as u64 * GROUP_BYTES
                 < self.storage.state.max_bytes.saturating_mul(15) / 8
     }
 
