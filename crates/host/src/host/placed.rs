@@ -197,7 +197,8 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// # Errors
     ///
-    /// If the group is deleted, this host stops, or the file cannot be written. An existing file with this name then stays unchanged.
+    /// If the group is deleted, this host stops, the leader cannot take a snapshot, or the file cannot be written.
+    /// An existing file with this name then stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), PlacementError> {
         loop {
             let mut fetch = Fetch::new(self, block_on(self.client.ask(PlacementRequest::Number))?);

@@ -79,11 +79,12 @@ impl<const DISK: bool> World<'_, DISK> {
             Err(error) => error,
         };
         self.note(format_args!("`{what}` of {group} returns {error:?}"));
+        // The disk of a simulated state machine also fails by itself from time to time.
         let has_broken = self.machines.iter().any(|it| it.works_from() > 0);
         let is_possible = match (&error, what) {
             (PlacementError::NoSuchGroup(_), _) => self.placing.doomed.contains(group),
             (PlacementError::Machine(_), "backup") => {
-                has_broken || self.placing.doomed.contains(group)
+                has_broken || DISK || self.placing.doomed.contains(group)
             }
             (PlacementError::Backup(_), "restore") => has_broken || DISK,
             (PlacementError::Stopped, _)
