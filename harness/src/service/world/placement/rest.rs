@@ -20,6 +20,7 @@ impl<const DISK: bool> World<'_, DISK> {
     pub(super) fn come_to_rest(&mut self) {
         self.end_faults();
         let limit = self.now + 120 * SECOND;
+        let mut changes = self.catalog_changes();
         let report = loop {
             // A pause would also keep a member from being drained.
             if let Some(at) = self.any_member().filter(|_| !self.is_calling("report")) {
@@ -31,12 +32,18 @@ impl<const DISK: bool> World<'_, DISK> {
                     Some(report)
                 };
                 self.placing.last_report = None;
+                changes = self.catalog_changes();
                 self.ask(at, "report", call, |world, report| {
                     world.placing.last_report = report
                 });
             }
             self.pass(SECOND / 2);
-            let report = self.placing.last_report.as_ref();
+            // A report need not show the calls that have returned after its beginning.
+            let report = self
+                .placing
+                .last_report
+                .as_ref()
+                .filter(|_| changes == self.catalog_changes());
             match report
                 .map_or(Some("there is no report".to_owned()), |it| self.unrest(it))
                 .or_else(|| self.illness())
@@ -65,6 +72,10 @@ impl<const DISK: bool> World<'_, DISK> {
             self.query_placed(at, id);
         }
         self.wait_for_calls("read");
+    }
+
+    fn catalog_changes(&self) -> (usize, usize) {
+        (self.placing.known.len(), self.placing.deleted.len())
     }
 
     fn unrest(&self, report: &PlacementReport) -> Option<String> {
