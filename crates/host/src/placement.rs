@@ -7,7 +7,7 @@
 //! 3. The leader of the group changes its members. Each remaining voter confirms this to the catalog.
 //! 4. The catalog drops the old replica, and its host destroys it.
 //!
-//! These modules are pure functions of the catalog. `host_engine/host/placing` acts on them.
+//! These modules are pure functions of the catalog. `host_engine/host/placement` acts on them.
 
 pub(crate) mod catalog;
 mod choice;
@@ -130,7 +130,7 @@ pub enum MoveReason {
     Zones,
     /// One host has more replicas than another one.
     Balance,
-    /// A call has moved a replica, or has restored or adopted the group.
+    /// A call has moved a replica or the leader, or has restored or adopted the group.
     Operator,
 }
 

@@ -124,9 +124,29 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// If the group is deleted, if this host stops, if a value cannot be encoded or decoded, or if `answer` panics.
     pub async fn query(&self, question: M::Question) -> Result<M::Answer, PlacementError> {
+        self.query_as(Question::Query, question).await
+    }
+
+    /// Like [`query`](Self::query), but the leader asks a majority even with [`lease_reads`](crate::HostBuilder::lease_reads).
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`query`](Self::query).
+    pub async fn query_confirmed(
+        &self,
+        question: M::Question,
+    ) -> Result<M::Answer, PlacementError> {
+        self.query_as(Question::Confirmed, question).await
+    }
+
+    async fn query_as(
+        &self,
+        kind: fn(Bytes) -> Question,
+        question: M::Question,
+    ) -> Outcome<M::Answer> {
         let stopwatch = Stopwatch::start(histogram!("almadia_read_seconds"));
         let question = encode_limited(&question).map_err(PlacementError::Machine)?;
-        let answer = self.ask(Question::Query(question)).await;
+        let answer = self.ask(kind(question)).await;
         stopwatch.stop(
             counter!("almadia_reads", "outcome" => if answer.is_ok() { "ok" } else { "failed" }),
         );

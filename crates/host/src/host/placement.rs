@@ -6,12 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::backup;
 use super::catalog::{Client, Outcome};
 use super::placed::Placed;
 use super::replicated::Replicated;
+use crate::host_engine::Published;
 use crate::host_engine::{AnyReplica, Backup, PlacementRequest};
 use crate::log::GroupId;
 use crate::machine::Machine;
@@ -20,6 +22,8 @@ use crate::placement::orders::{GroupOrder, Order};
 use crate::placement::record::Description;
 use crate::placement::report::PlacementReport;
 use crate::placement::{GroupInfo, Placeable, PlacementError, Policy};
+use crate::status::Status;
+use crate::status::published::GroupStatus;
 
 /// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
 ///
@@ -75,6 +79,8 @@ pub struct LocalReplica {
     /// Whether the replica was the leader at the time of the call.
     pub is_leader: bool,
     replica: Arc<dyn AnyReplica>,
+    status: Arc<Mutex<GroupStatus>>,
+    published: Arc<Published>,
 }
 
 impl fmt::Debug for LocalReplica {
@@ -86,6 +92,18 @@ impl fmt::Debug for LocalReplica {
 }
 
 impl LocalReplica {
+    /// Returns the current status of this host and of this replica. It names each replica by the id of its host.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let (group, host) = (
+            self.status.lock().clone(),
+            self.published.host.lock().clone(),
+        );
+        group
+            .with_host_ids()
+            .complete(&self.published.hosts.lock(), host)
+    }
+
     /// Like [`Replicated::read_stale`]. Returns `None` if the replica has ended, or if its state machine has another type.
     pub fn read_stale<M: Machine, R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
         let (mut read, mut result) = (Some(read), None);
@@ -285,6 +303,19 @@ impl Placement {
                     .ok_or(PlacementError::Superseded)
             })
             .await
+    }
+
+    /// Asks the replica on the member `to` to lead its group. Returns when the catalog has this request, so the transfer follows later.
+    /// The planner may choose another leader again, unless it is [paused](Self::pause). The call waits for a current move or split.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such group, or if `to` has no running replica of it.
+    pub async fn request_leader(&self, name: &str, to: &str) -> Result<(), PlacementError> {
+        self.0
+            .in_time(self.change(name, GroupOrder::Lead(to.to_owned())))
+            .await
+            .map(drop)
     }
 
     /// Pauses the planner of the cluster, for example during maintenance. Current moves end, but nothing is repaired, drained or balanced
@@ -499,7 +530,9 @@ impl Placement {
             .await
             .unwrap_or_default();
         all.into_iter()
-            .map(|(group, is_leader, replica)| LocalReplica {
+            .map(|(group, is_leader, replica, status)| LocalReplica {
+                status,
+                published: Arc::clone(&self.0.host.published),
                 group,
                 is_leader,
                 replica,

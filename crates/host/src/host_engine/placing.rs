@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
 use super::opening::Backup;
@@ -17,6 +18,7 @@ use crate::placement::record::Description;
 use crate::placement::report::PlacementReport;
 use crate::placement::scene::{Scene, Sighting};
 use crate::placement::{GroupInfo, PlacementError};
+use crate::status::published::GroupStatus;
 
 /// Receives the id of the group that an order has created or changed. `None` if the order has to be given again.
 pub(crate) type Orderer = Sender<Result<Option<u64>, PlacementError>>;
@@ -25,7 +27,12 @@ pub(crate) type Orderer = Sender<Result<Option<u64>, PlacementError>>;
 pub(crate) type Watcher = Box<dyn FnMut(&Outlook<'_>) -> bool + Send>;
 
 /// A replica on this host, and whether it leads.
-pub(crate) type Local = (GroupInfo, bool, Arc<dyn AnyReplica>);
+pub(crate) type Local = (
+    GroupInfo,
+    bool,
+    Arc<dyn AnyReplica>,
+    Arc<Mutex<GroupStatus>>,
+);
 
 /// What a [`Watcher`] sees.
 pub(crate) struct Outlook<'a> {

@@ -31,4 +31,6 @@ pub(crate) enum Question {
     ///
     /// The answer is empty if the leader no longer has the copy. Otherwise it ends with one byte, which is 1 after the last piece.
     Piece(u64, u64),
+    /// Like `Query`, but the leader does not rely on its lease.
+    Confirmed(Bytes),
 }

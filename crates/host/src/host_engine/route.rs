@@ -214,7 +214,7 @@ impl Route {
                 break;
             }
             bytes += 32
-                + if let Question::Query(it) = question {
+                + if let Question::Query(it) | Question::Confirmed(it) = question {
                     it.len() as u64
                 } else {
                     0

@@ -60,6 +60,9 @@ pub enum PlacementError {
     /// The group with this name cannot take part in the call, for this reason.
     #[error("the group {0:?} {1}")]
     Group(String, &'static str),
+    /// The group with this name cannot be recovered, because no replica is left.
+    #[error("the group {0:?} has no remaining data. Delete it, and restore a backup")]
+    NoData(String),
     /// A command of a split has more than 256 KiB.
     #[error("each command of a split can have at most {MAX_SPLIT_BYTES} bytes")]
     TooLarge,

@@ -34,6 +34,8 @@ pub(crate) enum GroupOrder {
     Policy(Policy),
     /// Moves a replica from the first member to the second one.
     Move(String, String),
+    /// Lets the member with this name lead.
+    Lead(String),
     Split(String, [Bytes; 2]),
     /// Recovers the group without the members with these names.
     Recover(BTreeSet<String>, Vec<Sighting>),
@@ -175,6 +177,9 @@ impl Scene {
             GroupOrder::Move(from, to) => {
                 Some(self.move_replica(record, from, to)?).filter(|_| !record.is_splitting())
             }
+            GroupOrder::Lead(to) => {
+                Some(self.move_leader(record, to)?).filter(|_| record.is_at_rest())
+            }
             GroupOrder::Split(name, commands) => {
                 self.check_name(&name)?;
                 if commands.iter().any(|it| it.len() > MAX_SPLIT_BYTES) {
@@ -188,6 +193,23 @@ impl Scene {
                 self.survivor(record, &lost, sightings)?,
             )),
         })
+    }
+
+    /// This is a move without new replicas, because a paused catalog refuses the other changes of leaders.
+    fn move_leader(&self, record: &Record, to: String) -> Result<GroupChange, PlacementError> {
+        let at = record
+            .target()
+            .iter()
+            .position(|&it| self.name(host_of(it)) == to && self.works(record, it));
+        let mut hosts = hosts_of(record.target());
+        hosts.swap(
+            0,
+            at.ok_or(PlacementError::Member(
+                to,
+                "has no running replica of the group",
+            ))?,
+        );
+        Ok(GroupChange::Retarget(hosts, MoveReason::Operator))
     }
 
     fn move_replica(
@@ -250,7 +272,7 @@ impl Scene {
             .filter_map(|it| Some((it, it.reach.as_ref().filter(|it| it.index > 0)?)))
             .collect();
         let (latest, _) = Reach::latest(&logs, |it| it.1)
-            .ok_or_else(|| error("has no remaining data. Delete it, and restore a backup"))?;
+            .ok_or_else(|| PlacementError::NoData(record.about.name.clone()))?;
         let has_majority = |voters: &Vec<u64>| {
             voters.is_empty() || voters.iter().filter(|&&it| answers(it)).count() > voters.len() / 2
         };

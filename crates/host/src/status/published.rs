@@ -11,6 +11,7 @@ use almadia::NoLeader;
 use super::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
 use crate::parts::formation::ReplicaId;
 use crate::parts::members::Members;
+use crate::parts::placed::host_of;
 use crate::problem::Problem;
 
 /// The fields of [`Status`] that belong to one group.
@@ -146,6 +147,17 @@ impl GroupStatus {
         // The group no longer learns which replica leads it.
         self.leader = Leader::NotAsked("the group does not run on this host");
         self.is_leader = false;
+    }
+
+    /// Replaces the ids of placed replicas by those of their hosts.
+    pub(crate) fn with_host_ids(mut self) -> Self {
+        self.replicas
+            .iter_mut()
+            .for_each(|it| it.id = host_of(it.id));
+        if let Leader::Known(id) = &mut self.leader {
+            *id = host_of(*id);
+        }
+        self
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = u64> {

@@ -200,7 +200,13 @@ impl<const DISK: bool> World<'_, DISK> {
             world.ask(
                 at,
                 "read",
-                |_| async move { group.query(()).await },
+                |_| async move {
+                    if at == 1 {
+                        group.query_confirmed(()).await
+                    } else {
+                        group.query(()).await
+                    }
+                },
                 move |world, result| {
                     if let Some(count) = world.accept("query", &name, result) {
                         world.returned(

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::{PlacementError, Policy, Problem};
+use almadia_host::{PlacementError, Policy, Problem, WriteError};
 
 use super::workshop::PLAIN;
 use crate::service::network::{MILLISECOND, SECOND};
@@ -11,7 +11,7 @@ use crate::service::world::{FIRST, World, name};
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise_of_placement(&mut self, number: usize) {
-        let promises: [fn(&mut Self); 13] = [
+        let promises: [fn(&mut Self); 15] = [
             Self::a_host_returns_to_a_group,
             Self::groups_work_without_the_catalog,
             Self::old_replicas_stay_until_all_voters_know,
@@ -25,6 +25,8 @@ impl<const DISK: bool> World<'_, DISK> {
             Self::a_nearly_full_host_receives_nothing,
             Self::late_jobs_miss_the_next_stay,
             Self::a_lost_host_is_replaced,
+            Self::the_operator_chooses_the_leader,
+            Self::impossible_requests_change_nothing,
         ];
         self.climate.snapshot_padding = self.climate.snapshot_padding.min(3 << 10);
         promises[number % promises.len()](self);
@@ -371,6 +373,42 @@ impl<const DISK: bool> World<'_, DISK> {
         self.move_now(id, late, 0);
         self.move_placed(0, id, other, late);
         self.pass(3 * SECOND);
+    }
+
+    fn the_operator_chooses_the_leader(&mut self) {
+        let id = self.begin_course(4);
+        let [_, first, second] = self.cast(id);
+        for to in [first, 0, second] {
+            let group = self.placing.known[&id].name.clone();
+            let result =
+                self.complete(
+                    0,
+                    |it| async move { it.request_leader(&group, &name(to)).await },
+                );
+            assert_eq!(result.is_ok(), to != 0, "{result:?}");
+            self.use_group(to, id);
+            self.wait_until("the chosen replica does not lead", 30 * SECOND, |world| {
+                to == 0 || world.leader_of(id) == Some(to)
+            });
+        }
+    }
+
+    fn impossible_requests_change_nothing(&mut self) {
+        self.prepare_placement(3, 3, 3..=3);
+        self.begin_placement(3);
+        let id = self.create_with_data();
+        let host = self.handle(0, FIRST).expect("the host runs").clone();
+        let removed = self.complete(0, |_| async move { host.remove_member(name(2)).await });
+        assert_eq!(removed, Err(WriteError::TooFewHosts));
+        let group = self.placing.known[&id].name.clone();
+        let changed = self.complete(1, |it| async move {
+            it.set_policy(&group, Policy::replicas(4)).await
+        });
+        assert!(
+            matches!(changed, Err(PlacementError::Replicas { .. })),
+            "{changed:?}"
+        );
+        self.use_group(2, id);
     }
 
     fn a_lost_host_is_replaced(&mut self) {

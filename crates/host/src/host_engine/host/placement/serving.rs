@@ -118,7 +118,12 @@ impl Engine {
         }
         if !questions.is_empty() {
             let (reader, read) = oneshot::channel();
-            hosted.read(false, reader);
+            hosted.read(
+                questions
+                    .iter()
+                    .any(|it| matches!(it.1, Question::Confirmed(_))),
+                reader,
+            );
             self.placement
                 .guests
                 .entry(id)
@@ -247,7 +252,9 @@ impl Engine {
         self.jobs.push(job(Queue::Apply(id.0), move |context| {
             for (ticket, question) in questions {
                 let answer = match question {
-                    Question::Query(question) => kind.answer(&*replica, &question),
+                    Question::Query(question) | Question::Confirmed(question) => {
+                        kind.answer(&*replica, &question)
+                    }
                     Question::Piece(copy, number) => Some(
                         copies[&copy]
                             .0

@@ -188,6 +188,7 @@ impl Engine {
                     mark.info(id),
                     it.is_leader(),
                     Arc::clone(&it.applier.replica),
+                    Arc::clone(&it.status),
                 )
             })
             .collect()
