@@ -5,6 +5,7 @@
 mod status;
 
 use almadia_store_front::api::{RemoveNode, RpcError, Split, Transfer, params};
+use almadia_store_front::keys::{ServiceError, invalid};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Deserialize;
@@ -26,6 +27,10 @@ pub(crate) const METHODS: &[&str] = &[
     "cluster.backup",
     "cluster.backup_part",
     "cluster.end_backup",
+    "cluster.verify",
+    "cluster.recover",
+    "cluster.pause",
+    "cluster.resume",
 ];
 
 #[derive(Deserialize)]
@@ -57,6 +62,18 @@ struct BackupPart {
     part: u64,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Verify {
+    region: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Recover {
+    lost: Vec<u64>,
+}
+
 fn node(id: u64) -> Result<u64, RpcError> {
     match id {
         0 => Err(RpcError::params("node ids start from 1")),
@@ -67,7 +84,7 @@ fn node(id: u64) -> Result<u64, RpcError> {
 /// Calls the method with this name, which is one of [`METHODS`]. `text` contains its parameters in JSON.
 pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Result<Value, RpcError> {
     match method {
-        "cluster.status" => Ok(status::status(database)),
+        "cluster.status" => Ok(status::status(database).await),
         "cluster.health" => Ok(json!(database.health())),
         "cluster.members" => Ok(json!({ "members": status::nodes(database) })),
         "cluster.add_node" => {
@@ -105,10 +122,48 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
             let (data, checksum) = database.backup_part(backup, part).await?;
             Ok(json!({ "data": BASE64.encode(data), "checksum": checksum }))
         }
+        "cluster.verify" => {
+            let digests = database
+                .verify(RegionId(params::<Verify>(text)?.region))
+                .await?
+                .into_iter();
+            let replicas = digests.map(|(node, it)| json!({ "node": node, "checksum": it.as_ref().ok(), "error": it.err() }));
+            Ok(json!({ "replicas": replicas.collect::<Value>() }))
+        }
+        "cluster.recover" | "cluster.pause" | "cluster.resume" => {
+            call_placed(database, method, text).await
+        }
         _ => {
             let BackupPart { backup, .. } = params(text)?;
             database.end_backup(backup);
             Ok(json!({}))
         }
     }
+}
+
+async fn call_placed(database: &Database, method: &str, text: &str) -> Result<Value, RpcError> {
+    if !database.has_placement() {
+        return Err(invalid("this method needs placement; `--replicas` turns it on").into());
+    }
+    let result = match method {
+        "cluster.recover" => database
+            .recover_regions(&params::<Recover>(text)?.lost)
+            .await
+            .map(|it| json!(it)),
+        "cluster.pause" => database
+            .placing
+            .host
+            .pause()
+            .await
+            .map(|()| json!({}))
+            .map_err(Into::into),
+        _ => database
+            .placing
+            .host
+            .resume()
+            .await
+            .map(|()| json!({}))
+            .map_err(Into::into),
+    };
+    Ok(result.map_err(|it| ServiceError::Unavailable(it.to_string()))?)
 }

@@ -53,16 +53,16 @@ const CLIENTS_PER_CONNECTION: usize = 64;
 type Latencies = Vec<Duration>;
 
 /// Runs the benchmark, and prints the results.
-pub(crate) fn run(data: &Path, load: Load) -> Result<(), Box<dyn Error>> {
+pub(crate) fn run(data: &Path, load: Load, options: Vec<String>) -> Result<(), Box<dyn Error>> {
     // One thread is enough for all clients, and leaves the other processors to the nodes.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    LocalSet::new().block_on(&runtime, compare(data, load))
+    LocalSet::new().block_on(&runtime, compare(data, load, options))
 }
 
-async fn compare(data: &Path, load: Load) -> Result<(), Box<dyn Error>> {
-    let mut cluster = Processes::local(&data.join("almadia"), 3, None, Vec::new())?;
+async fn compare(data: &Path, load: Load, options: Vec<String>) -> Result<(), Box<dyn Error>> {
+    let mut cluster = Processes::local(&data.join("almadia"), 3, None, options)?;
     cluster.start_all().await?;
     let leader = leader_of(&cluster).await?;
     let addresses = (0..3).map(|_| Ok((free_address()?, free_address()?)));

@@ -98,6 +98,8 @@ pub(crate) struct Plan {
     pub(crate) reads: String,
     /// The program of the first release. If it is set, the check also upgrades a cluster from that release.
     pub(crate) released: Option<PathBuf>,
+    /// The number of replicas of each region, if the clusters use placement.
+    pub(crate) replicas: Option<u8>,
 }
 
 /// Runs this program again in its own mount namespace, and returns the exit code of that run. There, the check can mount a disk,
@@ -138,15 +140,19 @@ pub(crate) async fn run(data: &Path, plan: &Plan) -> Result<Report, CheckError> 
 
 async fn check(data: &Path, size: u64, plan: &Plan, report: &mut Report) -> Result<(), CheckError> {
     let mut dice = SmallRng::seed_from_u64(plan.seed ^ size);
-    let has_leases = plan.reads == "lease";
+
     let of_faults = SmallRng::from_rng(&mut dice);
-    let mut faults = Faults::start(data, size, has_leases, of_faults).await?;
+    let mut faults = Faults::start(data, size, plan, of_faults).await?;
     let mut clients = Clients::start(faults.clients(), plan, &mut dice);
     let start = Instant::now();
-    let deadline = start + plan.each;
-    while Instant::now() < deadline {
-        let fault = Instant::now();
+    let mut deadline = start + plan.each;
+    while Instant::now() < deadline || faults.owes_kinds() {
+        let (fault, is_slow) = (Instant::now(), faults.owes_kinds());
         faults.one(deadline).await?;
+        // The slow faults must leave time for the other ones.
+        if is_slow {
+            deadline = deadline.max(Instant::now() + plan.each / 2);
+        }
         println!(
             "{:6.1} s {:>9} operations; for {:.1} s, {}",
             start.elapsed().as_secs_f64(),
@@ -162,6 +168,7 @@ async fn check(data: &Path, size: u64, plan: &Plan, report: &mut Report) -> Resu
     let (records, operations) = clients.stop().await?;
     judge(&records, &nodes).await?;
     compare(&nodes).await?;
+    faults.wait_for_equal_replicas().await?;
     report.operations += operations;
     for (kind, count) in &faults.counts {
         *report.faults.entry(format!("{kind:?}")).or_default() += count;
@@ -170,9 +177,10 @@ async fn check(data: &Path, size: u64, plan: &Plan, report: &mut Report) -> Resu
     faults.lose_majority().await?;
     let lost = lost_writes(&records, &nodes).await?;
     println!(
-        "{}: {} acknowledged writes were lost {lost:?}",
+        "{}: {} acknowledged writes were lost {:?}",
         faults.last,
-        lost.len()
+        lost.len(),
+        &lost[..lost.len().min(10)]
     );
     *report.faults.entry("LostMajority".to_owned()).or_default() += 1;
     faults.stop().await
@@ -296,7 +304,7 @@ async fn compare(nodes: &[String]) -> Result<(), CheckError> {
     }
 }
 
-/// Returns whether a node is a member of all regions, according to the first node that knows a leader.
+/// Returns whether a node is a member of all regions or of a cluster with placement, according to the first node that knows a leader.
 async fn is_member(id: u64, nodes: &[String]) -> bool {
     for node in nodes {
         let mut client = Client::new(node.clone(), Duration::from_secs(5));
@@ -309,7 +317,8 @@ async fn is_member(id: u64, nodes: &[String]) -> bool {
             voters.is_some_and(|voters| voters.contains(&json!(id)))
         };
         if regions.iter().any(|region| region["leader"].is_u64()) {
-            return regions.iter().all(votes);
+            return regions.iter().all(votes)
+                || status["nodes"][id.to_string()]["regions"].is_u64();
         }
     }
     false

@@ -24,6 +24,7 @@ mod backup;
 mod files;
 mod formats;
 mod output;
+mod regions;
 mod screen;
 mod table;
 
@@ -121,6 +122,21 @@ enum Command {
     /// Show or change the members of the cluster.
     #[command(subcommand)]
     Member(Member),
+    /// Compare the replicas of all regions, while the cluster works. Fails unless all of them answer and are equal.
+    Verify,
+    /// With placement: stop repairing and balancing regions, for example during maintenance.
+    Pause,
+    /// End a pause.
+    Resume,
+    /// With placement: let regions continue that have lost most of their nodes. Writes that only these nodes had are lost.
+    Recover {
+        /// The ids of the nodes that are lost forever, separated by commas.
+        #[arg(long, value_delimiter = ',', required = true)]
+        lost: Vec<u64>,
+        /// Do not ask for confirmation that the lost nodes will stay off.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Copy all data into a file, while the cluster works. `almadia-store restore` starts a new cluster with this file.
     Backup {
         /// The file to write.
@@ -154,7 +170,7 @@ enum Member {
         #[arg(long)]
         peer: Option<String>,
     },
-    /// Remove a node from the cluster. Stop this node afterwards.
+    /// Remove a node from the cluster. With placement, its regions first move to other nodes. Stop this node afterwards.
     Remove {
         /// The id of the node.
         id: u64,
@@ -207,6 +223,10 @@ impl Cli {
                     () = stop => Ok(()),
                 }
             }
+            Command::Verify => regions::verify(nodes.again(LONG)).await,
+            Command::Pause => nodes.call("cluster.pause", &json!({})).await.map(drop),
+            Command::Resume => nodes.call("cluster.resume", &json!({})).await.map(drop),
+            Command::Recover { lost, yes } => regions::recover(nodes.again(LONG), &lost, yes).await,
             Command::Health => health(nodes).await,
             Command::Member(member) => change_members(nodes, member).await,
             Command::Backup { file } => until(stop, &file, backup::back_up(nodes, &file)).await,
@@ -365,7 +385,7 @@ async fn change_members(nodes: Nodes, member: Member) -> Result<(), Failure> {
         }
     };
     eprintln!("this can take a long time, because the cluster may have to copy all data");
-    let regions = nodes.call(method, &params).await?["regions"].as_u64();
+    let regions = regions::with_progress(nodes, method, &params).await?["regions"].as_u64();
     regions
         .map(drop)
         .ok_or_else(|| unknown(&"the change is not confirmed"))

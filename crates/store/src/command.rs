@@ -6,7 +6,7 @@ use almadia_host::{Bytes, Output};
 pub(crate) use almadia_store_front::keys::{Outcome, Session, Write};
 use serde::{Deserialize, Serialize};
 
-use crate::region::RegionId;
+use crate::region::{Region, RegionId};
 
 /// A command in the log of a region. Later releases can add variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,13 +18,65 @@ pub(crate) enum Command {
         writes: Vec<Write>,
     },
     /// Splits the region. The key `at` and all later keys of the region become a separate region.
-    Split { at: Vec<u8>, new: RegionId },
+    Split {
+        at: Vec<u8>,
+        new: RegionId,
+    },
     /// Stores the address at which clients reach a node.
-    Announce { node: u64, client: String },
+    Announce {
+        node: u64,
+        client: String,
+    },
     /// Makes the region refuse writes while the backup with this id begins.
     Hold(u64),
     /// Makes the region accept writes again, if it refuses them because of the backup with this id.
     Release(u64),
+    /// Makes each replica compute a checksum of its data, for the comparison with this id.
+    Compare(u64),
+    /// Passes a message to all nodes through the first group. It changes no data.
+    Tell(Message),
+    /// Turns placement on, with this number of replicas for each region. Only for the first group.
+    Place(usize),
+    /// Ends the regions on all nodes, because placed regions have all keys. Only for the first group.
+    Vacate,
+    Placed(PlacedCommand),
+}
+
+/// A command that only placed regions apply.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum PlacedCommand {
+    /// Stores the records of a copy, unless the region is open already.
+    Load(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// Makes the region serve the loaded records, unless it is open already.
+    Open(Region),
+    /// The side of the old region in a split: gives up the key `at` and all later ones.
+    Cede { at: Vec<u8> },
+    /// The side of the new region, which begins as a copy of the old one. If that one refuses, this one gets no keys.
+    Inherit { parent: RegionId, at: Vec<u8> },
+    /// Ends the hold of this backup, and keeps the current data readable for it.
+    Pin(u64),
+    /// Drops the hold and the data of this backup.
+    Unpin(u64),
+}
+
+/// The checksum of a replica, or the reason why there is none.
+pub(crate) type Digest = Result<u32, String>;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Message {
+    Digest {
+        comparison: u64,
+        node: u64,
+        digest: Digest,
+    },
+    /// These backups are still being read.
+    Backups(Vec<u64>),
+}
+
+impl PlacedCommand {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        Command::Placed(self).encode()
+    }
 }
 
 impl Command {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use almadia_store_front::telemetry::Telemetry;
 use clap::{Args, Parser, Subcommand};
 
-use crate::options::Options;
+use crate::options::{Options, Placing};
 use crate::processes::Processes;
 use crate::server::{Served, serve};
 use crate::{Failure, bench, check, cli, offline};
@@ -52,6 +52,8 @@ struct Cluster {
     /// node uses a port that is higher by 100.
     #[arg(long, default_value_t = 7001)]
     port: u16,
+    #[command(flatten)]
+    placing: Placing,
 }
 
 #[derive(Args)]
@@ -108,7 +110,12 @@ async fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Cluster(options) => {
             let port = Some(options.port);
-            let mut cluster = Processes::local(&options.data, options.nodes, port, Vec::new())?;
+            let mut cluster = Processes::local(
+                &options.data,
+                options.nodes,
+                port,
+                options.placing.arguments(),
+            )?;
             cluster.start_all().await?;
             for node in &cluster.nodes {
                 println!("node {}: http://{}/", node.id, node.client);

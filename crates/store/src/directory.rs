@@ -12,10 +12,13 @@ use almadia_host::log::{Directory, sync_name};
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
+use crate::state::FOLDER;
 
 /// The number of the current directory format. Format 1 is the format of the first release, whose server is in the crate
 /// `almadia-store-1`. Format 2 differs only in the file format of the database.
 pub(crate) const FORMAT: u32 = 3;
+/// A directory gets this format when placement is turned on. It adds the files of placed regions.
+const PLACED_FORMAT: u32 = 4;
 
 /// The beginning of the name of the folder to which [`set_aside`] moves the old files of a node.
 const KEPT: &str = "replaced-";
@@ -136,6 +139,23 @@ impl NodeDirectory {
         Ok(())
     }
 
+    /// Stores durably that programs without placement cannot use the directory.
+    pub(crate) fn mark_placed(&self) -> io::Result<()> {
+        let identity = self
+            .identity
+            .clone()
+            .filter(|it| it.version < PLACED_FORMAT);
+        identity.map_or(Ok(()), |it| {
+            write(
+                &self.path("identity.json"),
+                &Identity {
+                    version: PLACED_FORMAT,
+                    ..it
+                },
+            )
+        })
+    }
+
     /// Returns the path of a file or a directory in this directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.path.join(name)
@@ -148,10 +168,10 @@ fn read(directory: &Path, file: &Path, bytes: &[u8]) -> Result<Identity, Failure
     let value: serde_json::Value = serde_json::from_slice(bytes).map_err(unknown)?;
     let found = value["version"].as_u64().unwrap_or(0);
     let found = u32::try_from(found).unwrap_or(u32::MAX);
-    if found > FORMAT {
+    if found > PLACED_FORMAT || found > FORMAT && Identity::deserialize(&value).is_err() {
         return Err(format!(
             "{} was written by a newer version of this program (format {found}, but this version only knows formats up to \
-             {FORMAT}); use the newer version",
+             {PLACED_FORMAT}); use the newer version",
             directory.display()
         )
         .into());
@@ -185,6 +205,7 @@ pub(crate) fn set_aside(data: &Path) -> io::Result<String> {
         "host",
         "state.redb",
         "state.sums",
+        FOLDER,
         "identity.json",
     ] {
         match fs::rename(data.join(name), incomplete.join(name)) {

@@ -5,12 +5,10 @@
 //! the commands. After a crash, the map is in the state of the last checkpoint. Does not know the meaning of the keys and values.
 
 mod checked;
+mod layers;
+mod rewriting;
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Range;
 use std::io;
-use std::iter::Peekable;
-use std::ops::Bound;
 use std::os::unix::fs::MetadataExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -18,16 +16,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use almadia_host::log::sync_name;
 use almadia_store_front::disk::free_bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{
-    Database, DatabaseError, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _,
-    StorageError, Table, TableDefinition, TableError, WriteTransaction,
+    Database, DatabaseError, ReadOnlyTable, ReadableDatabase as _, StorageError, Table,
+    TableDefinition, TableError, WriteTransaction,
 };
-use smallvec::SmallVec;
 
 pub(crate) use self::checked::Damaged;
 use self::checked::{CheckedFile, Health};
+use self::layers::Layer;
+pub(crate) use self::layers::{Key, Layers};
+pub(crate) use self::rewriting::remove_files;
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 /// The memory in which the database caches its pages, in bytes.
@@ -51,13 +52,6 @@ pub(crate) const CLOSED: &str =
 /// The advice for a damaged file.
 pub(crate) const REPAIR: &str = "the node gets a new copy as soon as a majority of other nodes runs; without one, use `recover` on an undamaged node, or restore a backup";
 
-/// The new value of a key. `None` if the key was removed.
-type Change = Option<Vec<u8>>;
-/// A key in memory. Comparing short keys is faster without a separate allocation.
-pub(crate) type Key = SmallVec<[u8; 24]>;
-/// All changed keys, with their new values.
-type Changes = BTreeMap<Key, Change>;
-
 /// A view of the database at the last checkpoint.
 type Base = Arc<ReadOnlyTable<&'static [u8], &'static [u8]>>;
 
@@ -68,54 +62,15 @@ pub(crate) type Records<'txn> = Table<'txn, &'static [u8], &'static [u8]>;
 pub(crate) struct Kv {
     path: PathBuf,
     health: Health,
+    cache_bytes: usize,
+    /// Whether the map was [closed](Self::close) for good.
+    has_ended: AtomicBool,
     /// The database. Only one thread at a time writes to it. `None` after an error, until the database is open again.
     database: Mutex<Option<Database>>,
     layers: RwLock<Layers>,
     /// The space that the database takes on the disk, in bytes. It is measured when the map is opened, and after each checkpoint.
     /// [`space_needed`](Self::space_needed) uses this value instead of the disk, because it must not wait for a disk that hangs.
     stored: AtomicU64,
-}
-
-/// The current content of the map: the last checkpoint, and all later changes.
-#[derive(Clone)]
-pub(crate) struct Layers {
-    /// The latest changes.
-    recent: Layer,
-    /// For each change since the last [`commit`](Self::commit), the key and its previous entry in `recent`.
-    undo: Vec<(Key, Option<Change>)>,
-    /// The layers with changes that are older than those in `recent`, but later than the last checkpoint. The oldest layer comes
-    /// first. A layer does not change while a view or a checkpoint uses it.
-    frozen: Vec<Arc<Layer>>,
-    /// The content of the database at the last checkpoint. `None` after an error, until the database is open again.
-    base: Option<Base>,
-    /// Whether a read of the database has failed since the last checkpoint began.
-    has_failed: Arc<AtomicBool>,
-}
-
-#[derive(Clone, Default)]
-struct Layer {
-    changes: Changes,
-    bytes: usize,
-}
-
-impl Layer {
-    /// Returns the number of changed keys, and the size of the changes in bytes.
-    fn size(&self) -> (u64, u64) {
-        (self.changes.len() as u64, self.bytes as u64)
-    }
-
-    /// Replaces the entry of a key, or removes it. Returns the previous entry.
-    fn replace(&mut self, key: Key, entry: Option<Change>) -> Option<Change> {
-        let key_bytes = key.len();
-        let bytes = |change: &Change| key_bytes + change.as_ref().map_or(0, Vec::len);
-        self.bytes += entry.as_ref().map_or(0, bytes);
-        let old = match entry {
-            Some(change) => self.changes.insert(key, change),
-            None => self.changes.remove(&key),
-        };
-        self.bytes -= old.as_ref().map_or(0, bytes);
-        old
-    }
 }
 
 fn failed(error: impl Into<redb::Error>) -> io::Error {
@@ -127,7 +82,11 @@ fn failed(error: impl Into<redb::Error>) -> io::Error {
 }
 
 /// Opens the file. Without valid checksums, this reads and checks all of it.
-fn open_file(path: &Path, health: &Health) -> io::Result<Result<Database, DatabaseError>> {
+fn open_file(
+    path: &Path,
+    health: &Health,
+    cache_bytes: usize,
+) -> io::Result<Result<Database, DatabaseError>> {
     let file = CheckedFile::open(health)?;
     let needs_check = file.needs_check();
     if needs_check && stored_bytes(path)? > 0 {
@@ -135,7 +94,7 @@ fn open_file(path: &Path, health: &Health) -> io::Result<Result<Database, Databa
     }
     let mut settings = Database::builder();
     settings
-        .set_cache_size(CACHE_BYTES)
+        .set_cache_size(cache_bytes)
         .set_check_integrity_on_open(needs_check);
     match settings.create_with_backend(file.clone()) {
         Err(DatabaseError::Storage(StorageError::Corrupted(reason))) => Err(health.report(reason)),
@@ -155,17 +114,17 @@ fn open_file(path: &Path, health: &Health) -> io::Result<Result<Database, Databa
     }
 }
 
-fn open(path: &Path, health: &Health) -> io::Result<(Database, Base)> {
+fn open(path: &Path, health: &Health, cache_bytes: usize) -> io::Result<(Database, Base)> {
     // redb panics at some damage of its header.
-    let opened = catch_unwind(AssertUnwindSafe(|| open_table(path, health)));
+    let opened = catch_unwind(AssertUnwindSafe(|| open_table(path, health, cache_bytes)));
     opened.unwrap_or_else(|_| Err(health.report("the database cannot read it".to_owned())))
 }
 
-fn open_table(path: &Path, health: &Health) -> io::Result<(Database, Base)> {
-    let database = match open_file(path, health)? {
+fn open_table(path: &Path, health: &Health, cache_bytes: usize) -> io::Result<(Database, Base)> {
+    let database = match open_file(path, health, cache_bytes)? {
         Err(DatabaseError::UpgradeRequired(_)) => {
             crate::upgrade::convert_file(path)?;
-            open_file(path, health)?
+            open_file(path, health, cache_bytes)?
         }
         database => database,
     }
@@ -198,8 +157,12 @@ fn latest(database: &Database) -> io::Result<Base> {
 impl Kv {
     /// Opens the map in this file, or creates the file.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        Self::open_with_cache(path, CACHE_BYTES)
+    }
+
+    pub(crate) fn open_with_cache(path: &Path, cache_bytes: usize) -> io::Result<Self> {
         let health = Health::new(path);
-        let (database, base) = open(path, &health)?;
+        let (database, base) = open(path, &health, cache_bytes)?;
         let layers = Layers {
             recent: Layer::default(),
             undo: Vec::new(),
@@ -210,6 +173,8 @@ impl Kv {
         Ok(Self {
             path: path.to_owned(),
             health,
+            cache_bytes,
+            has_ended: AtomicBool::new(false),
             database: Mutex::new(Some(database)),
             layers: RwLock::new(layers),
             stored: AtomicU64::new(stored_bytes(path)?),
@@ -298,7 +263,7 @@ impl Kv {
         change: impl FnOnce(&mut Records<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
         if database.is_none() {
-            let (opened, base) = open(&self.path, &self.health)?;
+            let (opened, base) = self.reopen()?;
             self.layers.write().base = Some(base);
             *database = Some(opened);
         }
@@ -317,6 +282,12 @@ impl Kv {
             *database = None;
         }
         written
+    }
+
+    fn reopen(&self) -> io::Result<(Database, Base)> {
+        self.check_end()?;
+        sync_name(&self.path)?;
+        open(&self.path, &self.health, self.cache_bytes)
     }
 
     fn write_back(
@@ -389,7 +360,7 @@ impl<'a, 'txn> Filling<'a, 'txn> {
         let before = self.cached / CHECKED_BYTES as u64;
         self.cached += 2 * (key.len() + value.len()) as u64;
         // Unwritten changes take at most half of the cache.
-        let needed = SPARE_BYTES + self.cached.min(CACHE_BYTES as u64 / 2);
+        let needed = SPARE_BYTES + self.cached.min(self.kv.cache_bytes as u64 / 2);
         if self.cached / CHECKED_BYTES as u64 > before && free_bytes(&self.kv.path)? < needed {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -411,146 +382,6 @@ fn space_needed(layers: impl Iterator<Item = (u64, u64)>, stored: u64) -> u64 {
         // No more pages are copied than the database has.
         _ => SPARE_BYTES + 2 * bytes + stored.min(keys * COPIED_BYTES),
     }
-}
-
-impl Layers {
-    fn unwritten_bytes(&self) -> usize {
-        let frozen = self.frozen.iter().map(|layer| layer.bytes);
-        self.recent.bytes + frozen.sum::<usize>()
-    }
-
-    fn freeze(&mut self) {
-        if self.recent.changes.is_empty() {
-            return;
-        }
-        let recent = std::mem::take(&mut self.recent);
-        match self.frozen.last_mut().and_then(Arc::get_mut) {
-            // The last checkpoint has failed. A key that has changed again counts once.
-            Some(last) => recent
-                .changes
-                .into_iter()
-                .for_each(|(key, value)| drop(last.replace(key, Some(value)))),
-            None => self.frozen.push(Arc::new(recent)),
-        }
-    }
-
-    /// Returns all changes since the last checkpoint, as several maps. The map with the latest changes comes first.
-    fn changes(&self) -> impl Iterator<Item = &Changes> {
-        let frozen = self.frozen.iter().rev().map(|layer| &layer.changes);
-        std::iter::once(&self.recent.changes).chain(frozen)
-    }
-
-    /// Returns whether the database is closed after an error, so that the map cannot be read.
-    pub(crate) const fn is_closed(&self) -> bool {
-        self.base.is_none()
-    }
-
-    fn base(&self) -> io::Result<&Base> {
-        let closed = || io::Error::new(io::ErrorKind::ResourceBusy, CLOSED);
-        self.base.as_ref().ok_or_else(closed)
-    }
-
-    /// Records that a read of the database has failed. The database then possibly refuses all reads until it is opened again.
-    fn fail(&self, error: StorageError) -> io::Error {
-        self.has_failed.store(true, Ordering::Relaxed);
-        failed(error)
-    }
-
-    /// Returns the value of a key.
-    pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        if let Some(change) = self.changes().find_map(|changes| changes.get(key)) {
-            return Ok(change.clone());
-        }
-        let value = self.base()?.get(key).map_err(|error| self.fail(error))?;
-        Ok(value.map(|value| value.value().to_vec()))
-    }
-
-    /// Sets the value of a key, or removes it. Call [`commit`](Self::commit) to make this final.
-    pub(crate) fn set(&mut self, key: impl Into<Key>, value: Change) {
-        let key = key.into();
-        let old = self.recent.replace(key.clone(), Some(value));
-        self.undo.push((key, old));
-    }
-
-    /// Makes all changes since the last call of this function final.
-    pub(crate) fn commit(&mut self) {
-        self.undo.clear();
-    }
-
-    /// Returns the keys that were changed since the last [`commit`](Self::commit), in the order of the changes.
-    pub(crate) fn changed(&self) -> impl ExactSizeIterator<Item = &Key> {
-        self.undo.iter().map(|(key, _)| key)
-    }
-
-    /// Undoes the changes since the last [`commit`](Self::commit), except the first `kept` ones.
-    pub(crate) fn roll_back(&mut self, kept: usize) {
-        for (key, old) in self.undo.drain(kept..).rev() {
-            self.recent.replace(key, old);
-        }
-    }
-
-    /// Calls `show` with each pair from the key `from` to before the key `to`, in order, until `show` returns false.
-    pub(crate) fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        mut show: impl FnMut(&[u8], &[u8]) -> io::Result<bool>,
-    ) -> io::Result<()> {
-        if to <= from {
-            return Ok(());
-        }
-        let bounds = (Bound::Included(from), Bound::Excluded(to));
-        let changes = self.changes();
-        let changes = changes.map(|it| it.range::<[u8], _>(bounds).peekable());
-        let mut changes: Vec<_> = changes.collect();
-        let fail = |error| self.fail(error);
-        let mut base = self.base()?.range(bounds).map_err(fail)?;
-        let mut stored = base.next().transpose().map_err(fail)?;
-        loop {
-            let change = next_change(&mut changes);
-            let is_stored = match (change, &stored) {
-                (None, None) => return Ok(()),
-                (Some(_), None) => false,
-                (None, Some(_)) => true,
-                (Some(change), Some((key, _))) => key.value() < change,
-            };
-            let goes_on = match (change, &stored) {
-                (_, Some((key, value))) if is_stored => show(key.value(), value.value())?,
-                (Some(key), _) => match take_change(&mut changes, key) {
-                    Some(value) => show(key, value)?,
-                    None => true,
-                },
-                (None, _) => return Ok(()),
-            };
-            if !goes_on {
-                return Ok(());
-            }
-            // A change replaces the stored value.
-            let is_over = |at: &[u8]| is_stored || change == Some(at);
-            if stored.as_ref().is_some_and(|(key, _)| is_over(key.value())) {
-                stored = base.next().transpose().map_err(fail)?;
-            }
-        }
-    }
-}
-
-type Ranges<'a> = [Peekable<Range<'a, Key, Change>>];
-
-/// Returns the smallest key at which any of the ranges continues.
-fn next_change<'a>(changes: &mut Ranges<'a>) -> Option<&'a [u8]> {
-    let next = changes.iter_mut().filter_map(Peekable::peek);
-    next.map(|&(key, _)| key.as_slice()).min()
-}
-
-/// Moves all iterators in `changes` past this key, and returns the latest value of the key. Returns `None` if the latest change
-/// has removed the key. `changes` contains one iterator for each layer, beginning with the latest layer.
-fn take_change<'a>(changes: &mut Ranges<'a>, key: &[u8]) -> Option<&'a [u8]> {
-    let mut latest = None;
-    for range in changes {
-        let change = range.next_if(|(at, _)| at.as_slice() == key);
-        latest = latest.or(change);
-    }
-    latest.and_then(|(_, value)| value.as_deref())
 }
 
 #[cfg(test)]

@@ -12,11 +12,12 @@ use almadia_host::{FirstMember, OnDisk};
 
 use crate::Failure;
 use crate::cli::open_backup;
+use crate::database::RESCUED;
 use crate::directory::NodeDirectory;
 use crate::options::Options;
 use crate::region::{RegionId, gaps};
 use crate::server::DATA;
-use crate::state::{RegionMachine, State};
+use crate::state::{FOLDER, RegionMachine, State};
 use crate::upgrade::convert;
 
 /// The upper limit of the random ids that [`restore`] gives to the new cluster and its first replica. JSON clients can represent
@@ -85,7 +86,12 @@ pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Re
         Some((_, None)) => {}
     }
     let state = State::open(&directory.path("state.redb"))?;
-    if !gaps(&state.regions()?).is_empty() {
+    if state.replicas()?.is_some() {
+        eprintln!(
+            "warning: regions without a replica on this node will be empty. To keep them, stop the other remaining nodes after this command, and \
+             copy each of their folders `{FOLDER}` to `{path}/{RESCUED}/ID` before you start this node"
+        );
+    } else if !gaps(&state.regions()?).is_empty() {
         eprintln!(
             "warning: this node has not received all regions, and the keys of the others will be lost; if another node is left, \
              recover that node instead"
@@ -113,7 +119,7 @@ pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Re
 }
 
 /// Asks the operator whether the lost nodes will stay off. Returns an error unless the answer is yes.
-fn confirm(lost: &[u64]) -> io::Result<()> {
+pub(crate) fn confirm(lost: &[u64]) -> io::Result<()> {
     let lost: Vec<String> = lost.iter().map(u64::to_string).collect();
     let lost = lost.join(", ");
     if !io::stdin().is_terminal() {

@@ -75,6 +75,41 @@ pub(crate) struct Options {
     /// Refuse writes while the disk has less free space than this, in bytes.
     #[arg(long, default_value_t = 64 << 20)]
     pub(crate) reserve_bytes: u64,
+    #[command(flatten)]
+    pub(crate) placing: Placing,
+    /// The zone of this node, such as a rack. The replicas of each region spread over the zones. Turns placement on, by default with 3
+    /// replicas.
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) zone: Option<String>,
+    /// With placement: if a node is silent or a replica is damaged for this time, other nodes get its replicas. Default: `--replace-after`.
+    #[arg(long, value_name = "SECONDS")]
+    repair_after: Option<u64>,
+}
+
+/// The options of placement that should be the same on all nodes.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Placing {
+    /// Turn placement on for good: keep each region on this number of nodes. The node that starts last with this option sets it for the
+    /// cluster. Default: every node has every region.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    pub(crate) replicas: Option<u8>,
+    /// With placement: split a region when its keys and values are larger than this. Minimum: 1024.
+    #[arg(long, value_name = "BYTES", default_value_t = 32 << 20, value_parser = clap::value_parser!(u64).range(1024..))]
+    pub(crate) region_bytes: u64,
+}
+
+impl Placing {
+    /// Returns the same options for the nodes of a local cluster.
+    pub(crate) fn arguments(self) -> Vec<String> {
+        self.replicas
+            .map(|it| {
+                vec![
+                    format!("--replicas={it}"),
+                    format!("--region-bytes={}", self.region_bytes),
+                ]
+            })
+            .unwrap_or_default()
+    }
 }
 
 impl Options {
@@ -123,6 +158,15 @@ impl Options {
             .advertise(self.own_address()?)
             .cluster(self.peers().into_values())
             .replace_after(Duration::from_secs(self.replace_after))
+            .repair_after(Duration::from_secs(
+                self.repair_after.unwrap_or(self.replace_after),
+            ))
+            .zone(self.zone.clone().unwrap_or_default())
+            // A replica that arrives or splits exists several times for a moment.
+            .min_free_bytes(
+                self.reserve_bytes
+                    .saturating_add(4 * self.placing.region_bytes.min(256 << 20)),
+            )
             .max_log_bytes(self.max_log_bytes.unwrap_or(log_bytes));
         if let Some(listener) = listener {
             host = host.listener(listener);

@@ -7,7 +7,7 @@
     reason = "only this crate and its tests use the module"
 )]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::net::TcpListener;
@@ -47,6 +47,7 @@ pub struct Processes {
     /// The nodes of the cluster. The methods refer to a node by its position in this list.
     pub nodes: Vec<Node>,
     children: Vec<Option<Child>>,
+    own: BTreeMap<usize, Vec<String>>,
 }
 
 /// Returns a free address of this machine. No address is returned twice. The port is outside of the range for outgoing
@@ -77,6 +78,7 @@ impl Processes {
             data: data.to_owned(),
             more,
             tls: None,
+            own: BTreeMap::new(),
             nodes,
             children,
         })
@@ -128,6 +130,12 @@ impl Processes {
         Client::new(self.nodes[at].client.clone(), patience).secured(self.tls.clone())
     }
 
+    /// Gives one node further arguments, from its next start on.
+    pub fn set_arguments(&mut self, at: usize, arguments: &[&str]) {
+        self.own
+            .insert(at, arguments.iter().map(|&it| it.to_owned()).collect());
+    }
+
     /// Returns the directory of a node.
     #[must_use]
     pub fn dir(&self, at: usize) -> PathBuf {
@@ -169,6 +177,7 @@ impl Processes {
             .args(["--listen", &node.client, "--listen-peers", &node.peer])
             .args(["--peers", &peers.join(",")])
             .args(&self.more)
+            .args(self.own.get(&at).into_iter().flatten())
             .stdin(Stdio::null());
         command
     }

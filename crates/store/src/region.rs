@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The id of a region, which is also the id of its Raft group. Two regions never have the same id.
+/// The id of a region. It is also the id of its Raft group, or the name of its placed group. Two regions never have the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct RegionId(pub(crate) u64);
 
@@ -37,6 +37,12 @@ pub(crate) struct KeyRange {
 }
 
 impl KeyRange {
+    /// The range without keys.
+    pub(crate) const EMPTY: Self = Self {
+        start: Vec::new(),
+        end: Some(Vec::new()),
+    };
+
     /// Returns whether the key is in the range.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.start.as_slice() <= key && self.end.as_deref().is_none_or(|end| key < end)
@@ -79,9 +85,33 @@ pub(crate) struct Region {
     pub(crate) held_by: Option<u64>,
 }
 
+/// The value of [`Region::held_by`] after a region on all nodes has passed its keys to a placed one. No backup has this id.
+pub(crate) const SEALED: u64 = u64::MAX;
+
+impl Region {
+    /// Returns a region that replaces a lost one.
+    pub(crate) fn instead_of_lost(range: KeyRange) -> Self {
+        // A repeated write could be applied again without `has_forgotten`.
+        Self {
+            range,
+            version: 1,
+            has_forgotten: true,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.held_by == Some(SEALED)
+    }
+}
+
 /// Returns the keys that belong to none of these regions.
 pub(crate) fn gaps(regions: &BTreeMap<RegionId, Region>) -> Vec<KeyRange> {
-    let mut ranges: Vec<&KeyRange> = regions.values().map(|region| &region.range).collect();
+    gaps_between(regions.values().map(|region| &region.range))
+}
+
+pub(crate) fn gaps_between<'a>(ranges: impl Iterator<Item = &'a KeyRange>) -> Vec<KeyRange> {
+    let mut ranges: Vec<&KeyRange> = ranges.collect();
     ranges.sort_by_key(|range| &range.start);
     let (mut gaps, mut from) = (Vec::new(), Some(Vec::new()));
     for range in ranges {

@@ -13,23 +13,25 @@ use almadia_store_front::disk::Disk;
 use almadia_store_front::http;
 use almadia_store_front::metrics::Metrics;
 use almadia_store_front::tls::{self, TlsAcceptor};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::{TcpListener, lookup_host};
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::database::Database;
+use crate::database::{Database, with_regions};
 use crate::directory::{self, NodeDirectory};
 use crate::kv::{Damaged, REPAIR};
 use crate::metrics;
 use crate::options::Options;
 use crate::region::RegionId;
-use crate::state::{RegionMachine, State as Data};
+use crate::state::{FOLDER, RegionFiles, RegionMachine, State as Data};
 use crate::{Failure, upgrade};
 
 /// The time between two checks whether the directory is an old copy, or damaged.
 const LOOK: Duration = Duration::from_millis(500);
 const OUTDATED: &str = "the directory was an old copy, which the other nodes reject";
 /// The names of the files and folders that contain the data of a node.
-pub(crate) const DATA: [&str; 3] = ["state.redb", "state.sums", "host"];
+pub(crate) const DATA: [&str; 4] = ["state.redb", "state.sums", "host", FOLDER];
 /// The time limit for a stopping node to transfer leadership to other nodes and to write its data.
 const STOP: Duration = Duration::from_secs(5);
 /// The same limit for a node that gives up its data.
@@ -128,12 +130,22 @@ async fn unusable(database: &Database) -> String {
             if !std::mem::replace(&mut is_reported, true) {
                 tracing::error!("{damage}; {REPAIR}");
             }
-            if may_leave(&status, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()) {
+            if may_leave(&status, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs())
+                && database.is_dispensable()
+            {
                 return damage.to_string();
             }
         }
         sleep(LOOK).await;
     }
+}
+
+/// Changes the format of the directory as soon as placement is on.
+async fn mark_placed(database: &Database, directory: &NodeDirectory) -> std::convert::Infallible {
+    while !database.has_placement() || directory.mark_placed().is_err() {
+        sleep(LOOK).await;
+    }
+    std::future::pending().await
 }
 
 /// Runs the node until `stop` completes, or until it has to begin with an empty directory. Returns the reason in the second case.
@@ -149,14 +161,23 @@ async fn run(
     let disk = Disk::open(options.id, &options.data, options.reserve_bytes)?;
     let first = RegionMachine::new(Arc::clone(&state), RegionId::FIRST);
     let host = options.host(directory, Some(listeners.peers.into_std()?))?;
-    let group = host.open(OnDisk(first));
+    // Each placed region has two open files.
+    getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most))
+        .unwrap_or_default();
+    let (sender, notices) = mpsc::unbounded_channel();
+    let files = RegionFiles::new(
+        directory.path(FOLDER),
+        state.notices.get_or_init(|| sender).clone(),
+    );
+    let group = with_regions(host, &files).open(OnDisk(first));
     let group = group.map_err(|error| {
         state
             .kv
             .damage()
             .map_or_else(|| Failure::from(error), Failure::from)
     })?;
-    let database = Database::new(options, state, Arc::clone(&disk), group, &metrics);
+    let database = Database::new(options, state, files, Arc::clone(&disk), group, &metrics);
     let api = Api {
         database: Arc::clone(&database),
         metrics,
@@ -164,6 +185,8 @@ async fn run(
     };
     let running = [
         tokio::spawn(disk.watch()),
+        tokio::spawn(Arc::clone(&database).maintain_placed()),
+        tokio::spawn(Arc::clone(&database).follow(notices)),
         tokio::spawn(Arc::clone(&database).maintain()),
         tokio::spawn(Arc::clone(&database).write_checkpoints()),
         tokio::spawn(async move {
@@ -176,6 +199,7 @@ async fn run(
     let reason = tokio::select! {
         () = stop => None,
         reason = unusable(&database) => Some(reason),
+        never = mark_placed(&database, directory) => match never {},
     };
     tracing::info!("stopping, and transferring the leadership to other nodes");
     drop(timeout(if reason.is_some() { LEAVE } else { STOP }, database.stop()).await);

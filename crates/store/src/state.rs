@@ -1,33 +1,44 @@
-//! The data of all regions on this node, in one ordered map.
+//! The data of regions in an ordered map. The regions on all nodes share one map, and each placed region has its own.
 //!
-//! Owns the kinds of records in the map, and their keys. The effects of commands are in `state/changing.rs`, and the copying of
-//! regions is in `state/copying.rs`.
+//! Owns the kinds of records in the map, and their keys. The files in `state/` change, read and copy them.
 
 mod changing;
 mod copying;
+mod files;
+mod placed;
+mod reading;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use almadia_host::{Bytes, Command, DiskStateMachine};
-use almadia_store_front::keys::Pair;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use self::changing::Changing;
-pub(crate) use self::copying::{Export, read_pair};
-use crate::command::Reply;
+pub(crate) use self::copying::{Export, read_pair, write_pair};
+pub(crate) use self::files::{FOLDER, PlacedMachine, RegionFiles};
+pub(crate) use self::placed::{content_bounds, head_of};
+pub(crate) use self::reading::{Answer, Question};
+use crate::command::{Message, Reply};
 use crate::kv::{Filling, Key, Kv, Layers};
 use crate::region::{KeyRange, Region, RegionId, gaps};
 
 // The first byte of a key tells the kind of the record.
 const DATA: u8 = b'd';
+/// The first byte of the keys that map a placed region, a backup and a key to the value from the moment of the backup. Such a record exists
+/// only if the key has changed since then.
+const BEFORE: u8 = b'b';
+/// The key of the number of replicas, which exists while placement is on. It belongs to the first region.
+const REPLICAS: u8 = b'c';
+/// The first byte of the keys that map a placed region to its `Ledger`.
+const LEDGER: u8 = b'l';
 /// The first byte of the keys that map a region to its description.
 const REGION: u8 = b'g';
 /// The first byte of the keys that map a node to its address for clients. These records belong to the first region.
@@ -53,6 +64,9 @@ const PARENT: u8 = b'q';
 /// see [`RegionMachine::snapshot`].
 const YOUNG: u8 = b'y';
 
+/// The first key of some records, and the key after the last one.
+pub(crate) type Bounds = (Vec<u8>, Vec<u8>);
+
 fn data_key(key: &[u8]) -> Key {
     let mut stored = Key::with_capacity(1 + key.len());
     stored.push(DATA);
@@ -61,7 +75,7 @@ fn data_key(key: &[u8]) -> Key {
 }
 
 /// Returns the first key of the records with the data of a range, and the key after the last one.
-fn data_bounds(range: &KeyRange) -> (Vec<u8>, Vec<u8>) {
+fn data_bounds(range: &KeyRange) -> Bounds {
     let end = range.end.as_deref().map(|end| data_key(end).into_vec());
     (
         data_key(&range.start).into_vec(),
@@ -74,7 +88,7 @@ fn key_of(kind: u8, id: RegionId) -> Vec<u8> {
 }
 
 /// Returns the first key of the records of this kind that belong to a region, and the key after the last one.
-fn bounds_of(kind: u8, id: RegionId) -> (Vec<u8>, Vec<u8>) {
+fn bounds_of(kind: u8, id: RegionId) -> Bounds {
     (key_of(kind, id), key_of(kind, RegionId(id.0 + 1)))
 }
 
@@ -94,8 +108,18 @@ fn region_of(key: &[u8]) -> RegionId {
     RegionId(id.map_or(0, |id| u64::from_be_bytes(*id)))
 }
 
-/// The data of all regions on this node.
+/// Work that a command leaves to the node.
+pub(crate) enum Notice {
+    /// The id of a comparison, and the data at its position in the log.
+    Compare(u64, Box<Export>),
+    Told(Message),
+}
+
+/// The data of the regions in one file.
 pub(crate) struct State {
+    pub(crate) notices: OnceLock<mpsc::UnboundedSender<Notice>>,
+    /// Whether a range has changed since the last search for records that belong to no region.
+    may_shrink: AtomicBool,
     pub(crate) kv: Kv,
     /// Signals to its receivers that regions were added or changed.
     pub(crate) changed: watch::Sender<()>,
@@ -104,13 +128,19 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Opens the state in this file, or creates the file.
-    pub(crate) fn open(path: &Path) -> io::Result<Arc<Self>> {
-        let state = Self {
-            kv: Kv::open(path)?,
+    fn new(kv: Kv) -> Self {
+        Self {
+            notices: OnceLock::new(),
+            may_shrink: AtomicBool::new(true),
+            kv,
             changed: watch::Sender::default(),
             applied: AtomicU64::new(0),
-        };
+        }
+    }
+
+    /// Opens the state in this file, or creates the file.
+    pub(crate) fn open(path: &Path) -> io::Result<Arc<Self>> {
+        let state = Self::new(Kv::open(path)?);
         if state.regions()?.is_empty() {
             let first = Region {
                 version: 1,
@@ -121,6 +151,32 @@ impl State {
             layers.commit();
         }
         Ok(Arc::new(state))
+    }
+
+    /// Returns the description of a region, if this file has its data.
+    pub(crate) fn region(&self, id: RegionId) -> io::Result<Option<Region>> {
+        record(&self.kv.read(), REGION, id)
+    }
+
+    /// Returns the number of replicas of each region, or `None` while placement is off.
+    pub(crate) fn replicas(&self) -> io::Result<Option<usize>> {
+        self.kv
+            .read()
+            .get(&[REPLICAS])?
+            .as_deref()
+            .map(decode)
+            .transpose()
+    }
+
+    /// Returns whether placed regions have taken over all keys.
+    pub(crate) fn is_vacated(&self) -> io::Result<bool> {
+        Ok(self
+            .region(RegionId::FIRST)?
+            .is_some_and(|it| it.range == KeyRange::EMPTY))
+    }
+
+    pub(crate) fn is_recovered(&self) -> io::Result<bool> {
+        Ok(self.kv.read().get(&[RECOVERED])?.is_some())
     }
 
     /// Returns all regions whose data this node has.
@@ -204,7 +260,7 @@ impl State {
     /// If the cluster was [recovered](Self::set_recovered), creates regions without data for all keys that belong to no region.
     /// Call this only when all remaining regions are open.
     pub(crate) fn fill_gaps(&self) -> io::Result<()> {
-        if self.kv.read().get(&[RECOVERED])?.is_none() {
+        if !self.is_recovered()? {
             return Ok(());
         }
         let gaps = gaps(&self.regions()?);
@@ -214,13 +270,7 @@ impl State {
                 ?range,
                 "no node has the data of these keys; they begin again without data"
             );
-            let region = Region {
-                range,
-                version: 1,
-                // A repeated write could otherwise be applied again.
-                has_forgotten: true,
-                ..Region::default()
-            };
+            let region = Region::instead_of_lost(range);
             let id = RegionId::random();
             layers.set(key_of(REGION, id), Some(encode(&region)));
             layers.set(key_of(PARENT, id), Some(encode(&RegionId::FIRST)));
@@ -250,12 +300,23 @@ impl State {
                     region.held_by = None;
                     value = encode(&region);
                 }
-                records.insert(&key, &value)?;
+                // The options of the new cluster decide about placement.
+                if key != [REPLICAS] {
+                    records.insert(&key, &value)?;
+                }
             }
             let is_no_backup = || io::Error::other("the file is not a backup of almadia-store");
             has_regions.then_some(()).ok_or_else(is_no_backup)
         })
     }
+}
+
+fn record<T: DeserializeOwned>(layers: &Layers, kind: u8, id: RegionId) -> io::Result<Option<T>> {
+    layers
+        .get(&key_of(kind, id))?
+        .as_deref()
+        .map(decode)
+        .transpose()
 }
 
 /// Returns all records of a kind whose keys contain the id of a region or a node, with these ids.
@@ -286,6 +347,7 @@ fn regions_in<T: FromIterator<(RegionId, Region)>>(layers: &Layers) -> io::Resul
 pub(crate) struct RegionMachine {
     state: Arc<State>,
     id: RegionId,
+    is_placed: bool,
     /// Whether this process has applied a command to the region since it last restored a copy.
     has_begun: bool,
     /// The argument `oldest` for the next call of [`Changing::begin`].
@@ -297,41 +359,10 @@ impl RegionMachine {
         Self {
             state,
             id,
+            is_placed: false,
             has_begun: false,
             oldest: 0,
         }
-    }
-
-    /// Returns the description of the region, if this node has its data.
-    pub(crate) fn region(&self) -> io::Result<Option<Region>> {
-        let region = self.state.kv.read().get(&key_of(REGION, self.id))?;
-        region.map(|region| decode(&region)).transpose()
-    }
-
-    /// Returns the value of a key.
-    pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.state.kv.read().get(&data_key(key))
-    }
-
-    /// Returns the pairs of a range in order, and whether the range has more pairs. Stops after `limit` pairs, or after the pair
-    /// with which the total size reaches `max_bytes`.
-    pub(crate) fn scan(
-        &self,
-        range: &KeyRange,
-        limit: usize,
-        max_bytes: usize,
-    ) -> io::Result<(Vec<Pair>, bool)> {
-        let (mut pairs, mut bytes, mut has_more) = (Vec::new(), 0, false);
-        let (from, to) = data_bounds(range);
-        self.state.kv.read().scan(&from, &to, |key, value| {
-            has_more = pairs.len() == limit || bytes >= max_bytes;
-            if !has_more {
-                bytes += key.len() + value.len();
-                pairs.push((key[1..].to_vec(), value.to_vec()));
-            }
-            Ok(!has_more)
-        })?;
-        Ok((pairs, has_more))
     }
 }
 
@@ -347,11 +378,18 @@ impl DiskStateMachine for RegionMachine {
         let mut layers = self.state.kv.write();
         let oldest = std::mem::take(&mut self.oldest);
         let applied = Changing::begin(&mut layers, self.id, oldest).and_then(|mut changing| {
+            if self.is_placed {
+                changing.begin_placed()?;
+            }
             let outcomes = commands.iter().map(|it| changing.apply(it.data).map(Reply));
             let outcomes = outcomes.collect::<io::Result<Vec<_>>>()?;
-            Ok((outcomes, changing.end()))
+            Ok((
+                outcomes,
+                std::mem::take(&mut changing.notices),
+                changing.end(),
+            ))
         });
-        let (outcomes, (has_split, oldest)) = match applied {
+        let (outcomes, notices, (has_split, oldest)) = match applied {
             Ok(applied) => applied,
             Err(error) => {
                 layers.roll_back(0);
@@ -369,7 +407,11 @@ impl DiskStateMachine for RegionMachine {
         drop(layers);
         let applied = commands.len() as u64;
         self.state.applied.fetch_add(applied, Ordering::Relaxed);
+        if let Some(node) = self.state.notices.get() {
+            notices.into_iter().for_each(|it| drop(node.send(it)));
+        }
         if has_split {
+            self.state.may_shrink.store(true, Ordering::Relaxed);
             self.state.changed.send_replace(());
         }
         Ok(())
@@ -410,6 +452,7 @@ impl DiskStateMachine for RegionMachine {
         self.oldest = 0;
         self.has_begun = false;
         let restored = self.state.restore(self.id, from, position);
+        self.state.may_shrink.store(true, Ordering::Relaxed);
         self.state.changed.send_replace(());
         restored
     }

@@ -51,3 +51,32 @@ fn stale_reads_are_noticed() {
     }
     panic!("nobody noticed");
 }
+
+#[test]
+fn placed_regions_survive_each_of_their_faults() {
+    let output = check(&[
+        "--seconds",
+        "2",
+        "--nodes",
+        "3",
+        "--replicas",
+        "3",
+        "--seed",
+        "1",
+    ]);
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        last_line(&output).ends_with("0 lost, linearizable"),
+        "{output:?}"
+    );
+    for kind in [
+        "AutomaticSplit",
+        "DamagedState",
+        "Drained",
+        "Joined",
+        "LostNode",
+        "LostZone",
+    ] {
+        assert!(text.contains(kind), "{text}");
+    }
+}

@@ -17,6 +17,7 @@ mod limits;
 mod local;
 mod operators;
 mod pages;
+mod placement;
 mod reconnect;
 mod regions;
 mod tls;

@@ -2,24 +2,56 @@
 //!
 //! Owns the form of the result.
 
+mod placed;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use almadia_host::Status;
 use serde_json::{Map, Value, json};
 
-use crate::database::{Database, Route};
+use crate::database::{Database, Route, group_in};
 
-pub(super) fn status(database: &Database) -> Value {
-    let routes = database.routes();
-    let regions: Vec<Value> = routes.values().map(|it| region(it)).collect();
-    json!({
+/// If a new report about placement takes longer than this, the status shows the last one.
+const REPORT: Duration = Duration::from_millis(300);
+
+pub(super) async fn status(database: &Database) -> Value {
+    if database.has_placement() {
+        drop(tokio::time::timeout(REPORT, database.placing.new_report()).await);
+    }
+    let (routes, report) = (database.routes(), database.placing.report());
+    let describe = |route: &Route| {
+        let mut json = database
+            .status_of(route)
+            .map_or_else(placed::without_replica, |it| replica(&it));
+        let show = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).into_owned();
+        (json["region"], json["version"]) = (route.id.0.into(), route.version.into());
+        (json["start"], json["end"]) = (
+            show(&route.range.start).into(),
+            route.range.end.as_ref().map(show).into(),
+        );
+        if let Some(group) = route
+            .placed()
+            .and_then(|it| group_in(report.as_ref()?, it.name()))
+        {
+            placed::add_group(&mut json, group);
+        }
+        json
+    };
+    let regions: Vec<Value> = routes.values().map(|it| describe(it)).collect();
+    let mut json = json!({
         "node": database.node,
         // With this time, a second call shows how fast something grows.
         "uptime_seconds": database.metrics.uptime().as_secs_f64(),
         "state": database.first.status().state.to_string(),
         "nodes": nodes(database),
         "regions": regions,
-    })
+        "has_all_regions": !database.has_gap(),
+    });
+    if let Some(report) = report {
+        json["placement"] = placed::summary(database, &routes, &report);
+    }
+    json
 }
 
 /// Returns a description of each member of the cluster, by the name of the member.
@@ -27,7 +59,13 @@ pub(super) fn nodes(database: &Database) -> Map<String, Value> {
     let clients = database.state.clients().unwrap_or_default();
     let replicas = database.first.status().replicas;
     let routes = database.routes();
-    let regions: Vec<Status> = routes.values().map(|route| route.group.status()).collect();
+    let regions: Vec<Status> = routes
+        .values()
+        .filter_map(|it| it.shared())
+        .chain([&database.first])
+        .map(|it| it.status())
+        .collect();
+    let report = database.placing.report();
     // While a node takes the place of a lost one, it votes only in some regions. This node may lack some of them.
     let votes = |replica| {
         let votes = |region: &Status| region.replicas.get(&replica).is_some_and(|it| it.is_voter);
@@ -36,26 +74,31 @@ pub(super) fn nodes(database: &Database) -> Map<String, Value> {
     let nodes = replicas.into_iter().map(|(replica, node)| {
         let client = node.name.parse().ok().and_then(|id: u64| clients.get(&id));
         let client = client.cloned().unwrap_or_default();
-        let json = json!({
+        let mut json = json!({
             "peer": node.address,
             "client": client,
             "reachable": node.is_reachable,
             "replica": replica,
             "votes": votes(replica),
         });
+        if let Some(host) = report
+            .iter()
+            .flat_map(|it| &it.hosts)
+            .find(|it| it.name == node.name)
+        {
+            placed::add_host(&mut json, host);
+        }
         (node.name, json)
     });
     nodes.collect()
 }
 
-fn region(route: &Route) -> Value {
-    let status = route.group.status();
+fn replica(status: &Status) -> Value {
     let names = status.replicas.iter();
     // The id of each replica, with the id of its node.
     let nodes: BTreeMap<u64, u64> = names
         .filter_map(|(replica, it)| Some((*replica, it.name.parse().ok()?)))
         .collect();
-    let show = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).into_owned();
     let matched = status.replicas.iter().filter_map(|(replica, it)| {
         let node = nodes.get(replica)?;
         Some(json!({ "node": node, "index": it.last_entry }))
@@ -67,11 +110,7 @@ fn region(route: &Route) -> Value {
         members.collect()
     };
     json!({
-        "region": route.id.0,
-        "start": show(&route.range.start),
-        "end": route.range.end.as_ref().map(show),
-        "version": route.version,
-        "role": role(&status),
+        "role": role(status),
         "leader": status.leader.and_then(|leader| nodes.get(&leader)),
         "why_no_leader": status.no_leader,
         "term": status.term,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{Load, restart, run};
+use crate::options::Placing;
 
 /// The options of `almadia-store bench`.
 #[derive(Args, Debug)]
@@ -31,6 +32,8 @@ pub(crate) struct Bench {
     /// restarted node needs to answer.
     #[arg(long, value_name = "MIB")]
     restart: Option<usize>,
+    #[command(flatten)]
+    placing: Placing,
 }
 
 impl Bench {
@@ -45,7 +48,7 @@ impl Bench {
             None => directory.tempdir()?,
         };
         if let Some(mebibytes) = self.restart {
-            return restart::run(directory.path(), mebibytes);
+            return restart::run(directory.path(), mebibytes, self.placing.arguments());
         }
         let load = Load {
             clients: self.clients,
@@ -53,6 +56,6 @@ impl Bench {
             round: Duration::from_secs(self.seconds),
             rounds: self.rounds,
         };
-        run(directory.path(), load)
+        run(directory.path(), load, self.placing.arguments())
     }
 }

@@ -25,15 +25,23 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Fills a cluster with this amount of data, in MiB. Then starts each node again twice: after a normal stop, and after a kill.
 /// Prints how long the node needs each time until it answers.
-pub(crate) fn run(data: &Path, mebibytes: usize) -> Result<(), Box<dyn Error>> {
+pub(crate) fn run(
+    data: &Path,
+    mebibytes: usize,
+    options: Vec<String>,
+) -> Result<(), Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    LocalSet::new().block_on(&runtime, measure(data, mebibytes))
+    LocalSet::new().block_on(&runtime, measure(data, mebibytes, options))
 }
 
-async fn measure(data: &Path, mebibytes: usize) -> Result<(), Box<dyn Error>> {
-    let mut cluster = Processes::local(data, 3, None, Vec::new())?;
+async fn measure(
+    data: &Path,
+    mebibytes: usize,
+    options: Vec<String>,
+) -> Result<(), Box<dyn Error>> {
+    let mut cluster = Processes::local(data, 3, None, options)?;
     cluster.start_all().await?;
     fill(&cluster, mebibytes << 20).await?;
     let writes = Rc::new(Cell::new(0_u64));

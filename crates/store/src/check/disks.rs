@@ -151,6 +151,33 @@ pub(super) fn damage_log(directory: &Path, dice: &mut SmallRng) -> io::Result<()
     file.write_all_at(&[byte[0] ^ 0x10], at)
 }
 
+/// Changes all keys that contain `part`, in one file of the state. Returns false if no file has such a key.
+pub(super) fn damage_state(directory: &Path, part: &[u8]) -> io::Result<bool> {
+    let placed = fs::read_dir(directory.join(crate::state::FOLDER))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path());
+    for path in placed
+        .filter(|it| it.extension().is_some_and(|it| it == "redb"))
+        .chain([directory.join("state.redb")])
+    {
+        let (bytes, file) = (fs::read(&path)?, File::options().write(true).open(&path)?);
+        let found: Vec<u64> = (0..)
+            .zip(bytes.windows(part.len()))
+            .filter(|it| it.1 == part)
+            .map(|it| it.0)
+            .collect();
+        found
+            .iter()
+            .try_for_each(|&at| file.write_all_at(&[part[0] ^ 0x10], at))?;
+        if !found.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Copies a directory with all its files and subdirectories.
 pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;

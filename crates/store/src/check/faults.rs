@@ -2,6 +2,9 @@
 //!
 //! Owns the processes of the cluster, the kinds of faults, and their order. Does not know the clients.
 
+mod data;
+mod members;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,9 +17,9 @@ use rand::seq::SliceRandom as _;
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
-use super::CheckError;
 use super::disks::{self, Disk};
 use super::proxy::{Network, Weather};
+use super::{CheckError, Plan};
 use crate::client::Client;
 use crate::processes::{Node, Processes, free_address};
 
@@ -24,10 +27,14 @@ use crate::processes::{Node, Processes, free_address};
 const LOG_BYTES: u64 = 8 << 20;
 /// If a node is silent for this number of seconds, a node with the same id and an empty directory can replace it.
 const REPLACE_AFTER: &str = "2";
-/// The time limit for a node to report that its disk does not finish a write.
-const NOTICED: Duration = Duration::from_secs(10);
 /// The time limit for all members to take part again after a fault.
 const RETURN: Duration = Duration::from_secs(60);
+
+/// With placement, regions split above this size, in bytes.
+const REGION_BYTES: usize = 32 << 10;
+const ZONES: usize = 3;
+/// A cluster that is checked for this time gets each of the [`SLOW`] faults, even if that takes longer.
+const THOROUGH: Duration = Duration::from_secs(30);
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,7 +69,28 @@ pub(super) enum Kind {
     HungDisk,
     /// All nodes are started again with new addresses for each other.
     NewAddresses,
+    /// Some keys in a file of the state have changed.
+    DamagedState,
+    /// A node joins. [`Drained`](Self::Drained) follows.
+    Joined,
+    /// A running node is removed.
+    Drained,
+    /// A node is lost for good, and another one takes its place.
+    LostNode,
+    /// All nodes of a zone fail together. If the others can repair this, they also lose their directories.
+    LostZone,
+    /// A placed region grows until it splits.
+    AutomaticSplit,
 }
+
+/// A cluster with placement begins with these faults, and so does a thorough check.
+const SLOW: [Kind; 5] = [
+    Kind::DamagedState,
+    Kind::LostNode,
+    Kind::Joined,
+    Kind::LostZone,
+    Kind::AutomaticSplit,
+];
 
 const ALL: [Kind; 15] = [
     Kind::Killed,
@@ -93,6 +121,9 @@ pub(super) struct Faults {
     disk: Option<(usize, Disk)>,
     /// The kinds of the next faults. When this list is empty, it is filled again with all kinds of faults, in random order.
     next: Vec<Kind>,
+    /// The slow kinds that have not happened yet.
+    owed: Vec<Kind>,
+    has_placement: bool,
     /// The number of faults of each kind.
     pub(super) counts: BTreeMap<Kind, u64>,
     /// A description of the last fault, for the output.
@@ -105,7 +136,7 @@ impl Faults {
     pub(super) async fn start(
         data: &Path,
         size: u64,
-        leases: bool,
+        plan: &Plan,
         dice: SmallRng,
     ) -> Result<Self, CheckError> {
         let network = Network::default();
@@ -124,7 +155,13 @@ impl Faults {
             .map(str::to_owned)
             .into();
         more.push(LOG_BYTES.to_string());
-        if leases {
+        if let Some(replicas) = plan.replicas {
+            more.extend([
+                format!("--replicas={replicas}"),
+                format!("--region-bytes={REGION_BYTES}"),
+            ]);
+        }
+        if plan.reads == "lease" {
             more.push("--lease-reads".to_owned());
         }
         let mut processes = Processes::new(data, nodes, more)?;
@@ -133,7 +170,14 @@ impl Faults {
             println!("skipped: faults of disks are not possible here: {error}");
         }
         let spare = processes.nodes.len() - 1;
+        let has_placement = plan.replicas.is_some();
+        let is_due = |&it: &Kind| {
+            size >= 3 && (has_placement || plan.each >= THOROUGH && it != Kind::AutomaticSplit)
+        };
         for at in 0..=spare {
+            if has_placement {
+                processes.set_arguments(at, &["--zone", &(at % ZONES).to_string()]);
+            }
             processes.start(at)?;
         }
         processes.wait_for(0..spare).await?;
@@ -144,6 +188,8 @@ impl Faults {
             spare,
             disk: disk.ok().map(|disk| (0, disk)),
             next: Vec::new(),
+            owed: SLOW.into_iter().filter(is_due).collect(),
+            has_placement,
             counts: BTreeMap::new(),
             last: String::new(),
             data: data.to_owned(),
@@ -156,13 +202,17 @@ impl Faults {
         nodes.map(|node| node.client.clone()).collect()
     }
 
+    pub(super) fn owes_kinds(&self) -> bool {
+        !self.owed.is_empty()
+    }
+
     /// Causes the next fault, and ends it after a short time.
     pub(super) async fn one(&mut self, deadline: Instant) -> Result<(), CheckError> {
         if self.next.is_empty() {
             self.next = ALL.into();
             self.next.shuffle(&mut self.dice);
         }
-        let Some(kind) = self.next.pop() else {
+        let Some(kind) = self.owed.pop().or_else(|| self.next.pop()) else {
             return Ok(());
         };
         let at = self.dice.random_range(0..self.processes.nodes.len());
@@ -208,7 +258,12 @@ impl Faults {
                 self.last = format!("a region was split at key {key}");
                 self.ask("cluster.split", json!({ "key": key })).await;
             }
-            Kind::Members => self.change_members().await?,
+            Kind::Members | Kind::Joined | Kind::Drained | Kind::LostNode => {
+                self.change_members(kind).await?
+            }
+            Kind::LostZone => self.lose_zone().await?,
+            Kind::DamagedState => self.damage_state().await?,
+            Kind::AutomaticSplit => self.grow_region().await?,
             Kind::LostDirectory | Kind::OldCopy | Kind::DamagedLog => {
                 self.replace_directory(kind, time).await?;
             }
@@ -247,159 +302,6 @@ impl Faults {
         self.network.set(Weather::Fair, |_, _| true);
     }
 
-    /// Replaces a member by the spare node. The old member becomes the spare node, with an empty directory.
-    async fn change_members(&mut self) -> Result<(), CheckError> {
-        let members: Vec<usize> = (0..self.processes.nodes.len())
-            .filter(|at| *at != self.spare)
-            .collect();
-        let leaving = members[self.dice.random_range(0..members.len())];
-        let [new, old] = [self.spare, leaving].map(|at| self.processes.nodes[at].id);
-        self.last = format!("node {new} replaced node {old}");
-        self.wait_for_members(None).await?;
-        let gone = self.replica_of(old).await;
-        let replace = json!({ "old": old, "new": new });
-        // If this takes long, the change goes on.
-        self.ask("cluster.replace_node", replace).await;
-        self.wait_for_members(gone).await?;
-        self.processes.kill(leaving);
-        disks::clear(&self.processes.dir(leaving))?;
-        self.processes.nodes[self.spare].join = false;
-        self.processes.nodes[leaving].join = true;
-        self.spare = leaving;
-        Ok(self.processes.start(leaving)?)
-    }
-
-    /// Makes a member continue with an empty directory, an old copy or a damaged log, depending on `kind`. All other members must
-    /// be running, because the member receives the missing data from them.
-    async fn replace_directory(&mut self, kind: Kind, time: Duration) -> Result<(), CheckError> {
-        self.wait_for_members(None).await?;
-        let members = (0..self.processes.nodes.len()).filter(|at| *at != self.spare);
-        // An old copy would not fit on the small disk.
-        let members: Vec<usize> = members
-            .filter(|at| {
-                self.disk
-                    .as_ref()
-                    .is_none_or(|(with_disk, _)| with_disk != at)
-            })
-            .collect();
-        let at = members[self.dice.random_range(0..members.len())];
-        let (node, directory) = (self.processes.nodes[at].id, self.processes.dir(at));
-        let gone = self.replica_of(node).await;
-        let is_replaced = if kind == Kind::OldCopy {
-            self.restore_copy(at, &directory, time).await?;
-            true
-        } else if kind == Kind::DamagedLog {
-            self.damage_log(at, &directory).await?
-        } else {
-            self.last = format!("node {node} lost its directory");
-            self.processes.kill(at);
-            disks::clear(&directory)?;
-            self.processes.start(at)?;
-            true
-        };
-        self.wait_for_members(gone.filter(|_| is_replaced)).await
-    }
-
-    async fn restore_copy(
-        &mut self,
-        at: usize,
-        directory: &Path,
-        time: Duration,
-    ) -> Result<(), CheckError> {
-        let node = self.processes.nodes[at].id;
-        self.last = format!("node {node} started with an old copy of its directory");
-        let copy = self.data.join("copy");
-        self.processes.kill(at);
-        disks::copy(directory, &copy)?;
-        self.processes.start(at)?;
-        self.wait_for_members(None).await?;
-        // The other nodes can notice the old copy only if they know of this start.
-        self.processes.wait_for(at..at + 1).await?;
-        sleep(time).await;
-        self.processes.kill(at);
-        disks::clear(directory)?;
-        disks::copy(&copy, directory)?;
-        fs::remove_dir_all(copy)?;
-        Ok(self.processes.start(at)?)
-    }
-
-    /// Changes a byte in the log of a node, and starts the node again. The node refuses to start if it still needs the data that
-    /// contain this byte. In this case, starts the node with an empty directory, and returns true. Otherwise, returns false.
-    async fn damage_log(&mut self, at: usize, directory: &Path) -> Result<bool, CheckError> {
-        let node = self.processes.nodes[at].id;
-        self.last = format!("a byte in the log of node {node} was changed");
-        self.processes.kill(at);
-        disks::damage_log(directory, &mut self.dice)?;
-        self.processes.start(at)?;
-        if let Err(error) = self.processes.wait_for(at..at + 1).await {
-            self.processes.ended(at)?.ok_or(error)?;
-        } else {
-            return Ok(false);
-        }
-        let said = self.last_words(at);
-        if !said.contains(".log") {
-            let reason =
-                format!("a node with a damaged log does not report the damaged file: {said}");
-            return Err(CheckError::Unwell(reason));
-        }
-        self.processes.kill(at);
-        disks::clear(directory)?;
-        self.processes.start(at)?;
-        Ok(true)
-    }
-
-    async fn fill_disk(&mut self, time: Duration) -> Result<(), CheckError> {
-        if let Some((at, disk)) = &self.disk {
-            let node = self.processes.nodes[*at].id;
-            self.last = format!("the disk of node {node} was full");
-            disk.fill()?;
-            sleep(time).await;
-            disk.make_room()?;
-        }
-        Ok(())
-    }
-
-    async fn stop_disk(&mut self, time: Duration) -> Result<(), CheckError> {
-        if let Some((at, disk)) = &self.disk {
-            let node = self.processes.nodes[*at].id;
-            self.last = format!("the disk of node {node} did not finish its writes");
-            disk.stop()?;
-            let reported = self.reports_hanging_disk(*at).await;
-            sleep(time).await;
-            disk.go_on()?;
-            reported.map_err(|last| {
-                CheckError::Unwell(format!(
-                    "node {node} has not reported that its disk hangs; its last report was {last}"
-                ))
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Waits until a node reports that its disk does not finish a write. If this takes too long, returns the last report of the
-    /// node. Does not wait for the spare node, which writes nothing and so cannot notice the problem.
-    async fn reports_hanging_disk(&self, at: usize) -> Result<(), String> {
-        let mut client = Client::new(
-            self.processes.nodes[at].client.clone(),
-            Duration::from_secs(2),
-        );
-        let deadline = Instant::now() + NOTICED;
-        if at == self.spare {
-            return Ok(());
-        }
-        loop {
-            let health = client.call("cluster.health", json!({})).await;
-            let health = health.map_or_else(|error| error.to_string(), |it| it.to_string());
-            if health.contains("does not finish a write") {
-                return Ok(());
-            }
-            if Instant::now() > deadline {
-                return Err(health);
-            }
-            sleep(Duration::from_millis(100)).await;
-        }
-    }
-
     async fn move_all(&mut self) -> Result<(), CheckError> {
         self.last = "all nodes got new addresses".to_owned();
         for at in 0..self.processes.nodes.len() {
@@ -413,18 +315,26 @@ impl Faults {
     /// Waits until the cluster has all its members, and all of them are reachable and can vote. If `gone` contains the id of a
     /// replica, also waits until this replica is no longer a member.
     async fn wait_for_members(&mut self, gone: Option<u64>) -> Result<(), CheckError> {
+        self.wait_for_count(self.processes.nodes.len() - 1, gone)
+            .await
+    }
+
+    async fn wait_for_count(&mut self, count: usize, gone: Option<u64>) -> Result<(), CheckError> {
         let deadline = Instant::now() + RETURN;
-        let count = self.processes.nodes.len() - 1;
         loop {
             let members = self.members().await;
             let is_there = |(works, replica): &(bool, u64)| *works && Some(*replica) != gone;
             let are_there = members.len() == count && members.values().all(is_there);
-            if are_there {
+            if are_there && (!self.has_placement || is_repaired(&self.status().await)) {
                 return Ok(());
             }
             self.check_processes()?;
             if Instant::now() > deadline {
-                let reason = format!("the members are {members:?} after {}", self.last);
+                let reason = format!(
+                    "the members are {members:?} after {}; the regions are {}",
+                    self.last,
+                    self.status().await["regions"]
+                );
                 return Err(CheckError::Unwell(reason));
             }
             sleep(Duration::from_millis(100)).await;
@@ -439,30 +349,53 @@ impl Faults {
     /// Returns two values for each member: whether the member is reachable and can vote, and the id of its replica. The values
     /// come from the first node that knows the current members.
     async fn members(&self) -> BTreeMap<u64, (bool, u64)> {
-        let mut members = BTreeMap::new();
-        for (at, node) in self.processes.nodes.iter().enumerate() {
-            let mut client = Client::new(node.client.clone(), Duration::from_secs(2));
-            let status = client.call("cluster.status", json!({})).await;
+        let describe = |(id, node): (&String, &Json)| {
+            (
+                id.parse().unwrap_or_default(),
+                (
+                    node["reachable"] == true && node["votes"] == true,
+                    node["replica"].as_u64().unwrap_or_default(),
+                ),
+            )
+        };
+        self.status().await["nodes"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(describe)
+            .collect()
+    }
+
+    async fn status(&self) -> Json {
+        for at in self.positions() {
+            let status = self
+                .processes
+                .client(at, Duration::from_secs(2))
+                .call("cluster.status", json!({}))
+                .await
+                .unwrap_or_default();
             // A removed node does not know the current members.
-            let knows = |status: &Json| at != self.spare && status["state"] == "running";
-            let Some(status) = status.ok().filter(knows) else {
-                continue;
-            };
-            for (id, node) in status["nodes"].as_object().into_iter().flatten() {
-                let id = id.parse().unwrap_or_default();
-                let works = node["reachable"] == true && node["votes"] == true;
-                members.insert(id, (works, node["replica"].as_u64().unwrap_or_default()));
-            }
-            if !members.is_empty() {
-                break;
+            if status["state"] == "running" && status["nodes"] != json!({}) {
+                return status;
             }
         }
-        members
+        Json::Null
+    }
+
+    /// Returns the positions of the members in the list of nodes.
+    fn positions(&self) -> Vec<usize> {
+        (0..self.processes.nodes.len())
+            .filter(|at| *at != self.spare)
+            .collect()
+    }
+
+    fn any_member(&mut self) -> usize {
+        self.positions()[self.dice.random_range(0..self.processes.nodes.len() - 1)]
     }
 
     /// Sends a request to one member after another, until one of them has carried it out. Returns whether this has succeeded.
     async fn ask(&mut self, method: &str, params: Json) -> bool {
-        for at in (0..self.processes.nodes.len()).filter(|at| *at != self.spare) {
+        for at in self.positions() {
             let address = self.processes.nodes[at].client.clone();
             let mut client = Client::new(address, Duration::from_secs(15));
             if client.call(method, params.clone()).await.is_ok() {
@@ -499,65 +432,21 @@ impl Faults {
         self.wait_for_members(None).await
     }
 
-    /// Destroys the data of all nodes except one, and recovers the cluster with the data of the remaining node. The other old
-    /// members then join the cluster again with empty directories. Clients must not write while this method runs.
-    pub(super) async fn lose_majority(&mut self) -> Result<(), CheckError> {
-        self.last = "a majority was lost, and the cluster was recovered".to_owned();
-        let members = (0..self.processes.nodes.len()).filter(|at| *at != self.spare);
-        let members: Vec<usize> = members.collect();
-        let left = members[self.dice.random_range(0..members.len())];
-        for at in 0..self.processes.nodes.len() {
-            self.processes.kill(at);
-        }
-        let lost: Vec<String> = members
-            .iter()
-            .filter(|at| **at != left)
-            .map(|at| self.processes.nodes[*at].id.to_string())
-            .collect();
-        let recover = ["recover", "--yes", "--lost", &lost.join(",")];
-        let output = self.processes.command(left, &recover).output()?;
-        if !output.status.success() {
-            let reason = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            return Err(CheckError::Unwell(format!(
-                "the recovery has failed: {reason}"
-            )));
-        }
-        for at in 0..self.processes.nodes.len() {
-            if at != left {
-                disks::clear(&self.processes.dir(at))?;
-            }
-            self.processes.nodes[at].join = at != left;
-        }
-        self.processes.start(left)?;
-        self.processes.wait_for(left..left + 1).await?;
-        self.tell_address_of(left);
-        // The old members are still wanted in the new cluster.
-        for at in members.into_iter().filter(|at| *at != left) {
-            self.processes.start(at)?;
-        }
-        self.processes.start(self.spare)?;
-        self.wait_for_members(None).await
-    }
-
-    /// Adds the address of this node to the list of addresses that every node receives when it starts. At the beginning of the
-    /// check, the list contains only the first members of the cluster. Without this method, the address of a node that has joined
-    /// later would be missing.
-    fn tell_address_of(&mut self, at: usize) {
-        let node = &self.processes.nodes[at];
-        let own = node.peers.iter().find(|(id, _)| *id == node.id).cloned();
-        for node in &mut self.processes.nodes {
-            node.peers.extend(own.clone());
-            node.peers.sort();
-            node.peers.dedup();
-        }
-    }
-
     /// Stops all nodes.
     pub(super) async fn stop(&mut self) -> Result<(), CheckError> {
         self.check_processes()?;
         self.processes.stop_all().await;
         Ok(())
     }
+}
+
+fn regions(status: &Json) -> &[Json] {
+    status["regions"].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Returns whether all regions are placed, and have all their replicas.
+fn is_repaired(status: &Json) -> bool {
+    status["placement"]["at_rest"] == true && regions(status).iter().all(|it| it["missing"] == 0)
 }
 
 /// Creates a proxy for each node, and makes the nodes connect to each other only through these proxies.

@@ -16,6 +16,24 @@ pub(super) struct Status {
     uptime_seconds: f64,
     nodes: Nodes,
     regions: Vec<Region>,
+    placement: Option<Placement>,
+}
+
+#[derive(Deserialize)]
+struct Placement {
+    at_rest: bool,
+    paused: bool,
+    unplaced: usize,
+    obstacle: Option<String>,
+    unknown_regions: Vec<serde::de::IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct Move {
+    reason: String,
+    from: Vec<u64>,
+    to: Vec<u64>,
+    percent: u8,
 }
 
 /// The members of a cluster, by their ids.
@@ -28,6 +46,13 @@ pub(super) struct Node {
     reachable: bool,
     #[serde(default)]
     votes: bool,
+    #[serde(default)]
+    zone: String,
+    #[serde(default)]
+    draining: bool,
+    #[serde(default)]
+    nearly_full: bool,
+    regions: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -47,6 +72,11 @@ struct Region {
     voters: Vec<u64>,
     learners: Vec<u64>,
     matched: Vec<Matched>,
+    bytes: Option<u64>,
+    #[serde(default)]
+    missing: u64,
+    #[serde(rename = "move")]
+    moving: Option<Move>,
 }
 
 #[derive(Deserialize)]
@@ -115,7 +145,12 @@ impl Seen {
         };
         lines.extend(nodes(&status.nodes, Some(status.node), "LEADS", led));
         lines.push(String::new());
-        lines.extend(regions(status, rate));
+        lines.extend(
+            status
+                .placement
+                .as_ref()
+                .map_or_else(|| regions(status, rate), |it| placed_regions(status, it)),
+        );
         let applied = status.regions.iter();
         self.applied = applied.map(|each| (each.region, each.applied)).collect();
         self.node = status.node;
@@ -152,7 +187,16 @@ fn nodes(
         let [peer, client] = addresses;
         [
             id.to_string(),
-            state.to_owned(),
+            remarks([
+                (true, state.to_owned()),
+                (!node.zone.is_empty(), format!("zone {}", node.zone)),
+                (
+                    node.regions.is_some(),
+                    format!("{} regions", node.regions.unwrap_or(0)),
+                ),
+                (node.draining, "draining".to_owned()),
+                (node.nearly_full, "NEARLY FULL".to_owned()),
+            ]),
             about(id, node),
             peer,
             client,
@@ -189,6 +233,76 @@ fn regions(status: &Status, rate: impl Fn(&Region) -> Option<f64>) -> Vec<String
         ]
     });
     table(head, rows)
+}
+
+fn placed_regions(status: &Status, placement: &Placement) -> Vec<String> {
+    let rows = status.regions.iter().map(|region| {
+        let moving = region.moving.as_ref().map(|it| {
+            format!(
+                "moves from {:?} to {:?} ({}, {} %)",
+                it.from, it.to, it.reason, it.percent
+            )
+        });
+        [
+            region.region.to_string(),
+            region.keys(),
+            region
+                .leader
+                .map_or_else(|| "NONE".to_owned(), |it| it.to_string()),
+            region.bytes.map_or_else(|| "-".to_owned(), size),
+            region.members(),
+            remarks([
+                (region.missing > 0, format!("{} MISSING", region.missing)),
+                (moving.is_some(), moving.unwrap_or_default()),
+            ]),
+        ]
+    });
+    let unknown = placement.unknown_regions.len();
+    let summary = remarks([
+        (true, format!("{} regions", status.regions.len())),
+        (placement.at_rest, "at rest".to_owned()),
+        (placement.paused, "PAUSED".to_owned()),
+        (
+            placement.unplaced > 0,
+            format!("{} still on all nodes", placement.unplaced),
+        ),
+        (unknown > 0, format!("{unknown} more with unknown keys")),
+        (
+            placement.obstacle.is_some(),
+            placement.obstacle.clone().unwrap_or_default(),
+        ),
+    ]);
+    [
+        vec![summary],
+        table(
+            [
+                "REGION",
+                "KEYS",
+                "LEADER",
+                "SIZE",
+                "MEMBERS AND ENTRIES BEHIND",
+                "REPLICAS",
+            ],
+            rows,
+        ),
+    ]
+    .concat()
+}
+
+/// Joins the texts whose conditions are met.
+fn remarks<const N: usize>(all: [(bool, String); N]) -> String {
+    all.iter()
+        .filter(|it| it.0)
+        .map(|it| printable(&it.1))
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+pub(super) fn size(bytes: u64) -> String {
+    match bytes >> 20 {
+        0 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        _ => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
+    }
 }
 
 /// Returns a table as lines of text. Each column is as wide as its longest cell.

@@ -3,8 +3,10 @@
 //! Owns the backups. A backup contains all regions as they were at the same moment. For that, all regions refuse writes until
 //! this node has a view of them, which takes a few milliseconds. The data are read from this view afterwards.
 
+mod placed;
+
 use std::collections::{BTreeMap, HashMap};
-use std::io::Read as _;
+use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::requests::PATIENCE;
 use super::{Database, MAX_HOLD, Routes};
-use crate::command::{Command, Outcome, Reply};
+use crate::command::{Command, Outcome};
 use crate::region::{Region, RegionId, gaps};
 use crate::state::Export;
 
@@ -28,10 +30,14 @@ const MAX_BACKUPS: usize = 4;
 
 /// The backups that are being read.
 #[derive(Default)]
-pub(super) struct Backups(Mutex<HashMap<u64, Arc<Mutex<Backup>>>>);
+pub(super) struct Backups {
+    own: Mutex<HashMap<u64, Arc<Mutex<Backup>>>>,
+    /// The last sign of life of each backup of placed regions, on any node.
+    heard: Mutex<HashMap<u64, Instant>>,
+}
 
 struct Backup {
-    content: Export,
+    content: Box<dyn Read + Send>,
     /// The number and the data of the last part that was read. This part can be requested again.
     last: (u64, Vec<u8>),
     /// The CRC-32 of all parts up to the last one.
@@ -42,7 +48,7 @@ struct Backup {
 impl Backups {
     /// Returns the number of backups. Before that, drops each backup from which no part was read for the time [`IDLE`].
     pub(super) fn count(&self) -> usize {
-        let mut backups = self.0.lock();
+        let mut backups = self.own.lock();
         // A backup that is locked is being read.
         let is_used = |it: &Mutex<Backup>| it.try_lock().is_none_or(|it| it.used.elapsed() < IDLE);
         backups.retain(|_, it| is_used(it));
@@ -52,7 +58,7 @@ impl Backups {
     /// Drops all backups, so that the database can be opened again after an error. This would be impossible while a backup still
     /// has a view of the database.
     pub(super) fn clear(&self) {
-        self.0.lock().clear();
+        self.own.lock().clear();
     }
 }
 
@@ -62,8 +68,8 @@ async fn write_to_all(routes: &Routes, command: &Command) -> Result<bool, Servic
     for route in routes.values() {
         let (route, command) = (Arc::clone(route), command.encode());
         writes.spawn(async move {
-            let reason = match timeout(PATIENCE, route.group.write(command)).await {
-                Ok(Ok(Reply(outcome @ (Outcome::Done | Outcome::Held)))) => {
+            let reason = match timeout(PATIENCE, route.write(command)).await {
+                Ok(Ok(outcome @ (Outcome::Done | Outcome::Held))) => {
                     return Ok(outcome == Outcome::Done);
                 }
                 Ok(Ok(_)) => {
@@ -92,6 +98,25 @@ impl Database {
             return Err(ServiceError::Unavailable(reason));
         }
         let id = rand::random::<u64>() >> 11;
+        let content: Box<dyn Read + Send> =
+            match self.has_placement() && self.is_any_placed().await? {
+                true => Box::new(self.pin_all(id).await?),
+                false => Box::new(self.view_all(id).await?),
+            };
+        let backup = Backup {
+            content,
+            last: (0, Vec::new()),
+            checksum: crc32fast::Hasher::new(),
+            used: Instant::now(),
+        };
+        self.backups
+            .own
+            .lock()
+            .insert(id, Arc::new(Mutex::new(backup)));
+        Ok(id)
+    }
+
+    async fn view_all(&self, id: u64) -> Result<Export, ServiceError> {
         let start = Instant::now();
         let content = self.copy_all(id).await;
         let elapsed = start.elapsed();
@@ -102,17 +127,7 @@ impl Database {
             let reason = "the node could not pause all regions at the same time".to_owned();
             return Err(ServiceError::Unavailable(reason));
         }
-        let backup = Backup {
-            content,
-            last: (0, Vec::new()),
-            checksum: crc32fast::Hasher::new(),
-            used: Instant::now(),
-        };
-        self.backups
-            .0
-            .lock()
-            .insert(id, Arc::new(Mutex::new(backup)));
-        Ok(id)
+        Ok(content)
     }
 
     /// Makes all regions refuse writes, and then returns a view of their data. The view contains every write that was
@@ -151,7 +166,7 @@ impl Database {
         id: u64,
         part: u64,
     ) -> Result<(Vec<u8>, u32), ServiceError> {
-        let backup = self.backups.0.lock().get(&id).cloned();
+        let backup = self.backups.own.lock().get(&id).cloned();
         let gone = || {
             invalid(
                 "this backup does not exist any more, because it was abandoned or the node was restarted; start a new backup",
@@ -201,7 +216,7 @@ impl Database {
 
     /// Drops a backup, because it is complete or no longer needed.
     pub(crate) fn end_backup(&self, id: u64) {
-        self.backups.0.lock().remove(&id);
+        self.backups.own.lock().remove(&id);
     }
 
     /// Lets regions accept writes again if a backup has made them refuse writes for longer than [`MAX_HOLD`]. `held` contains the
@@ -213,6 +228,7 @@ impl Database {
     ) {
         let holders: Vec<(RegionId, u64)> = regions
             .iter()
+            .filter(|it| !it.1.is_sealed())
             .filter_map(|(id, region)| Some((*id, region.held_by?)))
             .collect();
         held.retain(|backup, _| holders.iter().any(|(_, holder)| holder == backup));

@@ -4,14 +4,15 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
-use almadia_host::{State, WriteError};
-use almadia_store_front::keys::{ServiceError, invalid};
+use almadia_host::{Problem, State, Status, WriteError};
+use almadia_store_front::keys::ServiceError;
 use serde::Serialize;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Database;
 use super::requests::{PATIENCE, no_leader};
-use crate::command::{Command, Outcome};
+use super::{Database, group_in};
+use crate::Failure;
 use crate::kv::{CLOSED, REPAIR};
 use crate::region::RegionId;
 
@@ -91,6 +92,9 @@ impl Database {
 
     /// Returns whether all regions of the cluster are open on this node.
     pub(super) fn has_all_regions(&self) -> io::Result<bool> {
+        if self.state.is_vacated()? {
+            return Ok(true);
+        }
         let (regions, open) = (self.state.regions()?, self.groups.lock());
         let known = self.first.groups().into_iter().map(RegionId);
         Ok(regions
@@ -122,8 +126,24 @@ impl Database {
             .values()
             .filter(|it| region.is_none_or(|id| it.id == id));
         let mut count = 0;
-        for route in wanted {
-            let transferred = timeout(PATIENCE, route.group.transfer_leader(to.to_string())).await;
+        if routes
+            .values()
+            .any(|it| it.placed().is_some() && region.is_none_or(|id| it.id == id))
+        {
+            let late = |_| format!("node {to} is not the leader of all these regions yet").into();
+            let transferred = timeout(2 * PATIENCE, self.transfer_placed(region, &to.to_string()))
+                .await
+                .map_err(late)
+                .flatten();
+            count = transferred.map_err(|it| ServiceError::Unavailable(it.to_string()))?;
+            if count == 0 {
+                return Err(ServiceError::Invalid(format!(
+                    "node {to} is not a member of any such region"
+                )));
+            }
+        }
+        for (route, group) in wanted.filter_map(|it| Some((it, it.shared()?))) {
+            let transferred = timeout(PATIENCE, group.transfer_leader(to.to_string())).await;
             match transferred {
                 Ok(Ok(())) => count += 1,
                 Ok(Err(WriteError::NoSuchMember)) => {
@@ -145,33 +165,77 @@ impl Database {
         }
     }
 
-    /// Splits the region that contains this key. The key becomes the first key of a new region. Returns the id of the new region.
-    /// Fails if the region was not split, or if the outcome is unknown.
-    pub(crate) async fn split(&self, at: Vec<u8>) -> Result<RegionId, ServiceError> {
-        if self
-            .route_of(&at)
-            .is_some_and(|route| route.range.start == at)
-        {
-            return Err(invalid("a region already begins at this key"));
+    /// Transfers the leadership of those placed regions that have a replica on the node `to`, and returns their number.
+    async fn transfer_placed(&self, region: Option<RegionId>, to: &str) -> Result<usize, Failure> {
+        let report = self.placing.new_report().await?;
+        let groups = report.groups.iter().filter(|it| {
+            it.replicas.iter().any(|it| it == to)
+                && region.is_none_or(|id| it.name == id.to_string())
+        });
+        let mut names: Vec<&String> = groups.map(|it| &it.name).collect();
+        let count = names.len();
+        while !names.is_empty() {
+            let requests = names
+                .iter()
+                .map(|&name| (self.placing.host.clone(), name.clone(), to.to_owned()));
+            let mut requests: JoinSet<_> = requests
+                .map(|(host, name, to)| async move { host.request_leader(&name, &to).await })
+                .collect();
+            // The planner soon balances the leaders again, unless it is paused.
+            let again = Instant::now() + CALL;
+            while !names.is_empty() && (Instant::now() < again || !requests.is_empty()) {
+                sleep(CALL / 50).await;
+                while let Some(result) = requests.try_join_next() {
+                    result??;
+                }
+                let report = self.placing.new_report().await?;
+                names.retain(|name| {
+                    group_in(&report, name).is_some_and(|it| it.leader.as_deref() != Some(to))
+                });
+            }
         }
-        let new = RegionId::random();
-        let command = Command::Split {
-            at: at.clone(),
-            new,
-        };
-        let outcome = self.send(&at, |_| true, command.encode().into());
-        if outcome.await? != Outcome::Done {
-            return Err(invalid(
-                "a node has an older version; update all nodes first",
-            ));
-        }
-        // Until the new region is open on this node, requests for its keys would have to wait.
-        let deadline = Instant::now() + PATIENCE;
-        while !self.groups.lock().contains_key(&new) && Instant::now() < deadline {
-            let mut changed = self.changed.subscribe();
-            drop(timeout(CALL, changed.changed()).await);
-        }
-        Ok(new)
+        Ok(count)
+    }
+
+    /// Returns the problems of the placed replicas on this node. Requests still work, because they go to the other replicas.
+    fn problems_of_files(&self, status: &Status) -> Vec<String> {
+        let damaged = self
+            .placing
+            .files
+            .all()
+            .into_iter()
+            .filter_map(|it| it.1.kv.damage())
+            .map(|it| it.to_string());
+        let failed = status.problems.iter().filter_map(|it| {
+            if let Problem::ReplicaFailed { error, .. } = it {
+                Some(error.clone())
+            } else {
+                None
+            }
+        });
+        damaged.chain(failed).map(|it| format!("{it}; the cluster replaces this replica after `--repair-after`, if a majority of the others works")).collect()
+    }
+
+    /// Returns why groups cannot work on any node.
+    fn lacking_leaders(&self, status: &Status) -> Vec<String> {
+        let routes = self.routes();
+        let is_leaderless =
+            |status: Status| status.leader.is_none() && !matches!(status.state, State::Failed(_));
+        let shared = routes
+            .values()
+            .filter(|it| it.shared().is_some_and(|it| is_leaderless(it.status())))
+            .map(|it| no_leader(it));
+        let placed = self.placing.leaderless().into_iter().map(|id| {
+            format!(
+                "region {id} has no leader; start its nodes, or use `cli recover` if they are lost"
+            )
+        });
+        let cluster = status
+            .no_leader
+            .as_ref()
+            .filter(|_| self.has_placement())
+            .map(|it| format!("the cluster has no leader: {it}"));
+        shared.chain(placed).chain(cluster).collect()
     }
 
     /// Returns whether this node works, and lists the problems that an operator has to solve.
@@ -186,9 +250,10 @@ impl Database {
         }
         let routes = self.routes();
         // Groups without writes do not notice a hanging disk.
-        let mut statuses = routes.values().map(|route| route.group.status());
-        let is_hanging =
-            status.updated.elapsed() > MAX_AGE || statuses.any(|it| it.is_disk_hanging);
+        let mut statuses = routes.values().filter_map(|route| self.status_of(route));
+        let is_hanging = status.updated.elapsed() > MAX_AGE
+            || status.is_disk_hanging
+            || statuses.any(|it| it.is_disk_hanging);
         if is_hanging {
             problems.push("the disk of this node does not finish a write".to_owned());
         }
@@ -212,18 +277,19 @@ impl Database {
         problems.extend(cut_off.map(|(name, problem)| {
             format!("this node cannot connect to node {name}, which is the leader: {problem}")
         }));
-        let mut has_quorum = !routes.is_empty();
-        for route in routes.values() {
-            let status = route.group.status();
+        let leaderless = self.lacking_leaders(&status);
+        let has_quorum = !routes.is_empty() && leaderless.is_empty();
+        problems.extend([leaderless, self.problems_of_files(&status)].concat());
+        for (route, status) in routes
+            .values()
+            .filter_map(|it| Some((it, it.shared()?.status())))
+        {
             if let State::Failed(reason) = &status.state {
                 is_complete = false;
                 problems.push(format!(
                     "region {} has stopped on this node: {reason}; restart the node",
                     route.id
                 ));
-            } else if status.leader.is_none() {
-                has_quorum = false;
-                problems.push(no_leader(route));
             }
         }
         Health {

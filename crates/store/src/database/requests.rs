@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use almadia_host::{Bytes, DiskStateMachine as _, WriteError};
+use almadia_host::{Bytes, DiskStateMachine as _, OnDisk, PlacementError, WriteError};
 use almadia_store_front::api::RpcError;
 use almadia_store_front::keys::{Consistency, Pair, ServiceError, check_writes, invalid};
 use almadia_store_front::metrics::Region;
@@ -16,12 +16,13 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::routes::{Group, PlacedGroup, SharedGroup};
 use super::{Database, Route};
 use crate::api;
-use crate::command::{Command, Outcome, Reply, Session, Write};
+use crate::command::{Command, Outcome, Session, Write};
 use crate::kv::CLOSED;
 use crate::region::{KeyRange, RegionId};
-use crate::state::RegionMachine;
+use crate::state::{Answer, Question, RegionMachine};
 
 /// The time limit for a request. After this time, the client receives an error.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
@@ -33,6 +34,9 @@ const MAX_SCAN: usize = 4 << 20;
 /// The error for a batch whose keys belong to several regions.
 const SPREAD: &str =
     "all keys of a batch must be in one region; `cluster.status` shows the keys of each region";
+
+/// The result of one read. An error is the reason to try again.
+type Attempt = Result<Option<Answer>, String>;
 
 impl almadia_store_front::Database for Database {
     const METHODS: &'static [&'static str] = api::METHODS;
@@ -78,8 +82,10 @@ impl almadia_store_front::Database for Database {
         key: &[u8],
         consistency: Consistency,
     ) -> Result<Option<Vec<u8>>, ServiceError> {
-        let read = |region: &RegionMachine, _: &KeyRange| region.get(key);
-        self.read(key, consistency, read).await
+        let answer = self
+            .read(key, consistency, &Question::Get(key.to_vec().into()))
+            .await?;
+        Ok(answer.value.map(serde_bytes::ByteBuf::into_vec))
     }
 
     async fn scan(
@@ -107,19 +113,21 @@ impl almadia_store_front::Database for Database {
     }
 
     fn regions(&self) -> Vec<Region> {
-        self.metrics
-            .applied
-            .inc_by(self.state.applied.swap(0, Ordering::Relaxed));
+        self.metrics.applied.inc_by(
+            self.states()
+                .iter()
+                .map(|it| it.applied.swap(0, Ordering::Relaxed))
+                .sum(),
+        );
         let routes = self.routes();
-        let regions = routes.values().map(|route| {
-            let status = route.group.status();
-            Region {
+        let regions = routes.values().filter_map(|route| {
+            self.status_of(route).map(|status| Region {
                 id: route.id.0,
                 committed: status.committed,
                 applied: status.last_applied,
                 is_leader: status.is_leader,
                 is_idle: status.is_idle,
-            }
+            })
         });
         regions.collect()
     }
@@ -141,20 +149,24 @@ impl Database {
         loop {
             let reason = match self.route_of(key) {
                 None => "this node has not received the region of this key yet".to_owned(),
-                Some(route) if !route.group.has_leader() => no_leader(&route),
+                Some(route) if route.shared().is_some_and(|it| !it.has_leader()) => {
+                    no_leader(&route)
+                }
                 Some(route) => {
                     tracing::Span::current().record("region", route.id.0);
-                    match timeout_at(deadline, route.group.write(command.clone())).await {
-                        Ok(Ok(Reply(Outcome::OutsideOfRegion))) if !fits(&route.range) => {
+                    match timeout_at(deadline, route.write(command.clone())).await {
+                        Ok(Ok(Outcome::OutsideOfRegion)) if !fits(&route.range) => {
                             return Err(invalid(SPREAD));
                         }
-                        Ok(Ok(Reply(Outcome::OutsideOfRegion))) => {
-                            "the region was split".to_owned()
+                        Ok(Ok(Outcome::OutsideOfRegion)) => "the region was split".to_owned(),
+                        Ok(Ok(Outcome::Held)) => {
+                            "a backup is starting, or the region is being placed".to_owned()
                         }
-                        Ok(Ok(Reply(Outcome::Held))) => "a backup is starting".to_owned(),
-                        Ok(Ok(Reply(outcome))) => return Ok(outcome),
-                        Ok(Err(error)) => return Err(self.write_failed(error)),
-                        Err(_) => {
+                        Ok(Ok(outcome)) => return Ok(outcome),
+                        Ok(Err(error)) if error != WriteError::TimedOut => {
+                            return Err(self.write_failed(error));
+                        }
+                        Ok(Err(_)) | Err(_) => {
                             let reason = match self.state.is_closed() {
                                 true => CLOSED.to_owned(),
                                 false => "the other nodes have not answered".to_owned(),
@@ -173,6 +185,10 @@ impl Database {
             ServiceError::Full(self.disk.describe())
         } else if matches!(error, WriteError::NoSuchMember | WriteError::AlreadyMember) {
             invalid(&error.to_string())
+        } else if error == WriteError::TooFewHosts {
+            invalid(
+                "fewer nodes than replicas would remain; add a node first, or restart one with fewer `--replicas`",
+            )
         } else if error.may_be_applied() {
             ServiceError::OutcomeUnknown(error.to_string())
         } else {
@@ -188,20 +204,20 @@ impl Database {
     ) -> Result<(Vec<Pair>, Option<Vec<u8>>), ServiceError> {
         let (mut found, mut bytes): (Vec<Pair>, usize) = (Vec::new(), 0);
         loop {
-            let left = limit - found.len();
-            let read = |region: &RegionMachine, here: &KeyRange| {
-                let part = range.intersection(here);
-                let (pairs, has_more) = region.scan(&part, left, MAX_SCAN - bytes)?;
-                let next = match has_more {
-                    true => pairs.last().map(|(key, _)| [key.as_slice(), &[0]].concat()),
-                    false => part.end.filter(|end| Some(end) != range.end.as_ref()),
-                };
-                Ok((pairs, next))
+            let question = Question::Scan {
+                range: range.clone(),
+                limit: limit - found.len(),
+                max_bytes: MAX_SCAN - bytes,
             };
-            let (part, next) = self.read(&range.start, consistency, read).await?;
+            let Answer {
+                pairs: part, next, ..
+            } = self.read(&range.start, consistency, &question).await?;
             let sizes = part.iter().map(|(key, value)| key.len() + value.len());
             bytes += sizes.sum::<usize>();
-            found.extend(part);
+            found.extend(
+                part.into_iter()
+                    .map(|(key, value)| (key.into_vec(), value.into_vec())),
+            );
             match next {
                 Some(next) if found.len() < limit && bytes < MAX_SCAN => range.start = next,
                 next => return Ok((found, next)),
@@ -209,61 +225,108 @@ impl Database {
         }
     }
 
-    /// Calls `read` with the region that contains this key. Tries again until the region can be read, or until the time limit.
-    async fn read<T>(
+    /// Asks the region that contains this key. Tries again until the region can be read, or until the time limit.
+    async fn read(
         &self,
         key: &[u8],
         consistency: Consistency,
-        read: impl Fn(&RegionMachine, &KeyRange) -> io::Result<T>,
-    ) -> Result<T, ServiceError> {
+        question: &Question,
+    ) -> Result<Answer, ServiceError> {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let reason = match self.route_of(key) {
                 None => "this node has not received the region of this key yet".to_owned(),
                 Some(route) => {
                     tracing::Span::current().record("region", route.id.0);
-                    let read = |machine: &almadia_host::OnDisk<RegionMachine>| {
-                        // A new node begins with an empty first region, which is not the data of its cluster.
-                        let is_new = consistency == Consistency::Stale
-                            && route.id == RegionId::FIRST
-                            && machine.0.position()?.is_none();
-                        let region = machine.region()?.filter(|_| !is_new);
-                        let region = region.filter(|region| region.range.contains(key));
-                        let result = region.map(|region| read(machine, &region.range));
-                        result.transpose()
-                    };
-                    let group = &route.group;
-                    let result = match consistency {
-                        Consistency::Linearizable => {
-                            timeout_at(deadline, group.read_confirmed(read)).await
+                    let read = match &route.group {
+                        Group::Shared(group) => {
+                            timeout_at(
+                                deadline,
+                                self.read_shared(route.id, group, consistency, question),
+                            )
+                            .await
                         }
-                        Consistency::Lease => timeout_at(deadline, group.read(read)).await,
-                        Consistency::Stale => Ok(group.read_stale(read)),
+                        Group::Placed(group) => {
+                            timeout_at(
+                                deadline,
+                                self.read_placed(route.id, group, consistency, question),
+                            )
+                            .await
+                        }
                     };
-                    match result {
-                        Ok(Ok(Ok(Some(result)))) => return Ok(result),
-                        Ok(Ok(Ok(None))) => {
+                    match read.ok().transpose()? {
+                        Some(Ok(Some(answer))) => return Ok(answer),
+                        Some(Ok(None)) => {
                             "the region was split, or this node has not received it yet".to_owned()
                         }
-                        Ok(Ok(Err(error))) if error.kind() == io::ErrorKind::ResourceBusy => {
-                            error.to_string()
-                        }
-                        Ok(Ok(Err(error))) => {
-                            // Another node can answer.
-                            let damage = self
-                                .state
-                                .kv
-                                .damage()
-                                .map(|it| ServiceError::Unavailable(it.to_string()));
-                            return Err(damage.unwrap_or_else(|| error.into()));
-                        }
-                        Ok(Err(error)) => return Err(ServiceError::Unavailable(error.to_string())),
-                        Err(_) if self.state.is_closed() => CLOSED.to_owned(),
-                        Err(_) => no_leader(&route),
+                        Some(Err(reason)) => reason,
+                        None if self.state.is_closed() => CLOSED.to_owned(),
+                        None => no_leader(&route),
                     }
                 }
             };
             self.pause(deadline, reason).await?;
+        }
+    }
+
+    async fn read_shared(
+        &self,
+        id: RegionId,
+        group: &SharedGroup,
+        consistency: Consistency,
+        question: &Question,
+    ) -> Result<Attempt, ServiceError> {
+        let read = |machine: &OnDisk<RegionMachine>| {
+            // A new node begins with an empty first region, which is not the data of its cluster.
+            let is_new = consistency == Consistency::Stale
+                && id == RegionId::FIRST
+                && machine.0.position()?.is_none();
+            if is_new {
+                Ok(None)
+            } else {
+                self.state.answer(id, question)
+            }
+        };
+        let result = match consistency {
+            Consistency::Linearizable => group.read_confirmed(read).await,
+            Consistency::Lease => group.read(read).await,
+            Consistency::Stale => group.read_stale(read),
+        };
+        match result.map_err(|error| ServiceError::Unavailable(error.to_string()))? {
+            Ok(answer) => Ok(Ok(answer)),
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(Err(error.to_string())),
+            // After damage, another node can answer.
+            Err(error) => Err(self.state.kv.damage().map_or_else(
+                || error.into(),
+                |it| ServiceError::Unavailable(it.to_string()),
+            )),
+        }
+    }
+
+    async fn read_placed(
+        &self,
+        id: RegionId,
+        group: &PlacedGroup,
+        consistency: Consistency,
+        question: &Question,
+    ) -> Result<Attempt, ServiceError> {
+        if consistency == Consistency::Stale
+            && let Some(file) = self.placing.files.get(group.id())
+            && file.kv.damage().is_none()
+            && let Ok(Some(answer)) = file.answer(id, question)
+        {
+            return Ok(Ok(Some(answer)));
+        }
+        let answer = match consistency {
+            Consistency::Linearizable => group.query_confirmed(question.clone()).await,
+            Consistency::Lease | Consistency::Stale => group.query(question.clone()).await,
+        };
+        match answer {
+            Err(error @ PlacementError::Stopped) => {
+                Err(ServiceError::Unavailable(error.to_string()))
+            }
+            Err(_) => Ok(Err(silent(id))),
+            Ok(answer) => Ok(answer),
         }
     }
 
@@ -278,14 +341,21 @@ impl Database {
             return Err(ServiceError::Unavailable(reason));
         }
         let mut changed = self.changed.subscribe();
+        self.placing.missed.notify_one();
         drop(timeout(PAUSE, changed.changed()).await);
         Ok(())
     }
 }
 
+fn silent(id: RegionId) -> String {
+    format!("region {id} does not answer; `cluster.status` shows its nodes")
+}
+
 /// Returns the reason why a region does not answer.
 pub(super) fn no_leader(route: &Route) -> String {
-    let status = route.group.status();
+    let Some(status) = route.shared().map(SharedGroup::status) else {
+        return silent(route.id);
+    };
     match (status.leader, status.no_leader) {
         (Some(_), _) => format!("the leader of region {} does not answer", route.id),
         (None, reason) => {

@@ -113,7 +113,7 @@ fn open(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-fn sums_path(database: &Path) -> PathBuf {
+pub(super) fn sums_path(database: &Path) -> PathBuf {
     database.with_extension("sums")
 }
 

@@ -2,15 +2,18 @@
 //!
 //! Owns the meaning of each command, and the rule that a write with a sequence number is applied only once.
 
+mod placed;
+
 use std::io;
 
+use super::placed::Ledger;
 use super::{
-    NODE, PARENT, REGION, SESSION, SESSION_BY_AGE, YOUNG, bounds_of, data_key, decode, encode,
-    key_of,
+    Export, LEDGER, NODE, Notice, PARENT, REGION, REPLICAS, SESSION, SESSION_BY_AGE, YOUNG,
+    bounds_of, data_bounds, data_key, decode, encode, key_of,
 };
 use crate::command::{Command, Outcome, Session, Write};
 use crate::kv::Layers;
-use crate::region::{Region, RegionId};
+use crate::region::{KeyRange, Region, RegionId};
 
 /// The maximum number of clients that a region remembers. If there are more, the region forgets the client that has not written
 /// for the longest time.
@@ -45,6 +48,11 @@ pub(super) struct Changing<'a> {
     region: Region,
     /// The encoded description of the region, as it was at the beginning.
     before: Option<Vec<u8>>,
+    /// Whether the region is placed, and still waits for its keys.
+    is_unopened: bool,
+    /// Only a placed region has a ledger.
+    ledger: Option<Ledger>,
+    pub(super) notices: Vec<Notice>,
     has_split: bool,
     oldest: u64,
 }
@@ -64,6 +72,9 @@ impl<'a> Changing<'a> {
             id,
             region: region.unwrap_or_default(),
             before,
+            is_unopened: false,
+            ledger: None,
+            notices: Vec::new(),
             has_split: false,
             oldest,
         })
@@ -73,7 +84,11 @@ impl<'a> Changing<'a> {
     /// call of [`begin`](Self::begin) needs as its argument `oldest`.
     pub(super) fn end(self) -> (bool, u64) {
         let region = Some(encode(&self.region));
-        if region != self.before {
+        if let Some(ledger) = &self.ledger {
+            self.layers
+                .set(key_of(LEDGER, self.id), Some(encode(ledger)));
+        }
+        if region != self.before && !self.is_unopened {
             self.layers.set(key_of(REGION, self.id), region);
         }
         (self.has_split, self.oldest)
@@ -82,6 +97,10 @@ impl<'a> Changing<'a> {
     /// Applies a command to the region, and returns its outcome.
     pub(super) fn apply(&mut self, command: &[u8]) -> io::Result<Outcome> {
         match Command::decode(command) {
+            Some(Command::Placed(command)) => self.apply_placed(command),
+            Some(_) if self.is_unopened => Ok(Outcome::OutsideOfRegion),
+            // The new part would get no group.
+            Some(Command::Split { .. }) if self.ledger.is_some() => Ok(Outcome::ImpossibleChange),
             Some(Command::Write { session, writes }) => self.write_once(session.as_ref(), writes),
             Some(Command::Split { at, new }) => self.split(at, new),
             Some(Command::Announce { node, client }) => {
@@ -98,6 +117,24 @@ impl<'a> Changing<'a> {
             },
             Some(Command::Release(backup)) => {
                 self.region.held_by.take_if(|held| *held == backup);
+                Ok(Outcome::Done)
+            }
+            Some(Command::Compare(id)) => {
+                let (from, to) = data_bounds(&self.region.range);
+                let data = Export::of(self.layers.excerpt(&from, &to), [(from, to)]);
+                self.notices.push(Notice::Compare(id, Box::new(data)));
+                Ok(Outcome::Done)
+            }
+            Some(Command::Tell(message)) => {
+                self.notices.push(Notice::Told(message));
+                Ok(Outcome::Done)
+            }
+            Some(Command::Place(replicas)) => {
+                self.layers.set(vec![REPLICAS], Some(encode(&replicas)));
+                Ok(Outcome::Done)
+            }
+            Some(Command::Vacate) => {
+                (self.region.range, self.has_split) = (KeyRange::EMPTY, true);
                 Ok(Outcome::Done)
             }
             None => Ok(Outcome::Unintelligible),
@@ -157,11 +194,11 @@ impl<'a> Changing<'a> {
         self.region.numbered_writes += 1;
         let client = &session.client;
         let key = session_key(self.id, client);
-        self.layers.set(key, Some(encode(&new)));
+        self.set(key, Some(encode(&new)))?;
         let key = age_key(self.id, new.age);
-        self.layers.set(key, Some(client.clone().into_bytes()));
+        self.set(key, Some(client.clone().into_bytes()))?;
         if let Some(last) = last {
-            self.layers.set(age_key(self.id, last.age), None);
+            self.set(age_key(self.id, last.age), None)?;
             return Ok(());
         }
         if self.region.sessions < MAX_SESSIONS {
@@ -179,15 +216,15 @@ impl<'a> Changing<'a> {
         })?;
         if let Some((by_age, by_name)) = oldest {
             self.region.has_forgotten = true;
-            self.layers.set(by_age, None);
-            self.layers.set(by_name, None);
+            self.set(by_age, None)?;
+            self.set(by_name, None)?;
         }
         Ok(())
     }
 
     /// Carries out all writes in order, or none of them.
     fn write_all(&mut self, writes: Vec<Write>) -> io::Result<Outcome> {
-        let before = self.layers.changed().len();
+        let (before, ledger) = (self.layers.changed().len(), self.ledger.clone());
         for write in writes {
             let (key, expected, value) = match write {
                 Write::Put { key, value } => (key, None, Some(value)),
@@ -204,6 +241,7 @@ impl<'a> Changing<'a> {
                 if current != expected {
                     let is_new = self.layers.changed().skip(before).any(|it| *it == stored);
                     self.layers.roll_back(before);
+                    self.ledger = ledger;
                     let size = current.as_ref().map_or(0, Vec::len);
                     return Ok(match !is_new && size > MAX_CURRENT {
                         true => Outcome::UnequalLarge { key },
@@ -211,7 +249,7 @@ impl<'a> Changing<'a> {
                     });
                 }
             }
-            self.layers.set(stored, value);
+            self.set(stored, value)?;
         }
         Ok(Outcome::Done)
     }
@@ -219,17 +257,13 @@ impl<'a> Changing<'a> {
     /// Splits the region at the key `at`. Both parts remember the clients of the region, so that they can still recognize
     /// repeated writes.
     fn split(&mut self, at: Vec<u8>, new: RegionId) -> io::Result<Outcome> {
-        if !self.region.range.contains(&at) || at == self.region.range.start {
-            return Ok(Outcome::OutsideOfRegion);
-        }
-        if self.region.held_by.is_some() {
-            return Ok(Outcome::Held);
-        }
         let mut part = self.region.clone();
         part.range.start.clone_from(&at);
         part.version += 1;
-        self.region.range.end = Some(at);
-        self.region.version += 1;
+        let outcome = self.cede(at);
+        if outcome != Outcome::Done {
+            return Ok(outcome);
+        }
         let mut sessions = Vec::new();
         for kind in [SESSION, SESSION_BY_AGE] {
             let (from, to) = bounds_of(kind, self.id);
@@ -246,8 +280,21 @@ impl<'a> Changing<'a> {
         for kind in [PARENT, YOUNG] {
             self.layers.set(key_of(kind, new), Some(encode(&self.id)));
         }
-        self.has_split = true;
         Ok(Outcome::Done)
+    }
+
+    /// Gives up the key `at` and all later ones.
+    fn cede(&mut self, at: Vec<u8>) -> Outcome {
+        if !self.region.range.contains(&at) || at == self.region.range.start {
+            return Outcome::OutsideOfRegion;
+        }
+        if self.region.held_by.is_some() {
+            return Outcome::Held;
+        }
+        self.region.range.end = Some(at);
+        self.region.version += 1;
+        self.has_split = true;
+        Outcome::Done
     }
 }
 

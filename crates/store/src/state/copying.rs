@@ -10,8 +10,8 @@ use std::ops::Bound;
 use almadia_store_front::keys::Pair;
 
 use super::{
-    NODE, PARENT, POSITION, REGION, SESSION, SESSION_BY_AGE, State, YOUNG, bounds_of, data_bounds,
-    decode, key_of, region_of,
+    Bounds, NODE, PARENT, POSITION, REGION, REPLICAS, SESSION, SESSION_BY_AGE, State, YOUNG,
+    bounds_of, data_bounds, decode, key_of, region_of,
 };
 use crate::kv::{Filling, Layers, Records};
 use crate::region::{Region, RegionId, gaps};
@@ -26,12 +26,12 @@ const MAX_BYTES: u32 = 1 << 30;
 pub(crate) struct Export {
     layers: Layers,
     /// The ranges of records that were not read yet, each from its first key to the key after the last one.
-    left: VecDeque<(Vec<u8>, Vec<u8>)>,
+    left: VecDeque<Bounds>,
     piece: Cursor<Vec<u8>>,
 }
 
 /// Returns the ranges that contain all records of a region. The description of the region comes first, and then its parent.
-fn bounds_in(id: RegionId, region: &Region) -> Vec<(Vec<u8>, Vec<u8>)> {
+pub(super) fn bounds_in(id: RegionId, region: &Region) -> Vec<Bounds> {
     let mut bounds = vec![
         bounds_of(REGION, id),
         bounds_of(PARENT, id),
@@ -41,7 +41,7 @@ fn bounds_in(id: RegionId, region: &Region) -> Vec<(Vec<u8>, Vec<u8>)> {
         bounds_of(SESSION_BY_AGE, id),
     ];
     if id == RegionId::FIRST {
-        bounds.push((vec![NODE], vec![NODE + 1]));
+        bounds.extend([NODE, REPLICAS].map(|kind| (vec![kind], vec![kind + 1])));
     }
     bounds
 }
@@ -51,9 +51,13 @@ impl Export {
         let bounds = regions
             .iter()
             .flat_map(|(id, region)| bounds_in(*id, region));
+        Self::of(layers, bounds)
+    }
+
+    pub(crate) fn of(layers: Layers, bounds: impl IntoIterator<Item = Bounds>) -> Self {
         Self {
             layers,
-            left: bounds.collect(),
+            left: bounds.into_iter().collect(),
             piece: Cursor::default(),
         }
     }
@@ -65,8 +69,8 @@ impl Export {
         self
     }
 
-    /// Reads the next piece of the copy. Returns false if there are no more records.
-    fn fill(&mut self) -> io::Result<bool> {
+    /// Returns the next whole records, or none at the end.
+    pub(crate) fn next_piece(&mut self) -> io::Result<Vec<u8>> {
         let mut piece = Vec::new();
         while let Some((from, to)) = self.left.front_mut().filter(|_| piece.len() < PIECE_BYTES) {
             let mut next = None;
@@ -75,11 +79,7 @@ impl Export {
                     next = Some(key.to_vec());
                     return Ok(false);
                 }
-                for part in [key, value] {
-                    piece.extend_from_slice(&(part.len() as u32).to_le_bytes());
-                }
-                piece.extend_from_slice(key);
-                piece.extend_from_slice(value);
+                write_pair(&mut piece, key, value);
                 Ok(true)
             })?;
             match next {
@@ -87,19 +87,27 @@ impl Export {
                 None => drop(self.left.pop_front()),
             }
         }
-        self.piece = Cursor::new(piece);
-        Ok(!self.piece.get_ref().is_empty())
+        Ok(piece)
     }
 }
 
 impl Read for Export {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.piece.read(buffer)?;
-        if read > 0 || buffer.is_empty() || !self.fill()? {
+        if read > 0 || buffer.is_empty() {
             return Ok(read);
         }
+        self.piece = Cursor::new(self.next_piece()?);
         self.piece.read(buffer)
     }
+}
+
+pub(crate) fn write_pair(copy: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    for part in [key, value] {
+        copy.extend_from_slice(&(part.len() as u32).to_le_bytes());
+    }
+    copy.extend_from_slice(key);
+    copy.extend_from_slice(value);
 }
 
 /// Reads the next record of a copy. Returns `None` at its end.
@@ -128,7 +136,7 @@ pub(crate) fn read_pair(from: &mut dyn Read) -> io::Result<Option<Pair>> {
     Ok(Some((read(lengths[0])?, read(lengths[1])?)))
 }
 
-fn clear(records: &mut Records<'_>, bounds: &[(Vec<u8>, Vec<u8>)]) -> io::Result<()> {
+fn clear(records: &mut Records<'_>, bounds: &[Bounds]) -> io::Result<()> {
     for (from, to) in bounds {
         let bounds = (Bound::Included(&**from), Bound::Excluded(&**to));
         let cleared = records.retain_in(bounds, |_, _| false);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use almadia_host::{Bytes, Command as Committed, DiskStateMachine as _, LogIndex};
 use tempfile::TempDir;
 
-use super::{PARENT, REGION, RegionMachine, State, encode, key_of};
+use super::{Answer, PARENT, Question, REGION, RegionMachine, State, encode, key_of};
 use crate::command::{Command, Outcome, Reply, Session, Write};
 use crate::kv::CHECKED_BYTES;
 use crate::region::{KeyRange, Region, RegionId};
@@ -98,11 +98,15 @@ impl Node {
 
     /// Returns the keys and values of a region, or `None` if the node does not have the region.
     fn content(&self, id: RegionId) -> Option<BTreeMap<String, String>> {
-        let machine = self.region(id);
-        let range = machine.region().unwrap()?.range;
-        let (pairs, has_more) = machine.scan(&range, usize::MAX, usize::MAX).unwrap();
-        assert!(!has_more);
-        let text = |bytes| String::from_utf8(bytes).unwrap();
+        let range = self.state.region(id).unwrap()?.range;
+        let all = Question::Scan {
+            range,
+            limit: usize::MAX,
+            max_bytes: usize::MAX,
+        };
+        let Answer { pairs, next, .. } = self.state.answer(id, &all).unwrap()?;
+        assert_eq!(next, None);
+        let text = |bytes: serde_bytes::ByteBuf| String::from_utf8(bytes.into_vec()).unwrap();
         let pairs = pairs.into_iter();
         Some(pairs.map(|(key, value)| (text(key), text(value))).collect())
     }
@@ -270,7 +274,7 @@ fn a_large_region_is_copied() {
     other.restore(FIRST, &one.copy(FIRST)).unwrap();
     assert_eq!(other.content(FIRST).unwrap().len(), count);
     assert_eq!(
-        other.region(FIRST).region().unwrap().unwrap().range,
+        other.state.region(FIRST).unwrap().unwrap().range,
         KeyRange::default()
     );
 }

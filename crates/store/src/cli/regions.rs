@@ -1,0 +1,204 @@
+//! The commands that concern all regions: `verify`, `recover`, and the progress of draining a node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::table::{printable, size};
+use super::{LONG, NoNode, Nodes, STATUS_PATIENCE, list, print};
+use crate::Failure;
+
+/// The time between two looks at the progress.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// Returns what is wrong with the replicas of a region.
+async fn faults_of(nodes: &mut Nodes, region: u64) -> Result<Vec<String>, Failure> {
+    let result = nodes
+        .call("cluster.verify", &json!({ "region": region }))
+        .await?;
+    let (mut sides, mut faults) = (BTreeMap::<u64, Vec<String>>::new(), Vec::new());
+    for replica in list(&result, "replicas")? {
+        match replica["checksum"].as_u64() {
+            Some(checksum) => sides
+                .entry(checksum)
+                .or_default()
+                .push(replica["node"].to_string()),
+            None => faults.push(format!(
+                "node {} was not compared: {}",
+                replica["node"],
+                replica["error"].as_str().unwrap_or_default()
+            )),
+        }
+    }
+    if sides.len() > 1 {
+        let sides: Vec<String> = sides
+            .values()
+            .map(|it| format!("node {}", it.join(" and ")))
+            .collect();
+        faults.push(format!(
+            "the data differs: {}; start the wrong node with an empty directory",
+            sides.join(" against ")
+        ));
+    }
+    Ok(faults)
+}
+
+pub(super) async fn verify(mut nodes: Nodes) -> Result<(), Failure> {
+    let (mut equal, mut faulty, mut shown) = (BTreeSet::new(), BTreeMap::new(), Instant::now());
+    // The second round is for regions that have moved or split meanwhile.
+    for _ in 0..2 {
+        let status = nodes.call("cluster.status", &json!({})).await?;
+        let (regions, unknown) = (
+            list(&status, "regions")?,
+            list(&status["placement"], "unknown_regions").unwrap_or_default(),
+        );
+        faulty.clear();
+        for id in regions
+            .iter()
+            .chain(unknown)
+            .filter_map(|it| it["region"].as_u64())
+        {
+            if !equal.contains(&id) {
+                let faults = faults_of(&mut nodes, id)
+                    .await
+                    .unwrap_or_else(|it| vec![it.to_string()]);
+                if faults.is_empty() {
+                    equal.insert(id);
+                } else {
+                    faulty.insert(format!("region {id}"), faults.join("; "));
+                }
+            }
+            if shown.elapsed() > 4 * LOOK {
+                shown = Instant::now();
+                eprintln!(
+                    "{} of {} regions",
+                    equal.len() + faulty.len(),
+                    regions.len() + unknown.len()
+                );
+            }
+        }
+        if status["has_all_regions"] != true {
+            faulty.insert(
+                "the asked node".to_owned(),
+                "it does not know all regions".to_owned(),
+            );
+        }
+        sleep(if faulty.is_empty() {
+            Duration::ZERO
+        } else {
+            2 * LOOK
+        })
+        .await;
+    }
+    print(
+        &faulty
+            .iter()
+            .map(|(what, fault)| printable(&format!("{what}: {fault}")))
+            .collect::<Vec<_>>(),
+    )?;
+    match faulty.is_empty() {
+        true => print(&[format!(
+            "ok: the replicas of all {} regions are equal",
+            equal.len()
+        )]),
+        false => Err(format!("only {} regions are confirmed", equal.len()).into()),
+    }
+}
+
+pub(super) async fn recover(
+    mut nodes: Nodes,
+    lost: &[u64],
+    is_confirmed: bool,
+) -> Result<(), Failure> {
+    if !is_confirmed {
+        crate::offline::confirm(lost)?;
+    }
+    let result = nodes
+        .call("cluster.recover", &json!({ "lost": lost }))
+        .await?;
+    let emptied = list(&result, "emptied")?.iter().map(|it| {
+        format!(
+            "the keys from {} to {} are lost; import them again",
+            it[0], it[1]
+        )
+    });
+    let summary = format!(
+        "{} regions continue with a remaining replica, and {} with a rescued file; now remove or replace the lost nodes",
+        result["recovered"], result["rescued"]
+    );
+    print(&emptied.chain([summary]).collect::<Vec<_>>())
+}
+
+/// Returns a line for each node that is being drained.
+fn draining(status: &Value) -> Vec<String> {
+    let nodes = status["nodes"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|it| it.1["draining"] == true);
+    nodes
+        .filter_map(|(id, node)| {
+            let id = json!(id.parse::<u64>().ok()?);
+            let own = list(status, "regions")
+                .ok()?
+                .iter()
+                .filter(|it| list(it, "voters").is_ok_and(|it| it.contains(&id)));
+            let (moving, bytes) = (
+                own.clone().filter(|it| it["move"].is_object()).count(),
+                own.clone().filter_map(|it| it["bytes"].as_u64()).sum(),
+            );
+            let hint = match moving {
+                0 if status["placement"]["paused"] == true => "; this waits for `cli resume`",
+                0 if own.clone().any(|it| it["leader"].is_null()) => {
+                    "; some have no leader: see `cli health`"
+                }
+                _ => "",
+            };
+            Some(format!(
+                "draining node {id}: {} regions with {} are left, {moving} are moving{hint}",
+                node["regions"],
+                size(bytes)
+            ))
+        })
+        .collect()
+}
+
+async fn show_draining(mut nodes: Nodes, shown: &mut Vec<String>) -> Infallible {
+    loop {
+        sleep(if shown.is_empty() { LOOK / 5 } else { LOOK }).await;
+        if let Ok(status) = nodes.call("cluster.status", &json!({})).await {
+            let lines = draining(&status);
+            lines
+                .iter()
+                .filter(|it| !shown.contains(it))
+                .for_each(|it| eprintln!("{it}"));
+            *shown = lines;
+        }
+    }
+}
+
+/// Changes the members. A node gives up waiting after two minutes, so the call is repeated as long as draining makes progress.
+pub(super) async fn with_progress(
+    mut nodes: Nodes,
+    method: &str,
+    params: &Value,
+) -> Result<Value, Failure> {
+    let mut shown = Vec::new();
+    loop {
+        let (before, start, watcher) =
+            (shown.clone(), Instant::now(), nodes.again(STATUS_PATIENCE));
+        let result = tokio::select! {
+            result = nodes.call(method, params) => result,
+            never = show_draining(watcher, &mut shown) => match never {},
+        };
+        if shown == before
+            || start.elapsed() < LONG / 2
+            || !result.as_ref().is_err_and(|it| it.is::<NoNode>())
+        {
+            return result;
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! How a map gives disk space back: it replaces its file by a smaller one, or removes it. redb itself only reuses its free pages.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::{fs, io};
+
+use super::checked::sums_path;
+use super::{Filling, Kv, Layers, stored_bytes};
+
+fn successor(path: &Path) -> PathBuf {
+    path.with_extension("new.part")
+}
+
+fn remove_pair(path: &Path) -> io::Result<()> {
+    // Checksums without a database would count as damage.
+    [&sums_path(path), path]
+        .into_iter()
+        .try_for_each(|file| match fs::remove_file(file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        })
+}
+
+/// Removes all files of a closed map.
+pub(crate) fn remove_files(path: &Path) -> io::Result<()> {
+    remove_pair(&successor(path))?;
+    remove_pair(path)
+}
+
+impl Kv {
+    /// Replaces the content durably by the records that `fill` inserts. `fill` receives the old content. Changes during the call remain.
+    /// After a crash, the file has the old or the new content.
+    pub(crate) fn rewrite(
+        &self,
+        fill: impl FnOnce(&Layers, &mut Filling<'_, '_>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut database = self.database.lock();
+        self.check_end()?;
+        let (view, path) = (self.view(), successor(&self.path));
+        remove_pair(&path)?;
+        Self::open_with_cache(&path, self.cache_bytes)
+            .and_then(|new| {
+                new.change_database(|records| fill(&view, &mut Filling::new(&new, records)))
+            })
+            .and_then(|()| fs::rename(&path, &self.path))
+            .inspect_err(|_| drop(remove_pair(&path)))?;
+        // Without the new checksums, the whole file is checked when it is opened.
+        drop(fs::rename(sums_path(&path), sums_path(&self.path)));
+        let (opened, mut layers) = (self.reopen(), self.layers.write());
+        layers.frozen.drain(..view.frozen.len());
+        layers.base = opened.as_ref().ok().map(|it| Arc::clone(&it.1));
+        drop((layers, view));
+        *database = None;
+        *database = Some(opened?.0);
+        self.stored
+            .store(stored_bytes(&self.path)?, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Returns whether a view exists. It could not be read after [`rewrite`](Self::rewrite).
+    pub(crate) fn has_views(&self) -> bool {
+        Arc::strong_count(&self.read().has_failed) > 1
+    }
+
+    /// Closes the file for good, even if other threads still have this map. Another map can then use its name.
+    pub(crate) fn close(&self) {
+        let mut database = self.database.lock();
+        self.has_ended.store(true, Ordering::Relaxed);
+        self.layers.write().base = None;
+        *database = None;
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn check_end(&self) -> io::Result<()> {
+        match self.has_ended() {
+            true => Err(io::Error::other("this node no longer has the region")),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! The state machine of a placed region, and its file. `almadia-host` decides when a node opens or removes one.
+//!
+//! Each placed region has a file of its own. So its space is free as soon as it leaves, and damage costs only one replica.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use almadia_host::log::sync_name;
+use almadia_host::{Bytes, Command, DiskStateMachine, Placeable};
+use parking_lot::Mutex;
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::placed::needed_bounds;
+use super::{Answer, Export, Notice, POSITION, Question, RegionMachine, State, key_of, read_pair};
+use crate::command::Reply;
+use crate::kv::{Kv, remove_files};
+use crate::region::RegionId;
+
+/// The folder with these files in the directory of a node.
+pub(crate) const FOLDER: &str = "regions";
+/// The cache of each file, in bytes. A node can have thousands of them, and the operating system caches them too.
+const CACHE_BYTES: usize = 1 << 20;
+
+/// The files of the placed regions on this node.
+pub(crate) struct RegionFiles {
+    folder: PathBuf,
+    notices: UnboundedSender<Notice>,
+    /// The open files, by the ids of their groups.
+    open: Mutex<BTreeMap<u64, (RegionId, Arc<State>)>>,
+}
+
+pub(crate) struct PlacedMachine {
+    region: RegionMachine,
+    group: u64,
+    files: Arc<RegionFiles>,
+}
+
+impl State {
+    /// Opens the file of a placed region, or creates it.
+    pub(crate) fn open_placed(path: &Path) -> io::Result<Self> {
+        Kv::open_with_cache(path, CACHE_BYTES).map(Self::new)
+    }
+}
+
+impl RegionFiles {
+    pub(crate) fn new(folder: PathBuf, notices: UnboundedSender<Notice>) -> Arc<Self> {
+        Arc::new(Self {
+            folder,
+            notices,
+            open: Mutex::default(),
+        })
+    }
+
+    fn path(&self, group: u64) -> io::Result<PathBuf> {
+        std::fs::create_dir_all(&self.folder)?;
+        Ok(self.folder.join(format!("{group}.redb")))
+    }
+
+    /// Opens the region with this name, which is its id.
+    pub(crate) fn open(self: &Arc<Self>, group: u64, name: &str) -> io::Result<PlacedMachine> {
+        let (id, path) = (
+            RegionId(name.parse().map_err(io::Error::other)?),
+            self.path(group)?,
+        );
+        let state = Arc::new(State::open_placed(&path)?);
+        state.notices.get_or_init(|| self.notices.clone());
+        let region = RegionMachine {
+            is_placed: true,
+            ..RegionMachine::new(Arc::clone(&state), id)
+        };
+        if region.position()?.is_none() {
+            sync_name(&self.folder)?;
+        }
+        sync_name(&path)?;
+        self.open.lock().insert(group, (id, state));
+        Ok(PlacedMachine {
+            region,
+            group,
+            files: Arc::clone(self),
+        })
+    }
+
+    pub(crate) fn remove(&self, group: u64) -> io::Result<()> {
+        let path = self.path(group)?;
+        remove_files(&path)?;
+        sync_name(&path)
+    }
+
+    pub(crate) fn get(&self, group: u64) -> Option<Arc<State>> {
+        self.open.lock().get(&group).map(|it| Arc::clone(&it.1))
+    }
+
+    pub(crate) fn all(&self) -> Vec<(RegionId, Arc<State>)> {
+        self.open.lock().values().cloned().collect()
+    }
+}
+
+impl Drop for PlacedMachine {
+    fn drop(&mut self) {
+        self.files.open.lock().remove(&self.group);
+        self.region.state.kv.close();
+    }
+}
+
+impl DiskStateMachine for PlacedMachine {
+    type Output = Reply;
+
+    fn apply(
+        &mut self,
+        commands: &[Command<'_>],
+        finish: impl FnOnce(Vec<Reply>) -> Bytes,
+    ) -> io::Result<()> {
+        match self.region.state.kv.damage() {
+            // A replica that fails passes on its leadership, and the cluster replaces it.
+            Some(damage) => Err(io::Error::other(damage)),
+            None => self.region.apply(commands, finish),
+        }
+    }
+
+    fn position(&self) -> io::Result<Option<Bytes>> {
+        self.region.position()
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        let kv = &self.region.state.kv;
+        if kv.unwritten_bytes() == 0 {
+            Ok(())
+        } else {
+            kv.checkpoint()
+        }
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        let view = self.region.state.kv.view();
+        let all = || {
+            vec![
+                (Vec::new(), vec![POSITION]),
+                (vec![POSITION + 1], vec![u8::MAX]),
+            ]
+        };
+        let mut bounds = needed_bounds(&view, self.region.id)?.unwrap_or_else(all);
+        bounds.sort();
+        Ok(Box::new(Export::of(view, bounds)))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
+        let RegionMachine {
+            state, id, oldest, ..
+        } = &mut self.region;
+        *oldest = 0;
+        state.kv.rewrite(|_, records| {
+            while let Some((key, value)) = read_pair(from)? {
+                records.insert(&key, &value)?;
+            }
+            records.insert(&key_of(POSITION, *id), position)
+        })?;
+        state.may_shrink.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+impl Placeable for PlacedMachine {
+    type Question = Question;
+    type Answer = Result<Option<Answer>, String>;
+
+    fn answer(&self, question: Question) -> Self::Answer {
+        let RegionMachine { state, id, .. } = &self.region;
+        state.answer(*id, &question).map_err(|error| {
+            state
+                .kv
+                .damage()
+                .map_or(error, io::Error::other)
+                .to_string()
+        })
+    }
+
+    fn size_bytes(&self) -> Option<u64> {
+        Some(self.region.state.ledger(self.region.id).ok()??.bytes)
+    }
+}

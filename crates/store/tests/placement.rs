@@ -1,0 +1,262 @@
+//! Regions that live on a few nodes each.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use almadia_store::client::Client;
+use almadia_store::processes::Processes;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
+const PATIENCE: Duration = Duration::from_secs(90);
+
+fn nodes(directory: &Path, count: u64, options: &[&str]) -> Processes {
+    let options = options
+        .iter()
+        .chain(&["--region-bytes=8000"])
+        .map(|&it| it.to_owned());
+    Processes::local(directory, count, None, options.collect())
+        .unwrap()
+        .with_program(Path::new(PROGRAM))
+}
+
+/// Repeats a call until its result meets a condition.
+async fn until(
+    client: &mut Client,
+    method: &str,
+    params: Value,
+    condition: impl Fn(&Value) -> bool,
+) -> Value {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match client.call(method, params.clone()).await {
+            Ok(result) if condition(&result) => return result,
+            result => assert!(Instant::now() < deadline, "{method}: {result:?}"),
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn call(cluster: &Processes, at: usize, method: &str, params: Value) -> Value {
+    until(&mut cluster.client(at, PATIENCE), method, params, |_| true).await
+}
+
+/// Returns whether the command has succeeded, and its output.
+fn cli(cluster: &Processes, arguments: &[&str]) -> (bool, String) {
+    let output = Command::new(PROGRAM)
+        .args(["cli", "--node", &cluster.nodes[0].client])
+        .args(arguments)
+        .output()
+        .unwrap();
+    (
+        output.status.success(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+/// Waits until nothing moves or splits, and returns the regions.
+async fn at_rest(cluster: &Processes, replicas: usize) -> Vec<Value> {
+    let is_done = |it: &Value| {
+        it["bytes"].as_u64().is_some_and(|it| it <= 8000)
+            && it["voters"].as_array().unwrap().len() == replicas
+    };
+    let rests = |it: &Value| {
+        it["placement"]["at_rest"] == true && it["regions"].as_array().unwrap().iter().all(is_done)
+    };
+    until(
+        &mut cluster.client(0, PATIENCE),
+        "cluster.status",
+        json!({}),
+        rests,
+    )
+    .await["regions"]
+        .as_array()
+        .unwrap()
+        .clone()
+}
+
+async fn fill(cluster: &Processes, prefix: &str) {
+    for number in 0..20 {
+        call(
+            cluster,
+            0,
+            "put",
+            json!({ "key": format!("{prefix}{number:02}"), "value": "v".repeat(1000) }),
+        )
+        .await;
+    }
+}
+
+async fn content(cluster: &Processes, at: usize) -> BTreeMap<String, String> {
+    let page = call(cluster, at, "scan", json!({ "limit": 10_000 })).await;
+    let text = |it: &Value| it.as_str().unwrap().to_owned();
+    page["pairs"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| (text(&it["key"]), text(&it["value"])))
+        .collect()
+}
+
+#[tokio::test]
+async fn a_running_cluster_turns_placement_on_and_drains_a_node() {
+    let directory = TempDir::new().unwrap();
+    let mut cluster = nodes(directory.path(), 3, &[]);
+    cluster.start_all().await.unwrap();
+    fill(&cluster, "a").await;
+    let once = json!({ "key": "once", "value": "1", "client": "c", "sequence": 1 });
+    call(&cluster, 0, "cas", once.clone()).await;
+    call(&cluster, 0, "cluster.split", json!({ "key": "a05" })).await;
+    assert_eq!(
+        cli(&cluster, &["verify"]),
+        (
+            true,
+            "ok: the replicas of all 2 regions are equal\n".to_owned()
+        )
+    );
+    cluster.stop(2).await;
+    cluster.set_arguments(2, &["--replicas=2"]);
+    cluster.start(2).unwrap();
+    fill(&cluster, "b").await;
+    at_rest(&cluster, 2).await;
+    fill(&cluster, "c").await;
+    call(
+        &cluster,
+        1,
+        "cluster.split",
+        json!({ "key": "k".repeat(4000) }),
+    )
+    .await;
+    let regions = at_rest(&cluster, 2).await;
+    assert!(
+        regions.len() > 8 && regions.iter().any(|it| it["role"] == "None"),
+        "{regions:?}"
+    );
+    for at in 0..3 {
+        assert_eq!(content(&cluster, at).await.len(), 61);
+        assert_eq!(call(&cluster, at, "cas", once.clone()).await["done"], true);
+    }
+    assert!(cli(&cluster, &["pause"]).0);
+    call(&cluster, 0, "cluster.transfer_leader", json!({ "to": 2 })).await;
+    assert!(
+        at_rest(&cluster, 2)
+            .await
+            .iter()
+            .all(|it| it["leader"] == 2 || it["voters"] == json!([1, 3]))
+    );
+    assert!(cli(&cluster, &["resume"]).0);
+    let (is_removed, said) = cli(&cluster, &["member", "remove", "3"]);
+    assert!(is_removed && said.contains("draining node 3"), "{said}");
+    assert!(
+        cli(&cluster, &["member", "remove", "2"])
+            .1
+            .contains("fewer nodes than replicas")
+    );
+    (0..3).for_each(|at| cluster.kill(at));
+    (0..2).for_each(|at| cluster.start(at).unwrap());
+    assert_eq!(content(&cluster, 1).await.len(), 61);
+    at_rest(&cluster, 2).await;
+    assert!(cli(&cluster, &["verify"]).0);
+    let shared = std::fs::read(cluster.dir(0).join("state.redb")).unwrap();
+    assert!(
+        !shared.windows(100).any(|it| it == [b'v'; 100]),
+        "the old copy of the data is left"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_shows_one_moment() {
+    let directory = TempDir::new().unwrap();
+    let mut cluster = nodes(directory.path(), 3, &["--replicas=1"]);
+    cluster.start_all().await.unwrap();
+    fill(&cluster, "m").await;
+    at_rest(&cluster, 1).await;
+    let mut client = cluster.client(1, PATIENCE);
+    let writer = tokio::spawn(async move {
+        for number in 0..u64::MAX {
+            for key in ["a", "z"] {
+                until(
+                    &mut client,
+                    "put",
+                    json!({ "key": key, "value": number.to_string() }),
+                    |_| true,
+                )
+                .await;
+            }
+        }
+    });
+    until(
+        &mut cluster.client(0, PATIENCE),
+        "get",
+        json!({ "key": "z" }),
+        |it| it["value"].is_string(),
+    )
+    .await;
+    let file = directory.path().join("backup").display().to_string();
+    let (is_written, said) = cli(&cluster, &["backup", &file]);
+    assert!(is_written, "{said}");
+    writer.abort();
+    let mut restored = nodes(&directory.path().join("restored"), 1, &["--zone=a"]);
+    assert!(
+        restored
+            .command(0, &["restore", &file])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    restored.start_all().await.unwrap();
+    at_rest(&restored, 1).await;
+    let data = content(&restored, 0).await;
+    let [first, last] = ["a", "z"].map(|key| data[key].parse::<u64>().unwrap());
+    assert!(
+        data.len() == 22 && (first == last || first == last + 1),
+        "{first} {last}"
+    );
+}
+
+#[tokio::test]
+async fn lost_regions_are_recovered_from_replicas_and_from_files() {
+    let directory = TempDir::new().unwrap();
+    let mut cluster = nodes(directory.path(), 3, &["--replicas=2", "--repair-after=600"]);
+    cluster.start_all().await.unwrap();
+    fill(&cluster, "a").await;
+    at_rest(&cluster, 2).await;
+    assert!(cli(&cluster, &["pause"]).0);
+    let data = content(&cluster, 0).await;
+    cluster.kill(2);
+    until(
+        &mut cluster.client(0, PATIENCE),
+        "cluster.health",
+        json!({}),
+        |it| it["problems"].to_string().contains("cli recover"),
+    )
+    .await;
+    assert!(
+        !cli(&cluster, &["recover", "--lost=3"]).0,
+        "it is not confirmed"
+    );
+    assert_eq!(
+        call(&cluster, 0, "cluster.recover", json!({ "lost": [3] })).await["emptied"],
+        json!([])
+    );
+    assert_eq!(content(&cluster, 1).await, data);
+    // The pause has left some regions only on node 2.
+    cluster.stop_all().await;
+    let output = cluster
+        .command(0, &["recover", "--yes", "--lost=2,3"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    std::fs::rename(
+        cluster.dir(1).join("regions"),
+        cluster.dir(0).join("rescued"),
+    )
+    .unwrap();
+    cluster.start(0).unwrap();
+    assert_eq!(content(&cluster, 0).await, data);
+}
