@@ -46,7 +46,7 @@ fn placement_keeps_its_invariants() {
 
 #[test]
 fn the_fixed_courses_of_placement_pass() {
-    for course in 0..15 {
+    for course in 0..17 {
         assert!(check_placement(20 * course + 3 + course % 2 * 10).replicas_created > 2);
     }
 }

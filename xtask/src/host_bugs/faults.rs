@@ -70,7 +70,7 @@ pub(super) const IN_ENGINE: &[Fault] = &[
     ("stuck-forever", "a closed group keeps the log from shrinking", "host_engine/host/compaction.rs", "all.copied().filter(|_| «self.may_keep»)", Never),
     ("kept-unlimited", "a stuck group fills the disk with kept entries", "host_engine/host/compaction.rs", "stuck.map_or(0, |it| «it.kept_bytes»)", Use("0")),
     ("kept-too-early", "kept files are used although an older host runs", "host_engine/host/compaction.rs", "may_keep |= «self.all_members_have(Features::KEPT_FILES)»;", Always),
-    ("limit-lifted", "a member whose features are unknown lifts the limit of the log", "host_engine/host/compaction.rs", "{ «if self.is_time_for_all(CHECK_TICKS) && !self.storage.is_hanging() { self.check_snapshots(); }»", First("self.compaction.may_keep = false;")),
+    ("limit-lifted", "a member whose features are unknown lifts the limit of the log", "host_engine/host/compaction.rs", "{ «if self.is_time_for_all(CHECK_TICKS) && !self.storage.is_hanging() { self.check_snapshots(); self.release_snapshots(); }»", First("self.compaction.may_keep = false;")),
     ("transfer-overtaken", "the log is compacted during a transfer", "host_engine/host/compaction.rs", "if «self.may_keep» { hosted.hold", Never),
     ("hold-forever", "the leader keeps entries for a replica that has caught up", "host_engine/host/compaction.rs", "«hosted.review_holds(kept_bytes, self.storage.state.max_bytes);»", Skip),
     ("damage-sent-forever", "a damaged snapshot is sent again and again", "host_engine/host/routing.rs", "|= «matches!(result, Err(SendError::Lost(_)))»;", Never),

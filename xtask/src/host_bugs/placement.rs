@@ -26,6 +26,8 @@ pub(super) const IN_PLACEMENT: &[Fault] = &[
     ("placed-numbers", "a new route uses the numbers of an earlier one", "host_engine/host/placement/calling.rs", "origin, «placement.calls»,", Use("0")),
     ("placed-log-stays", "a destroyed replica stays in the log", "host_engine/host/placement/stays.rs", "«self.storage.batch.remove(id);»", Skip),
     ("placed-files-stay", "the snapshots of a destroyed replica stay", "host_engine/host/placement/stays.rs", "|id| «due.contains_key(&id)»", Never),
+    ("placed-commit-raised", "the log is cut behind a commit index that only the state machine has stored", "parts/pipeline.rs", "«stored.commit_index < commit_index»", Never),
+    ("placed-second-copy", "the snapshot of a move stays beside the data", "host_engine/host/compaction.rs", "«self.release_snapshots();»", Skip),
     ("placed-zones", "replicas are not spread over the zones", "placement/choice.rs", "&& «self.scene.zone(it) == zone»", Never),
     ("placed-restless", "the planner moves replicas back and forth", "placement/planner.rs", "gain > «1»", Use("0")),
     ("placed-full-host", "a nearly full host receives replicas", "placement/scene.rs", "!«it.is_nearly_full»", Never),

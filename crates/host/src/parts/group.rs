@@ -139,8 +139,10 @@ impl<F: Files> Group<F> {
     ) -> Result<Self, StartError> {
         let id = storage.id();
         let saved = storage.last_snapshot().ok().flatten();
+        let stored = storage.hard_state();
         let mut node = RawNode::new(config, storage)?;
         node.set_skip_commit_broadcast(true);
+        let pipeline = Pipeline::new(stored, node.commit_index());
         let applied = node.last_applied();
         Ok(Self {
             node,
@@ -164,7 +166,7 @@ impl<F: Files> Group<F> {
             awake_until: 0,
             peers: Peers::default(),
             requested_until: 0,
-            pipeline: Pipeline::default(),
+            pipeline,
             saved: saved.map_or(LogId::ZERO, |it| it.last_included),
             work: Work::default(),
             is_disk_full: false,

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use almadia::{Entries, HardState, Message, NodeId, Ready, Snapshot};
+use almadia::{Entries, HardState, LogIndex, Message, NodeId, Ready, Snapshot};
 use bytes::Bytes;
 
 use super::storage::write;
@@ -41,7 +41,7 @@ pub enum Task {
 }
 
 /// The queue for the output of a Raft node. Each `Ready` stays in the queue until its writes are durable.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Pipeline {
     unwritten: VecDeque<Unwritten>,
     /// A hard state in which only the commit index is new. It needs no fsync of its own, so it is written together with the next
@@ -60,6 +60,19 @@ struct Unwritten {
 }
 
 impl Pipeline {
+    /// A state machine on a disk can be ahead of the stored commit index. The node then starts with a higher one, which has to be stored
+    /// before the log is cut.
+    pub(super) fn new(stored: HardState, commit_index: LogIndex) -> Self {
+        let is_behind = stored.commit_index < commit_index;
+        Self {
+            unwritten: VecDeque::new(),
+            deferred: is_behind.then_some(HardState {
+                commit_index,
+                ..stored
+            }),
+        }
+    }
+
     /// Adds the writes of a `Ready` to `batch`. Adds to `work` the output that need not wait for these writes.
     ///
     /// To get the rest of the output, call [`written`](Self::written). If this method returns true, first wait until the writes

@@ -74,6 +74,10 @@ impl<F: Files> GroupStorage<F> {
         self.failure.lock().take()
     }
 
+    pub(super) fn hard_state(&self) -> HardState {
+        self.log.hard_state()
+    }
+
     /// Returns the id of the group.
     #[must_use]
     pub const fn id(&self) -> GroupId {

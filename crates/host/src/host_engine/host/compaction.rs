@@ -251,6 +251,30 @@ impl Engine {
         }
     }
 
+    /// Lets placed replicas on a disk make their data durable after a transfer. Its file would otherwise double their size.
+    fn release_snapshots(&mut self) {
+        if !self.placement.is_enabled {
+            return;
+        }
+        let in_use: BTreeSet<u64> = self.links.transfers().map(|it| it.group).collect();
+        for (id, hosted) in self
+            .groups
+            .iter()
+            .filter(|it| it.1.group.is_placed() && it.1.applier.replica.has_disk())
+        {
+            let is_applied = hosted
+                .last_snapshot()
+                .is_some_and(|it| it.index <= hosted.applied);
+            if is_applied
+                && !hosted.is_held()
+                && !hosted.is_machine_stuck()
+                && !in_use.contains(&id.0)
+            {
+                self.compaction.want(hosted, Purpose::Log);
+            }
+        }
+    }
+
     /// Makes groups write their snapshot again, unless they have replaced the missing file meanwhile.
     pub(super) fn snapshots_missing(&mut self, missing: Vec<(GroupId, LogId)>) {
         for (id, last) in missing {
@@ -274,6 +298,7 @@ impl Engine {
     pub(super) fn tick_compaction(&mut self) {
         if self.is_time_for_all(CHECK_TICKS) && !self.storage.is_hanging() {
             self.check_snapshots();
+            self.release_snapshots();
         }
         self.allow_kept_files();
         let Compaction {
@@ -463,6 +488,11 @@ impl Engine {
                     file.last_included,
                 )
             }
+            // The data also replaces a snapshot with the same position.
+            Ok(Saved::OnDisk(position)) if hosted.group.is_placed() => (
+                hosted.group.compact_durable(batch, position),
+                LogId::new(0, position.last_included.index.0 + 1),
+            ),
             Ok(Saved::OnDisk(position)) => (
                 hosted.group.compact_durable(batch, position),
                 position.last_included,

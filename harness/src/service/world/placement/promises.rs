@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use almadia_host::log::Files;
 use almadia_host::{PlacementError, Policy, Problem, WriteError};
 
 use super::workshop::PLAIN;
@@ -11,7 +12,7 @@ use crate::service::world::{FIRST, World, name};
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(in crate::service) fn check_promise_of_placement(&mut self, number: usize) {
-        let promises: [fn(&mut Self); 15] = [
+        let promises: [fn(&mut Self); 17] = [
             Self::a_host_returns_to_a_group,
             Self::groups_work_without_the_catalog,
             Self::old_replicas_stay_until_all_voters_know,
@@ -26,7 +27,9 @@ impl<const DISK: bool> World<'_, DISK> {
             Self::late_jobs_miss_the_next_stay,
             Self::a_lost_host_is_replaced,
             Self::the_operator_chooses_the_leader,
+            Self::a_move_leaves_no_second_copy,
             Self::impossible_requests_change_nothing,
+            Self::the_log_is_cut_right_after_a_restart,
         ];
         self.climate.snapshot_padding = self.climate.snapshot_padding.min(3 << 10);
         promises[number % promises.len()](self);
@@ -391,6 +394,57 @@ impl<const DISK: bool> World<'_, DISK> {
                 to == 0 || world.leader_of(id) == Some(to)
             });
         }
+    }
+
+    /// Moves a replica from machine 1 to machine 0. The group is split off from another one, so this needs a snapshot.
+    fn move_by_snapshot(&mut self) -> u64 {
+        let parent = self.begin_course(4);
+        self.split_placed(0, parent);
+        self.wait_for_calls("split");
+        let id = *self
+            .placing
+            .known
+            .keys()
+            .next_back()
+            .expect("there are groups");
+        self.move_now(id, 1, 0);
+        id
+    }
+
+    fn wait_for_removal_of_snapshots(&mut self, id: u64, at: usize) {
+        let has_none = |world: &Self| {
+            Files::names(&world.machines[at].disk).is_ok_and(|names| {
+                names
+                    .iter()
+                    .all(|it| !it.starts_with(&format!("{id:016x}-")))
+            })
+        };
+        self.wait_until("the snapshot of a move stays", 90 * SECOND, |world| {
+            !DISK || has_none(world)
+        });
+    }
+
+    fn a_move_leaves_no_second_copy(&mut self) {
+        let id = self.move_by_snapshot();
+        (0..4).for_each(|at| self.wait_for_removal_of_snapshots(id, at));
+        self.restart(0);
+        self.move_now(id, 2, 1);
+        self.use_group(0, id);
+    }
+
+    /// The state machine is ahead of the stored commit index, and no leader changes the hard state.
+    fn the_log_is_cut_right_after_a_restart(&mut self) {
+        let id = self.move_by_snapshot();
+        (0..20).for_each(|_| self.write_placed(0, id, 0));
+        self.wait_for_calls("write");
+        self.pass(SECOND / 2);
+        (1..4).for_each(|at| self.stop_for_long(at));
+        self.restart(0);
+        self.pass(12 * SECOND);
+        self.restart(0);
+        self.wait_until("a replica does not start again", 30 * SECOND, |world| {
+            !world.replicas(Some(id)).is_empty()
+        });
     }
 
     fn impossible_requests_change_nothing(&mut self) {
