@@ -57,6 +57,8 @@ pub(crate) enum PlacedCommand {
     Pin(u64),
     /// Drops the hold and the data of this backup.
     Unpin(u64),
+    /// Announces a split, so that the region `new` need not store the earlier keys of its copy. A split is also correct without this.
+    Intend { at: Vec<u8>, new: RegionId },
 }
 
 /// The checksum of a replica, or the reason why there is none.

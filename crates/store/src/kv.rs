@@ -169,6 +169,7 @@ impl Kv {
             frozen: Vec::new(),
             base: Some(base),
             has_failed: Arc::default(),
+            replaced: Arc::default(),
         };
         Ok(Self {
             path: path.to_owned(),

@@ -19,6 +19,8 @@ const LOG_PART: u64 = 16;
 /// The default for the maximum size of the log, in bytes. If the disk has little free space, the default is lower: see
 /// [`LOG_PART`].
 const LOG_BYTES: u64 = 256 << 20;
+/// The size of the regions that move to or from a node at once. More would delay the writes of the other regions.
+const MOVING_BYTES: u64 = 64 << 20;
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -162,6 +164,7 @@ impl Options {
                 self.repair_after.unwrap_or(self.replace_after),
             ))
             .zone(self.zone.clone().unwrap_or_default())
+            .max_moves((MOVING_BYTES / self.placing.region_bytes).clamp(1, 16) as usize)
             // A replica that arrives or splits exists several times for a moment.
             .min_free_bytes(
                 self.reserve_bytes

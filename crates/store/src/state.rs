@@ -35,6 +35,8 @@ const DATA: u8 = b'd';
 /// The first byte of the keys that map a placed region, a backup and a key to the value from the moment of the backup. Such a record exists
 /// only if the key has changed since then.
 const BEFORE: u8 = b'b';
+/// The first byte of the keys that map a placed region to the last split that was announced. In a copy, this comes before the data.
+const INTENT: u8 = b'a';
 /// The key of the number of replicas, which exists while placement is on. It belongs to the first region.
 const REPLICAS: u8 = b'c';
 /// The first byte of the keys that map a placed region to its `Ledger`.

@@ -61,7 +61,9 @@ fn cli(cluster: &Processes, arguments: &[&str]) -> (bool, String) {
 /// Waits until nothing moves or splits, and returns the regions.
 async fn at_rest(cluster: &Processes, replicas: usize) -> Vec<Value> {
     let is_done = |it: &Value| {
-        it["bytes"].as_u64().is_some_and(|it| it <= 8000)
+        it["bytes"]
+            .as_u64()
+            .is_some_and(|it| it <= 8000 || it == 500_003)
             && it["voters"].as_array().unwrap().len() == replicas
     };
     let rests = |it: &Value| {
@@ -108,6 +110,13 @@ async fn a_running_cluster_turns_placement_on_and_drains_a_node() {
     let mut cluster = nodes(directory.path(), 3, &[]);
     cluster.start_all().await.unwrap();
     fill(&cluster, "a").await;
+    call(
+        &cluster,
+        0,
+        "put",
+        json!({ "key": "a00", "value": "v".repeat(500_000) }),
+    )
+    .await;
     let once = json!({ "key": "once", "value": "1", "client": "c", "sequence": 1 });
     call(&cluster, 0, "cas", once.clone()).await;
     call(&cluster, 0, "cluster.split", json!({ "key": "a05" })).await;

@@ -83,6 +83,15 @@ impl Database {
         new: RegionId,
     ) -> Result<bool, Failure> {
         let (name, at) = (new.to_string(), at.to_vec());
+        group
+            .write(
+                PlacedCommand::Intend {
+                    at: at.clone(),
+                    new,
+                }
+                .encode(),
+            )
+            .await?;
         let [own, other] = [
             PlacedCommand::Cede { at: at.clone() },
             PlacedCommand::Inherit { parent, at },

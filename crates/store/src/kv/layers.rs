@@ -5,10 +5,10 @@ use std::collections::btree_map::Range;
 use std::io;
 use std::iter::Peekable;
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use redb::{ReadableTable as _, StorageError};
+use redb::{Database, ReadableTable as _, StorageError};
 use smallvec::SmallVec;
 
 use super::{Base, CLOSED, failed};
@@ -34,6 +34,8 @@ pub(crate) struct Layers {
     pub(super) base: Option<Base>,
     /// Whether a read of the database has failed since the last checkpoint began.
     pub(super) has_failed: Arc<AtomicBool>,
+    /// Keeps the database of `base` open for the views, after another file has replaced it.
+    pub(super) replaced: Arc<OnceLock<Option<Database>>>,
 }
 
 #[derive(Clone, Default)]
@@ -97,6 +99,7 @@ impl Layers {
             undo: Vec::new(),
             frozen: self.frozen.clone(),
             base: self.base.clone(),
+            replaced: Arc::clone(&self.replaced),
             has_failed: Arc::clone(&self.has_failed),
         }
     }

@@ -50,17 +50,12 @@ impl Kv {
         let (opened, mut layers) = (self.reopen(), self.layers.write());
         layers.frozen.drain(..view.frozen.len());
         layers.base = opened.as_ref().ok().map(|it| Arc::clone(&it.1));
+        std::mem::take(&mut layers.replaced).get_or_init(|| database.take());
         drop((layers, view));
-        *database = None;
         *database = Some(opened?.0);
         self.stored
             .store(stored_bytes(&self.path)?, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Returns whether a view exists. It could not be read after [`rewrite`](Self::rewrite).
-    pub(crate) fn has_views(&self) -> bool {
-        Arc::strong_count(&self.read().has_failed) > 1
     }
 
     /// Closes the file for good, even if other threads still have this map. Another map can then use its name.

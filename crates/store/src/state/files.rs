@@ -17,7 +17,10 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::placed::needed_bounds;
-use super::{Answer, Export, Notice, POSITION, Question, RegionMachine, State, key_of, read_pair};
+use super::{
+    Answer, Export, INTENT, Notice, POSITION, Question, RegionMachine, State, data_key, decode,
+    key_of, read_pair,
+};
 use crate::command::Reply;
 use crate::kv::{Kv, remove_files};
 use crate::region::RegionId;
@@ -155,8 +158,17 @@ impl DiskStateMachine for PlacedMachine {
         } = &mut self.region;
         *oldest = 0;
         state.kv.rewrite(|_, records| {
+            let mut skipped = Vec::new()..Vec::new();
             while let Some((key, value)) = read_pair(from)? {
-                records.insert(&key, &value)?;
+                if key.first() == Some(&INTENT)
+                    && let (new, at) = decode::<(RegionId, Vec<u8>)>(&value)?
+                    && new == *id
+                {
+                    skipped = data_key(&[]).into_vec()..data_key(&at).into_vec();
+                }
+                if !skipped.contains(&key) {
+                    records.insert(&key, &value)?;
+                }
             }
             records.insert(&key_of(POSITION, *id), position)
         })?;

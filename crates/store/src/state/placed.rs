@@ -9,11 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use super::copying::bounds_in;
 use super::{
-    BEFORE, Bounds, LEDGER, PARENT, POSITION, RECOVERED, REGION, SESSION, SESSION_BY_AGE, State,
-    bounds_of, data_bounds, encode, key_of, record, write_pair,
+    BEFORE, Bounds, INTENT, LEDGER, PARENT, POSITION, RECOVERED, REGION, SESSION, SESSION_BY_AGE,
+    State, bounds_of, data_bounds, encode, key_of, record, write_pair,
 };
-use crate::kv::Layers;
+use crate::kv::{Key, Layers};
 use crate::region::{KeyRange, Region, RegionId};
+
+/// If the records of other regions are larger than this, in bytes, their removal creates a new file.
+const REWRITE_BYTES: usize = 256 << 10;
 
 /// What a placed region stores in addition to its description.
 #[derive(Clone, Serialize, Deserialize)]
@@ -62,7 +65,9 @@ pub(super) fn needed_bounds(layers: &Layers, id: RegionId) -> io::Result<Option<
     Ok(Some(
         [
             bounds_in(id, &region),
-            vec![bounds_of(LEDGER, id), bounds_of(BEFORE, id)],
+            [INTENT, BEFORE, LEDGER]
+                .map(|kind| bounds_of(kind, id))
+                .into(),
         ]
         .concat(),
     ))
@@ -84,22 +89,32 @@ pub(super) fn measure(
     Ok((bytes, last))
 }
 
-/// Returns the sorted bounds of what the file of a region has to keep, if it contains anything else.
-fn kept_bounds(layers: &Layers, id: RegionId) -> io::Result<Option<Vec<Bounds>>> {
+/// Returns the sorted bounds of what the file of a region has to keep.
+fn kept_bounds(layers: &Layers, id: RegionId) -> io::Result<Vec<Bounds>> {
     let Some(mut kept) = needed_bounds(layers, id)? else {
-        return Ok(None);
+        return Ok(vec![(Vec::new(), vec![u8::MAX])]);
     };
     kept.extend([bounds_of(POSITION, id), (vec![RECOVERED], vec![u8::MAX])]);
     kept.sort();
-    let (mut from, mut has_others) = (&[][..], false);
-    for (start, end) in &kept {
-        layers.scan(from, start, |_, _| {
-            has_others = true;
-            Ok(false)
+    Ok(kept)
+}
+
+/// Removes the records that do not belong to a region, if they are small. Returns false otherwise.
+fn remove_others(layers: &mut Layers, id: RegionId) -> io::Result<bool> {
+    let (mut from, mut others, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for (start, end) in kept_bounds(layers, id)? {
+        layers.scan(&from, &start, |key, value| {
+            others.push(Key::from(key));
+            bytes += key.len() + value.len();
+            Ok(bytes <= REWRITE_BYTES)
         })?;
         from = end;
     }
-    Ok(has_others.then_some(kept))
+    if bytes <= REWRITE_BYTES {
+        others.into_iter().for_each(|key| layers.set(key, None));
+        layers.commit();
+    }
+    Ok(bytes <= REWRITE_BYTES)
 }
 
 impl State {
@@ -116,14 +131,13 @@ impl State {
 
     /// Frees the disk space of all records that do not belong to this region.
     pub(crate) fn shrink(&self, id: RegionId) -> io::Result<()> {
-        if self.kv.has_views()
-            || !self.may_shrink.swap(false, Ordering::Relaxed)
-            || kept_bounds(&self.kv.read(), id)?.is_none()
+        if !self.may_shrink.swap(false, Ordering::Relaxed)
+            || remove_others(&mut self.kv.write(), id)?
         {
             return Ok(());
         }
         let shrunk = self.kv.rewrite(|old, new| {
-            let kept = kept_bounds(old, id)?.unwrap_or_else(|| vec![(Vec::new(), vec![u8::MAX])]);
+            let kept = kept_bounds(old, id)?;
             kept.iter().try_for_each(|(from, to)| {
                 old.scan(from, to, |key, value| new.insert(key, value).map(|()| true))
             })

@@ -7,7 +7,7 @@ use crate::command::{Outcome, PlacedCommand};
 use crate::kv::Key;
 use crate::region::{KeyRange, Region, RegionId};
 use crate::state::placed::{Ledger, before_key, measure};
-use crate::state::{DATA, LEDGER, REGION, encode, read_pair, record};
+use crate::state::{DATA, INTENT, LEDGER, REGION, encode, key_of, read_pair, record};
 
 impl Changing<'_> {
     pub(in crate::state) fn begin_placed(&mut self) -> io::Result<()> {
@@ -56,6 +56,9 @@ impl Changing<'_> {
             }
             (PlacedCommand::Open(region), None) => self.open(region, 0)?,
             (PlacedCommand::Inherit { parent, at }, None) => self.inherit(parent, at)?,
+            (PlacedCommand::Intend { at, new }, Some(_)) => self
+                .layers
+                .set(key_of(INTENT, self.id), Some(encode(&(new, at)))),
             (PlacedCommand::Cede { at }, Some(_)) => {
                 let outcome = self.cede(at);
                 if let Some(ledger) = &mut self.ledger {

@@ -85,6 +85,13 @@ impl PlacedMachine {
     }
 
     fn split(&mut self, at: u8, new: u64) -> Self {
+        self.run(
+            &PlacedCommand::Intend {
+                at: vec![at],
+                new: RegionId(new),
+            }
+            .encode(),
+        );
         // A replica can also receive the copy from another replica of the new region.
         let mut child = self
             .copy(100 + new, &new.to_string())
@@ -137,7 +144,12 @@ fn a_split_divides_the_data_durably_and_frees_space() {
         old.region.state.key_after(RegionId(1), 200_000).unwrap(),
         Some(vec![10])
     );
-    drop((old.split(10, 2), old));
+    let mut earlier = old.snapshot().unwrap();
+    let new = old.split(10, 2);
+    assert!(io::copy(&mut earlier, &mut io::sink()).unwrap() > 4_000_000);
+    drop(earlier);
+    new.flush().unwrap();
+    drop((new, old));
     assert!(size() < before / 3, "{} of {before}", size());
     let [mut old, mut new] = [1, 2].map(|id| files.open(id, &id.to_string()).unwrap());
     assert_eq!(
