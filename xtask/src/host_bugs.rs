@@ -37,6 +37,9 @@ const MISSED: [&str; 8] = [
     "two-clusters",
 ];
 
+/// The faults that the runs from seed 0 would find only after half an hour, with the seeds at which their search begins.
+const RARE: [(&str, &str); 1] = [("placed-commit-raised", "17209")];
+
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// Finds the faults whose ids contain this text.
@@ -111,6 +114,11 @@ fn hunt(id: &str, program: &Path, seeds: &str) -> Outcome<Option<String>> {
     let mut arguments = vec!["host", "--quick", "--seeds", seeds];
     arguments.extend(id.starts_with("service-").then_some("--services"));
     arguments.extend(id.starts_with("placed-").then_some("--placement"));
+    arguments.extend(
+        RARE.iter()
+            .filter(|it| it.0 == id)
+            .flat_map(|it| ["--from", it.1]),
+    );
     let said = program.with_extension("txt");
     let Some((text, seconds)) = run_for(id, program, &arguments, RUNS, &said)? else {
         return Ok(None);

@@ -59,6 +59,14 @@ fn rare_runs_of_placement_pass() {
     }
 }
 
+/// In these runs, state machines on disks get a snapshot, and their log is cut right after a restart.
+#[test]
+fn placed_replicas_on_disks_tidy_up_and_start_again() {
+    for seed in [293, 333, 17_209] {
+        assert!(check_placement(seed).replicas_created > 0);
+    }
+}
+
 /// In this run, a large command follows a failed snapshot on a host with several groups.
 #[test]
 fn a_probe_leaves_room_for_the_other_groups() {

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::database::Database;
+use crate::database::{Database, explain};
 use crate::region::RegionId;
 
 /// The names of the methods.
@@ -72,6 +72,8 @@ struct Verify {
 #[serde(deny_unknown_fields)]
 struct Recover {
     lost: Vec<u64>,
+    #[serde(default)]
+    empty: bool,
 }
 
 fn node(id: u64) -> Result<u64, RpcError> {
@@ -146,10 +148,13 @@ async fn call_placed(database: &Database, method: &str, text: &str) -> Result<Va
         return Err(invalid("this method needs placement; `--replicas` turns it on").into());
     }
     let result = match method {
-        "cluster.recover" => database
-            .recover_regions(&params::<Recover>(text)?.lost)
-            .await
-            .map(|it| json!(it)),
+        "cluster.recover" => {
+            let Recover { lost, empty } = params(text)?;
+            database
+                .recover_regions(&lost, empty)
+                .await
+                .map(|it| json!(it))
+        }
         "cluster.pause" => database
             .placing
             .host
@@ -165,5 +170,5 @@ async fn call_placed(database: &Database, method: &str, text: &str) -> Result<Va
             .map(|()| json!({}))
             .map_err(Into::into),
     };
-    Ok(result.map_err(|it| ServiceError::Unavailable(it.to_string()))?)
+    Ok(result.map_err(|it| ServiceError::Unavailable(explain(&it)))?)
 }

@@ -15,6 +15,7 @@ use thiserror::Error;
 
 pub(crate) use self::backup::open_backup;
 use self::files::Transfer;
+pub(crate) use self::salvage::Salvage;
 use self::table::{Seen, Status, printable};
 use crate::Failure;
 use crate::client::{CallError, Client};
@@ -25,6 +26,7 @@ mod files;
 mod formats;
 mod output;
 mod regions;
+mod salvage;
 mod screen;
 mod table;
 
@@ -131,8 +133,11 @@ enum Command {
     /// With placement: let regions continue that have lost most of their nodes. Writes that only these nodes had are lost.
     Recover {
         /// The ids of the nodes that are lost forever, separated by commas.
-        #[arg(long, value_delimiter = ',', required = true)]
+        #[arg(long, value_delimiter = ',')]
         lost: Vec<u64>,
+        /// Let keys without any replica begin again without data, and remove their damaged files. Otherwise they stay unavailable.
+        #[arg(long)]
+        empty: bool,
         /// Do not ask for confirmation that the lost nodes will stay off.
         #[arg(long)]
         yes: bool,
@@ -226,7 +231,9 @@ impl Cli {
             Command::Verify => regions::verify(nodes.again(LONG)).await,
             Command::Pause => nodes.call("cluster.pause", &json!({})).await.map(drop),
             Command::Resume => nodes.call("cluster.resume", &json!({})).await.map(drop),
-            Command::Recover { lost, yes } => regions::recover(nodes.again(LONG), &lost, yes).await,
+            Command::Recover { lost, empty, yes } => {
+                regions::recover(nodes.again(LONG), &lost, empty, yes).await
+            }
             Command::Health => health(nodes).await,
             Command::Member(member) => change_members(nodes, member).await,
             Command::Backup { file } => until(stop, &file, backup::back_up(nodes, &file)).await,

@@ -32,6 +32,8 @@ enum Command {
     Restore(Restore),
     /// Start a new cluster with the data of the remaining nodes, after a majority of the nodes was lost forever.
     Recover(Recover),
+    /// Print the keys in the files of placed regions as JSON Lines, for `cli import` after a recovery.
+    Salvage(cli::Salvage),
     /// Run clusters, cause faults such as crashes and full disks, and check that clients do not notice these faults.
     Check(check::options::Check),
     /// Measure the speed of a cluster with three nodes. If etcd is installed, also measure an etcd cluster.
@@ -133,6 +135,7 @@ async fn run(command: Command) -> Result<(), Failure> {
         Command::Recover(options) => {
             offline::recover(&options.node, &options.lost, options.yes)?;
         }
+        Command::Salvage(options) => options.run()?,
         Command::Check(options) => options.run().await?,
         Command::Cli(cli) => cli.run(stop_signal()).await?,
         Command::Bench(options) => {

@@ -29,8 +29,7 @@ use tokio::time::{Instant, timeout};
 
 use self::backup::Backups;
 use self::placed::Placing;
-pub(crate) use self::placed::{group_in, with_regions};
-pub(crate) use self::recovery::RESCUED;
+pub(crate) use self::placed::{explain, group_in, with_regions};
 use self::routes::{Group, SharedGroup, Sources};
 pub(crate) use self::routes::{Route, Routes};
 use self::verify::Comparisons;

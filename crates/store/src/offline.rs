@@ -12,7 +12,6 @@ use almadia_host::{FirstMember, OnDisk};
 
 use crate::Failure;
 use crate::cli::open_backup;
-use crate::database::RESCUED;
 use crate::directory::NodeDirectory;
 use crate::options::Options;
 use crate::region::{RegionId, gaps};
@@ -88,8 +87,8 @@ pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Re
     let state = State::open(&directory.path("state.redb"))?;
     if state.replicas()?.is_some() {
         eprintln!(
-            "warning: regions without a replica on this node will be empty. To keep them, stop the other remaining nodes after this command, and \
-             copy each of their folders `{FOLDER}` to `{path}/{RESCUED}/ID` before you start this node"
+            "warning: only the replicas on this node continue; keep the folders `{FOLDER}` of the other nodes for `salvage`, and run \
+             `cli recover` after the start to see which keys are missing"
         );
     } else if !gaps(&state.regions()?).is_empty() {
         eprintln!(
@@ -105,9 +104,14 @@ pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Re
     let host = options.host(&directory, None)?;
     let groups = host.recover(names, OnDisk(first))?;
     state.set_recovered(true)?;
+    let word = if state.is_vacated()? {
+        "group"
+    } else {
+        "region"
+    };
     for group in groups {
         println!(
-            "region {}: all entries up to {} were committed; this node continues after entry {}",
+            "{word} {}: all entries up to {} were committed; this node continues after entry {}",
             group.id, group.committed, group.last_entry
         );
     }

@@ -63,7 +63,7 @@ async fn at_rest(cluster: &Processes, replicas: usize) -> Vec<Value> {
     let is_done = |it: &Value| {
         it["bytes"]
             .as_u64()
-            .is_some_and(|it| it <= 8000 || it == 500_003)
+            .is_some_and(|it| it <= 8000 || it == (1 << 20) + 3)
             && it["voters"].as_array().unwrap().len() == replicas
     };
     let rests = |it: &Value| {
@@ -114,7 +114,7 @@ async fn a_running_cluster_turns_placement_on_and_drains_a_node() {
         &cluster,
         0,
         "put",
-        json!({ "key": "a00", "value": "v".repeat(500_000) }),
+        json!({ "key": "a00", "value": "v".repeat(1 << 20) }),
     )
     .await;
     let once = json!({ "key": "once", "value": "1", "client": "c", "sequence": 1 });
@@ -250,7 +250,7 @@ async fn lost_regions_are_recovered_from_replicas_and_from_files() {
         "it is not confirmed"
     );
     assert_eq!(
-        call(&cluster, 0, "cluster.recover", json!({ "lost": [3] })).await["emptied"],
+        call(&cluster, 0, "cluster.recover", json!({ "lost": [3] })).await["lost"],
         json!([])
     );
     assert_eq!(content(&cluster, 1).await, data);
@@ -261,11 +261,34 @@ async fn lost_regions_are_recovered_from_replicas_and_from_files() {
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
-    std::fs::rename(
-        cluster.dir(1).join("regions"),
-        cluster.dir(0).join("rescued"),
-    )
-    .unwrap();
     cluster.start(0).unwrap();
+    assert_ne!(
+        call(&cluster, 0, "cluster.recover", json!({ "lost": [] })).await["lost"],
+        json!([])
+    );
+    assert!(cli(&cluster, &["recover"]).1.contains("`--empty`"));
+    call(
+        &cluster,
+        0,
+        "cluster.recover",
+        json!({ "lost": [], "empty": true }),
+    )
+    .await;
+    assert!(content(&cluster, 0).await.len() < data.len());
+    let salvage = |at| {
+        Command::new(PROGRAM)
+            .arg("salvage")
+            .arg(cluster.dir(at).join("regions"))
+            .output()
+            .unwrap()
+    };
+    assert!(!salvage(0).status.success(), "this node runs");
+    let file = directory
+        .path()
+        .join("salvaged.jsonl")
+        .display()
+        .to_string();
+    std::fs::write(&file, salvage(1).stdout).unwrap();
+    assert!(cli(&cluster, &["import", &file]).0);
     assert_eq!(content(&cluster, 0).await, data);
 }

@@ -69,7 +69,7 @@ pub(super) fn nodes(database: &Database) -> Map<String, Value> {
     // While a node takes the place of a lost one, it votes only in some regions. This node may lack some of them.
     let votes = |replica| {
         let votes = |region: &Status| region.replicas.get(&replica).is_some_and(|it| it.is_voter);
-        !database.has_gap() && regions.iter().all(votes)
+        (report.is_some() || !database.has_gap()) && regions.iter().all(votes)
     };
     let nodes = replicas.into_iter().map(|(replica, node)| {
         let client = node.name.parse().ok().and_then(|id: u64| clients.get(&id));

@@ -325,7 +325,9 @@ impl Faults {
             let members = self.members().await;
             let is_there = |(works, replica): &(bool, u64)| *works && Some(*replica) != gone;
             let are_there = members.len() == count && members.values().all(is_there);
-            if are_there && (!self.has_placement || is_repaired(&self.status().await)) {
+            if are_there
+                && (!self.has_placement || self.status().await["placement"]["at_rest"] == true)
+            {
                 return Ok(());
             }
             self.check_processes()?;
@@ -442,11 +444,6 @@ impl Faults {
 
 fn regions(status: &Json) -> &[Json] {
     status["regions"].as_array().map_or(&[], Vec::as_slice)
-}
-
-/// Returns whether all regions are placed, and have all their replicas.
-fn is_repaired(status: &Json) -> bool {
-    status["placement"]["at_rest"] == true && regions(status).iter().all(|it| it["missing"] == 0)
 }
 
 /// Creates a proxy for each node, and makes the nodes connect to each other only through these proxies.

@@ -111,25 +111,47 @@ pub(super) async fn verify(mut nodes: Nodes) -> Result<(), Failure> {
 pub(super) async fn recover(
     mut nodes: Nodes,
     lost: &[u64],
+    may_empty: bool,
     is_confirmed: bool,
 ) -> Result<(), Failure> {
-    if !is_confirmed {
+    if !is_confirmed && !lost.is_empty() {
         crate::offline::confirm(lost)?;
     }
     let result = nodes
-        .call("cluster.recover", &json!({ "lost": lost }))
+        .call(
+            "cluster.recover",
+            &json!({ "lost": lost, "empty": may_empty }),
+        )
         .await?;
-    let emptied = list(&result, "emptied")?.iter().map(|it| {
+    let ranges = list(&result, "lost")?;
+    let end = |key: &Value| {
+        if key.is_null() {
+            "the end".to_owned()
+        } else {
+            key.to_string()
+        }
+    };
+    let lines = ranges.iter().map(|it| {
         format!(
-            "the keys from {} to {} are lost; import them again",
-            it[0], it[1]
+            "the keys from {} to {} {}",
+            it[0],
+            end(&it[1]),
+            if may_empty {
+                "are empty now"
+            } else {
+                "have no replica"
+            }
         )
     });
     let summary = format!(
-        "{} regions continue with a remaining replica, and {} with a rescued file; now remove or replace the lost nodes",
-        result["recovered"], result["rescued"]
+        "{} regions continue with a remaining replica, which can lack recent writes; {} have none",
+        result["recovered"], result["without_replica"]
     );
-    print(&emptied.chain([summary]).collect::<Vec<_>>())
+    print(&lines.chain([summary]).collect::<Vec<_>>())?;
+    match may_empty || ranges.is_empty() && result["without_replica"] == 0 {
+true => Ok(()),
+false => Err("some regions have no replica; `almadia-store salvage` reads their old files, and `--empty` lets them continue without data".into()),
+}
 }
 
 /// Returns a line for each node that is being drained.
@@ -152,7 +174,7 @@ fn draining(status: &Value) -> Vec<String> {
             );
             let hint = match moving {
                 0 if status["placement"]["paused"] == true => "; this waits for `cli resume`",
-                0 if own.clone().any(|it| it["leader"].is_null()) => {
+                _ if own.clone().any(|it| it["leader"].is_null()) => {
                     "; some have no leader: see `cli health`"
                 }
                 _ => "",

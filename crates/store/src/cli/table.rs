@@ -21,6 +21,7 @@ pub(super) struct Status {
 
 #[derive(Deserialize)]
 struct Placement {
+    replicas: Option<u64>,
     at_rest: bool,
     paused: bool,
     unplaced: usize,
@@ -259,7 +260,14 @@ fn placed_regions(status: &Status, placement: &Placement) -> Vec<String> {
     });
     let unknown = placement.unknown_regions.len();
     let summary = remarks([
-        (true, format!("{} regions", status.regions.len())),
+        (
+            true,
+            format!(
+                "{} regions with up to {} replicas",
+                status.regions.len(),
+                placement.replicas.unwrap_or(0)
+            ),
+        ),
         (placement.at_rest, "at rest".to_owned()),
         (placement.paused, "PAUSED".to_owned()),
         (

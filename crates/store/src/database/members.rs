@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::requests::{PATIENCE, no_leader};
-use super::{Database, group_in};
+use super::{Database, explain, group_in};
 use crate::Failure;
 use crate::kv::{CLOSED, REPAIR};
 use crate::region::RegionId;
@@ -135,7 +135,7 @@ impl Database {
                 .await
                 .map_err(late)
                 .flatten();
-            count = transferred.map_err(|it| ServiceError::Unavailable(it.to_string()))?;
+            count = transferred.map_err(|it| ServiceError::Unavailable(explain(&it)))?;
             if count == 0 {
                 return Err(ServiceError::Invalid(format!(
                     "node {to} is not a member of any such region"
@@ -207,8 +207,8 @@ impl Database {
             .filter_map(|it| it.1.kv.damage())
             .map(|it| it.to_string());
         let failed = status.problems.iter().filter_map(|it| {
-            if let Problem::ReplicaFailed { error, .. } = it {
-                Some(error.clone())
+            if let Problem::ReplicaFailed { error, group, .. } = it {
+                Some(format!("regions/{group}.redb: {error}"))
             } else {
                 None
             }
@@ -227,7 +227,7 @@ impl Database {
             .map(|it| no_leader(it));
         let placed = self.placing.leaderless().into_iter().map(|id| {
             format!(
-                "region {id} has no leader; start its nodes, or use `cli recover` if they are lost"
+                "region {id} has no leader; start its nodes, or use `cli recover` if they or their files are lost"
             )
         });
         let cluster = status

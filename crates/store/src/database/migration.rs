@@ -11,7 +11,7 @@ use almadia_host::{PlacementError, Policy, State};
 use tokio::task::{block_in_place, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use super::placed::KIND;
+use super::placed::{KIND, explain};
 use super::routes::PlacedGroup;
 use super::{Database, LOOK, OWN_REQUEST, Route};
 use crate::Failure;
@@ -21,9 +21,11 @@ use crate::state::{Export, content_bounds};
 
 /// The number of replicas if only `--zone` turns placement on.
 const REPLICAS: usize = 3;
+/// Smaller regions come from later splits, which run side by side.
+const MIN_PIECE_BYTES: u64 = 1 << 20;
 
 /// Copies records into a region that is not open yet.
-pub(super) async fn load(group: &PlacedGroup, mut records: Export) -> Result<(), Failure> {
+async fn load(group: &PlacedGroup, mut records: Export) -> Result<(), Failure> {
     loop {
         let piece = block_in_place(|| records.next_piece())?;
         if piece.is_empty()
@@ -40,7 +42,7 @@ impl Database {
         loop {
             let mut pause = LOOK / 2;
             if self.first.status().state == State::Running {
-                let error = self.step(&mut is_told).await.err().map(|it| it.to_string());
+                let error = self.step(&mut is_told).await.err().map(|it| explain(&it));
                 let known = std::mem::replace(&mut *self.placing.obstacle.lock(), error.clone());
                 if error.is_some() && error != known {
                     tracing::warn!(error, "placement has to wait; the node tries again");
@@ -66,6 +68,11 @@ impl Database {
                 .unwrap_or(REPLICAS);
             if stored != Some(replicas) {
                 first.write(Command::Place(replicas).encode()).await?;
+                tracing::warn!(
+                    replicas,
+                    before = stored,
+                    "this node has set the number of replicas for the whole cluster"
+                );
             }
             *is_told = true;
         }
@@ -73,7 +80,7 @@ impl Database {
             return Ok(());
         };
         if self.state.is_recovered()? {
-            self.recover_regions(&[]).await?;
+            self.recover_regions(&[], false).await?;
             if self.state.is_vacated()? {
                 block_in_place(|| self.state.set_recovered(false))?;
             }
@@ -144,7 +151,7 @@ impl Database {
         group.write(Command::Release(0).encode()).await?;
         let (state, bytes) = (
             Arc::clone(&self.state),
-            self.placing.options.region_bytes / 4 * 3,
+            MIN_PIECE_BYTES.max(self.placing.options.region_bytes / 4 * 3),
         );
         if let Some(at) = spawn_blocking(move || state.key_after(id, bytes)).await?? {
             timeout(

@@ -3,18 +3,19 @@
 //! `almadia-host` decides on which nodes they live. The name of a placed group is the id of its region.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use almadia_host::{GroupReport, HostBuilder, LocalReplica, OnDisk, Placement, PlacementReport};
+use almadia_host::{
+    GroupReport, HostBuilder, LocalReplica, OnDisk, Placement, PlacementError, PlacementReport,
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::routes::{Group, PlacedGroup};
-use super::{Database, LOOK, OWN_REQUEST, RESCUED, Route};
+use super::{Database, LOOK, OWN_REQUEST, Route};
 use crate::Failure;
 use crate::command::Command;
 use crate::options::Options;
@@ -42,7 +43,7 @@ pub(crate) struct Placing {
     pub(super) files: Arc<RegionFiles>,
     pub(super) options: crate::options::Placing,
     pub(super) has_zone: bool,
-    pub(super) rescued: PathBuf,
+
     /// Signals that a request has not found its region.
     pub(super) missed: Notify,
     pub(super) locals: Mutex<BTreeMap<u64, LocalReplica>>,
@@ -60,7 +61,7 @@ impl Placing {
             files,
             options: options.placing,
             has_zone: options.zone.is_some(),
-            rescued: options.data.join(RESCUED),
+
             missed: Notify::new(),
             locals: Mutex::default(),
             report: Mutex::default(),
@@ -93,6 +94,20 @@ pub(crate) fn group_in<'a>(report: &'a PlacementReport, name: &str) -> Option<&'
             .binary_search_by(|it| it.name.as_str().cmp(name))
             .ok()?,
     )
+}
+
+/// Describes an error for an operator, who cannot use the calls that `almadia-host` recommends.
+pub(crate) fn explain(error: &Failure) -> String {
+    match error.downcast_ref() {
+        Some(PlacementError::Replicas { wanted, usable, .. }) => format!(
+            "{wanted} replicas are wanted, but only {usable} nodes run and have enough free space"
+        ),
+        Some(PlacementError::Member(node, reason)) => format!("node {node} {reason}"),
+        Some(PlacementError::TimedOut) => {
+            "other nodes do not answer in time; see `cli status`".to_owned()
+        }
+        Some(_) | None => error.to_string(),
+    }
 }
 
 /// Asks a region for its description. Returns `None` if it is not open.

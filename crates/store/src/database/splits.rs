@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::requests::PATIENCE;
 use super::routes::PlacedGroup;
-use super::{Database, LOOK};
+use super::{Database, LOOK, explain};
 use crate::Failure;
 use crate::command::{Command, Outcome, PlacedCommand};
 use crate::region::RegionId;
@@ -35,7 +35,7 @@ impl Database {
                 Some((id, group)) => self
                     .split_placed(id, group, &at, new)
                     .await
-                    .map_err(|it| ServiceError::OutcomeUnknown(it.to_string()))?,
+                    .map_err(|it| ServiceError::OutcomeUnknown(explain(&it)))?,
                 None => self.split_shared(&at, new).await?,
             };
             if is_split {

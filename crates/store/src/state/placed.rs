@@ -122,6 +122,29 @@ impl State {
         record(&self.kv.read(), LEDGER, id)
     }
 
+    /// Returns the keys of a region that this file has for certain. The copy for a split lacks the keys before the announced one.
+    pub(crate) fn stored_part(&self, id: RegionId, range: KeyRange) -> io::Result<KeyRange> {
+        let layers = self.kv.read();
+        let Some((_, at)) =
+            record::<(RegionId, Vec<u8>)>(&layers, INTENT, id)?.filter(|it| range.contains(&it.1))
+        else {
+            return Ok(range);
+        };
+        let (bytes, _) = measure(
+            &layers,
+            &KeyRange {
+                end: Some(at.clone()),
+                ..range.clone()
+            },
+            0,
+        )?;
+        Ok(if bytes == 0 {
+            KeyRange { start: at, ..range }
+        } else {
+            range
+        })
+    }
+
     /// Returns the key before which a region has about this number of bytes. `None` if the region is smaller, or has only one key.
     pub(crate) fn key_after(&self, id: RegionId, bytes: u64) -> io::Result<Option<Vec<u8>>> {
         let view = self.kv.view();

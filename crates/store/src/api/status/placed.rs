@@ -47,9 +47,12 @@ pub(super) fn summary(database: &Database, routes: &Routes, report: &PlacementRe
     let unknown: Vec<Value> = unknown.collect();
     let is_placed =
         database.state.is_vacated().is_ok_and(|it| it) && database.first.groups().is_empty();
-    let has_policy = database
-        .policy()
-        .is_ok_and(|policy| report.groups.iter().all(|it| it.policy == policy));
+    let has_policy = database.policy().is_ok_and(|policy| {
+        report
+            .groups
+            .iter()
+            .all(|it| it.policy == policy && it.missing == 0 && it.leader.is_some())
+    });
     let is_whole = routes
         .values()
         .zip(routes.keys().skip(1))

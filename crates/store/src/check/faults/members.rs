@@ -1,12 +1,12 @@
 //! The faults in which nodes come, go or are lost.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{Faults, Kind, ZONES};
+use super::{Faults, Kind, RETURN, ZONES};
 use crate::check::{CheckError, disks, read_all};
 
 impl Faults {
@@ -104,6 +104,15 @@ impl Faults {
             self.processes.nodes[at].join = at != left;
         }
         self.processes.start(left)?;
+        let deadline = Instant::now() + RETURN;
+        while self.has_placement
+            && Instant::now() < deadline
+            && !self
+                .ask("cluster.recover", json!({ "lost": [], "empty": true }))
+                .await
+        {
+            sleep(Duration::from_millis(200)).await;
+        }
         self.processes.wait_for(left..left + 1).await?;
         self.tell_address_of(left);
         // The old members are still wanted in the new cluster.

@@ -354,6 +354,17 @@ impl<const DISK: bool> World<'_, DISK> {
             .store(true, Relaxed);
         self.machines[3].broken_until = FOREVER;
         self.begin_placement(3);
+        // `enable` does not wait for a host that is silent for the moment. The one that stops must have reported its kinds.
+        while self
+            .report(0)
+            .hosts
+            .iter()
+            .filter(|it| !it.zone.is_empty())
+            .count()
+            < 4
+        {
+            self.pass(SECOND / 4);
+        }
         (0..3).for_each(|_| self.create_placed(3, PLAIN, Policy::replicas(3)));
         self.stop_for_long(1);
         self.pass(7 * SECOND);
