@@ -67,6 +67,12 @@ fn placed_replicas_on_disks_tidy_up_and_start_again() {
     }
 }
 
+/// In this run, the first group drops the successor of a lost directory for a moment, after it has received a replica.
+#[test]
+fn a_successor_keeps_its_replicas() {
+    assert!(check_placement(76_907).replicas_created > 0);
+}
+
 /// In this run, a large command follows a failed snapshot on a host with several groups.
 #[test]
 fn a_probe_leaves_room_for_the_other_groups() {

@@ -1,6 +1,6 @@
 //! What each host reports to the catalog, and the work of its leader: it copies the members, runs the planner, and releases drained hosts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::NodeId;
 use metrics::{counter, gauge};
@@ -178,9 +178,20 @@ impl Engine {
             .member_ids()
             .into_iter()
             .filter_map(|id| Some((id.get(), first.group.name(id)?)));
-        let names = named
+        let mut names: BTreeMap<u64, String> = named
             .filter(|(id, name)| self.cluster.members.wanted.contains(name) && host_of(*id) == *id)
             .collect();
+        // The first group can drop the successor of a lost directory, and add it again. Its placed replicas work meanwhile.
+        let silent = &self.placement.scene.health.silent;
+        for (id, name) in known.names.iter().filter(|it| !silent.contains(it.0)) {
+            if !names.contains_key(id)
+                && names
+                    .iter()
+                    .any(|it| it.1 == name && self.placement.scene.health.lost.contains(it.0))
+            {
+                names.insert(*id, name.clone());
+            }
+        }
         let roster = Roster {
             version,
             names,
