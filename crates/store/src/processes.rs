@@ -7,12 +7,14 @@
     reason = "only this crate and its tests use the module"
 )]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
@@ -50,22 +52,41 @@ pub struct Processes {
     own: BTreeMap<usize, Vec<String>>,
 }
 
-/// Returns a free address of this machine. No address is returned twice. The port is outside of the range for outgoing
-/// connections. Otherwise such a connection could take the port while a node is restarted. Fails if no address is free.
-pub fn free_address() -> io::Result<String> {
-    static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut last = io::Error::other("no free port was found");
-    for _ in 0..100 {
-        let port: u16 = rand::random_range(10_000..32_000);
-        if !RETURNED.lock().insert(port) {
-            continue;
+/// A process claims this number of ports at once.
+const CLAIMED_PORTS: u16 = 50;
+
+/// The ports of this process. A UDP socket on the first port of each range tells other processes that the range is taken.
+#[derive(Default)]
+struct Ports {
+    claims: Vec<UdpSocket>,
+    unused: Range<u16>,
+}
+
+impl Ports {
+    fn take(&mut self) -> io::Result<String> {
+        if self.unused.is_empty() {
+            let first = rand::random_range(10_000..32_000) / CLAIMED_PORTS * CLAIMED_PORTS;
+            self.claims.push(UdpSocket::bind(("127.0.0.1", first))?);
+            self.unused = first..first + CLAIMED_PORTS;
         }
-        match TcpListener::bind(("127.0.0.1", port)) {
-            Ok(listener) => return Ok(listener.local_addr()?.to_string()),
-            Err(error) => last = error,
-        }
+        self.unused.end -= 1;
+        Ok(TcpListener::bind(("127.0.0.1", self.unused.end))?
+            .local_addr()?
+            .to_string())
     }
-    Err(last)
+
+    fn find(&mut self) -> io::Result<String> {
+        (0..100)
+            .find_map(|_| self.take().ok())
+            .map_or_else(|| self.take(), Ok)
+    }
+}
+
+/// Returns a free address of this machine. No address is returned twice, or to two running processes. The port is outside of the range for
+/// outgoing connections. Otherwise such a connection could take the port while a node is restarted. Fails if no address is free.
+pub fn free_address() -> io::Result<String> {
+    static PORTS: LazyLock<Mutex<Ports>> = LazyLock::new(Mutex::default);
+    PORTS.lock().find()
 }
 
 impl Processes {
@@ -191,28 +212,42 @@ impl Processes {
     }
 
     /// Waits until these nodes answer. Fails if that takes longer than half a minute.
-    pub async fn wait_for(&mut self, nodes: std::ops::Range<usize>) -> io::Result<()> {
+    pub async fn wait_for(&mut self, nodes: Range<usize>) -> io::Result<()> {
         let deadline = Instant::now() + Duration::from_secs(30);
-        for at in nodes {
+        for at in nodes.clone() {
             let mut client = self.client(at, Duration::from_secs(6));
             loop {
                 let answer = client.call("get", json!({ "key": "any" })).await;
                 let Err(error) = answer else { break };
-                if let Some(status) = self.ended(at)? {
-                    let log = self.data.join(format!("{}.log", self.nodes[at].id));
-                    let said = std::fs::read_to_string(log).unwrap_or_default();
-                    let last = said.lines().last().unwrap_or_default();
-                    return Err(io::Error::other(format!(
-                        "a node has ended unexpectedly, {status}: {last}"
-                    )));
+                // A new cluster needs all its nodes.
+                for other in nodes.clone() {
+                    if let Some(status) = self.ended(other)? {
+                        return Err(io::Error::other(format!(
+                            "a node has ended unexpectedly, {status}: {}",
+                            self.last_words(other)
+                        )));
+                    }
                 }
                 if Instant::now() > deadline {
-                    return Err(io::Error::other(error));
+                    let said: Vec<_> = (0..self.nodes.len())
+                        .map(|it| self.last_words(it))
+                        .collect();
+                    return Err(io::Error::other(format!(
+                        "node {}: {error}; the last messages of the nodes are {said:#?}",
+                        self.nodes[at].id
+                    )));
                 }
                 sleep(Duration::from_millis(50)).await;
             }
         }
         Ok(())
+    }
+
+    /// Returns the last line that a node has logged.
+    pub(crate) fn last_words(&self, at: usize) -> String {
+        let log = std::fs::read_to_string(self.data.join(format!("{}.log", self.nodes[at].id)))
+            .unwrap_or_default();
+        log.lines().last().unwrap_or_default().to_owned()
     }
 
     /// Returns the exit status of a node that has ended by itself. Returns `None` if the node still runs. Fails if the operating
@@ -277,7 +312,14 @@ impl Drop for Processes {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::free_address;
+    use super::{Ports, free_address};
+
+    #[test]
+    fn no_address_is_returned_to_two_processes() {
+        let mut processes: Vec<_> = (0..100).map(|_| Ports::default()).collect();
+        let addresses: BTreeSet<_> = processes.iter_mut().map(|it| it.find().unwrap()).collect();
+        assert_eq!(addresses.len(), 100);
+    }
 
     #[test]
     fn no_address_is_returned_twice() {

@@ -6,7 +6,6 @@ mod data;
 mod members;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -407,13 +406,6 @@ impl Faults {
         false
     }
 
-    fn last_words(&self, at: usize) -> String {
-        let node = self.processes.nodes[at].id;
-        let log = fs::read_to_string(self.data.join(format!("{node}.log")));
-        let last = log.unwrap_or_default().lines().last().map(str::to_owned);
-        last.unwrap_or_default()
-    }
-
     /// Returns an error if the process of any node has ended by itself.
     fn check_processes(&mut self) -> Result<(), CheckError> {
         for at in 0..self.processes.nodes.len() {
@@ -421,7 +413,7 @@ impl Faults {
                 return Err(CheckError::Ended {
                     node: self.processes.nodes[at].id,
                     status: status.to_string(),
-                    said: self.last_words(at),
+                    said: self.processes.last_words(at),
                 });
             }
         }

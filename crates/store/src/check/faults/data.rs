@@ -87,7 +87,7 @@ impl Faults {
         } else {
             return Ok(false);
         }
-        let said = self.last_words(at);
+        let said = self.processes.last_words(at);
         if !said.contains(".log") {
             let reason =
                 format!("a node with a damaged log does not report the damaged file: {said}");
