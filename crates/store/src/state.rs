@@ -425,6 +425,10 @@ impl DiskStateMachine for RegionMachine {
     }
 
     fn flush(&self) -> io::Result<()> {
+        // On a full disk, even an empty checkpoint can fail.
+        if self.state.kv.read().is_durable(&key_of(POSITION, self.id)) {
+            return Ok(());
+        }
         match self.has_begun {
             // A long wait would also stop other regions.
             true => self.state.kv.try_checkpoint(),

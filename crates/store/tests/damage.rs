@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use almadia_store::client::Client;
 use almadia_store::processes::Processes;
+use redb::{Database, ReadableTable as _, TableDefinition};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -131,4 +132,49 @@ async fn a_single_node_reports_the_damage_and_keeps_its_other_data() {
     std::fs::remove_file(cluster.dir(0).join("state.sums")).unwrap();
     let error = cluster.start_all().await.unwrap_err().to_string();
     assert!(error.contains("state.redb is damaged"), "{error}");
+}
+
+/// Another program changes a value, so the file itself is intact.
+#[tokio::test]
+async fn verify_names_a_replica_with_other_data() {
+    let directory = TempDir::new().unwrap();
+    let mut cluster = Processes::local(directory.path(), 3, None, Vec::new())
+        .unwrap()
+        .with_program(Path::new(PROGRAM));
+    cluster.start_all().await.unwrap();
+    let put = json!({ "key": "a", "value": "balance=100" });
+    cluster.client(2, PATIENCE).call("put", put).await.unwrap();
+    cluster.stop(2).await;
+    {
+        let database = Database::open(cluster.dir(2).join("state.redb")).unwrap();
+        let transaction = database.begin_write().unwrap();
+        let mut table = transaction
+            .open_table(TableDefinition::<&[u8], &[u8]>::new("state"))
+            .unwrap();
+        let key = table
+            .iter()
+            .unwrap()
+            .flatten()
+            .find(|it| it.1.value() == b"balance=100")
+            .unwrap()
+            .0
+            .value()
+            .to_vec();
+        table.insert(&*key, &b"balance=900"[..]).unwrap();
+        drop(table);
+        transaction.commit().unwrap();
+    }
+    cluster.start(2).unwrap();
+    cluster.wait_for(0..3).await.unwrap();
+    let output = Command::new(PROGRAM)
+        .args(["cli", "--node", &cluster.nodes[2].client, "verify"])
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        !output.status.success()
+            && text.contains("region 1: the data differs")
+            && text.contains("node 1 and 2"),
+        "{output:?}"
+    );
 }

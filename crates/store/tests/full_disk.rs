@@ -215,6 +215,48 @@ async fn writes_wait_until_the_state_can_be_written() {
     }
 }
 
+/// Commit 2f2ccf8 can leave such a directory: a large log, commands after the last checkpoint, no reserve, and no free byte.
+#[tokio::test]
+async fn a_node_whose_log_has_filled_the_disk_recovers_at_its_start() {
+    if !is_in_own_namespace("a_node_whose_log_has_filled_the_disk_recovers_at_its_start") {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let mut cluster = cluster(dir.path(), 1, 0);
+    let Some(disk) = SmallDisk::mount(&cluster.dir(0), "200m") else {
+        eprintln!("not tested: no disk can be mounted here");
+        return;
+    };
+    cluster.set_arguments(0, &["--max-log-bytes", "80000000"]);
+    for (count, letter) in [(50, "x"), (2, "y")] {
+        cluster.stop(0).await;
+        cluster.start_all().await.unwrap();
+        for _ in 0..count {
+            put(
+                &mut cluster.client(0, PATIENCE),
+                "a",
+                &letter.repeat(1 << 20),
+            )
+            .await
+            .unwrap();
+        }
+    }
+    cluster.kill(0);
+    for name in ["host/reserve", "state.sums"] {
+        std::fs::remove_file(disk.0.join(name)).unwrap();
+    }
+    std::fs::write(disk.0.join("filler"), vec![0; 200 << 20]).unwrap_err();
+    cluster.set_arguments(0, &[]);
+    cluster.start_all().await.unwrap();
+    let (mut client, deadline) = (cluster.client(0, PATIENCE), Instant::now() + 4 * PATIENCE);
+    while let Err(error) = put(&mut client, "b", "1").await {
+        assert!(Instant::now() < deadline, "{error}");
+        sleep(Duration::from_millis(50)).await;
+    }
+    let got = client.call("get", json!({ "key": "a" })).await.unwrap();
+    assert!(got["value"] == "y".repeat(1 << 20));
+}
+
 async fn applied(client: &mut Client) -> u64 {
     let status = client.call("cluster.status", json!({})).await.unwrap();
     status["regions"][0]["applied"].as_u64().unwrap()

@@ -22,7 +22,7 @@ use crate::parts::recovery::{begin_with_state, replace_log, replay};
 use crate::parts::replica::{Replica, ReplicaError};
 use crate::parts::requests::Origin;
 use crate::parts::storage::{
-    GroupStorage, is_to_recover, read_diverged, read_version, write_to_recover,
+    GroupStorage, is_to_recover, read_diverged, read_version, write_durable, write_to_recover,
 };
 use crate::snapshots::Snapshots;
 
@@ -81,6 +81,7 @@ pub(crate) struct Opening {
     pub(super) log: GroupLog<AnyFiles>,
     pub(super) snapshots: Snapshots<AnyFiles>,
     pub(super) writer: Arc<Writer>,
+    pub(super) is_disk_full: bool,
     pub(super) has_leases: bool,
     /// The number of ticks after which a silent member can be replaced.
     pub(super) replace_after: u64,
@@ -126,6 +127,10 @@ impl Opening {
         let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
         let opened = replica.open_with(&mut storage, &self.snapshots, Arc::clone(&self.members));
         opened.map_err(OpenError::State)?;
+        if self.is_disk_full {
+            // After an error, the group starts with its whole log.
+            drop(self.free_log(&replica));
+        }
         let is_compared = self.divergence != Some(Divergence::Ignore);
         replica.results = is_compared.then(|| Items::new(replica.machine().rules().is_some()));
         let members = Arc::clone(replica.members());
@@ -148,6 +153,25 @@ impl Opening {
             group.campaign();
         }
         Ok((replica, group))
+    }
+
+    /// Removes the entries that a state machine already has on its disk. After further commands, its flush could need the space that
+    /// these entries take.
+    fn free_log<M: Machine>(&self, replica: &Replica<M>) -> io::Result<()> {
+        let (id, last) = (self.log.id(), replica.last_applied());
+        let is_in_log =
+            last.index >= self.log.first_index() && self.log.term(last.index) == Ok(last.term);
+        if !is_in_log || replica.flush()?.is_none() {
+            return Ok(());
+        }
+        let (mut batch, mut hard_state) = (Batch::default(), self.log.hard_state());
+        // The log must not begin after the commit index.
+        hard_state.commit_index = hard_state.commit_index.max(last.index);
+        batch.set_hard_state(id, hard_state);
+        write_durable(&mut batch, id, last);
+        self.writer.write_now(&batch).map_err(io::Error::other)?;
+        self.snapshots
+            .remove_replaced(id, LogId::new(0, last.index.next().0))
     }
 
     /// Refuses a replica that has diverged, and a program that is older than its group.

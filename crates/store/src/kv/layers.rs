@@ -135,6 +135,11 @@ impl Layers {
         Ok(value.map(|value| value.value().to_vec()))
     }
 
+    /// Returns whether a key has a value that a checkpoint has written. All changes before that value are then durable too.
+    pub(crate) fn is_durable(&self, key: &[u8]) -> bool {
+        !self.changes().any(|it| it.contains_key(key)) && matches!(self.get(key), Ok(Some(_)))
+    }
+
     /// Sets the value of a key, or removes it. Call [`commit`](Self::commit) to make this final.
     pub(crate) fn set(&mut self, key: impl Into<Key>, value: Change) {
         let key = key.into();

@@ -80,7 +80,10 @@ impl<const DISK: bool> World<'_, DISK> {
         (3, Self::a_living_cluster_is_not_recovered),
         (3, Self::long_timeouts_work),
         (3, Self::strangers_are_turned_away),
-        (1, Self::snapshots_without_a_log_are_refused),
+        match DISK {
+            true => (1, Self::a_start_on_a_full_disk_frees_the_log),
+            false => (1, Self::snapshots_without_a_log_are_refused),
+        },
         (3, Self::a_panic_stops_only_its_replica),
         (3, Self::an_outdated_list_refuses_no_replacement),
         (4, Self::a_recovery_needs_the_logs_of_all_remaining_hosts),

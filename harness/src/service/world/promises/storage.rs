@@ -312,20 +312,42 @@ impl<const DISK: bool> World<'_, DISK> {
         self.calm();
         self.fill_log(0, FIRST);
         self.calm();
-        if !DISK {
-            self.end_process(0, false);
-            let disk = std::mem::take(&mut self.machines[0].disk);
-            for name in disk.names().expect("reads do not fail") {
-                if name.extension().is_some_and(|it| it == "snapshot") {
-                    self.machines[0].disk.create(name).expect("the disk works");
-                }
+        self.end_process(0, false);
+        let disk = std::mem::take(&mut self.machines[0].disk);
+        for name in disk.names().expect("reads do not fail") {
+            if name.extension().is_some_and(|it| it == "snapshot") {
+                self.machines[0].disk.create(name).expect("the disk works");
             }
-            let error = self.error_of_start(0);
-            assert!(
-                matches!(error, Some(OpenError::NoLog(_))),
-                "a host forgets its snapshots"
-            );
-            self.machines[0].disk = disk;
+        }
+        let error = self.error_of_start(0);
+        assert!(
+            matches!(error, Some(OpenError::NoLog(_))),
+            "a host forgets its snapshots"
+        );
+        self.machines[0].disk = disk;
+    }
+
+    pub(super) fn a_start_on_a_full_disk_frees_the_log(&mut self) {
+        self.calm();
+        (0..12).for_each(|_| self.write_and_wait(0));
+        for is_broken in [true, false] {
+            self.end_process(0, false);
+            drop(self.machines[0].disk.remove("reserve"));
+            let machine = &self.machines[0];
+            machine
+                .disk
+                .set_capacity(Some(machine.disk.used_bytes() + 512));
+            machine.breakdown.disk.store(is_broken, Relaxed);
+            self.start(0);
+            let status = self.status(0, FIRST);
+            let removed = status.last_entry - status.log_entries;
+            match is_broken {
+                true => assert_eq!(removed, 0, "entries are removed without a flush"),
+                false => assert!(
+                    removed > 0,
+                    "a start on a full disk keeps the stored entries"
+                ),
+            }
         }
     }
 }
