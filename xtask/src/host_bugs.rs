@@ -37,8 +37,13 @@ const MISSED: [&str; 8] = [
     "two-clusters",
 ];
 
-/// The faults that the runs from seed 0 would find only after half an hour, with the seeds at which their search begins.
-const RARE: [(&str, &str); 1] = [("placed-commit-raised", "17209")];
+/// The faults that the runs from seed 0 would find only after minutes, with the seeds at which their search begins.
+const RARE: [(&str, &str); 4] = [
+    ("placed-commit-raised", "17209"),
+    ("full-start-kept", "1113"),
+    ("full-start-unflushed", "1113"),
+    ("full-start-commit", "1113"),
+];
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 

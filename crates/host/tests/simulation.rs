@@ -108,6 +108,11 @@ fn the_other_fixed_courses_pass() {
     }
 }
 
+#[test]
+fn a_start_on_a_full_disk_frees_the_log() {
+    let _totals = check_engine(1113);
+}
+
 /// In these runs, the repeated commands of a follower fill its lane to the leader.
 #[test]
 fn a_full_lane_drops_no_acknowledgements() {

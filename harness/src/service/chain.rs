@@ -84,8 +84,13 @@ impl Disks {
         let opened = chain.with(|disk| {
             disk.opened += 1;
             let lost = disk.all.len() - disk.durable;
-            // The system may have written some data without an fsync, so keep a part of it.
-            disk.all.truncate(disk.durable + lost * 2 / 3);
+            // The system may have written some or all of the data without an fsync.
+            let thirds = if (number + disk.opened) % 3 == 0 {
+                3
+            } else {
+                2
+            };
+            disk.all.truncate(disk.durable + lost * thirds / 3);
             disk.durable = disk.all.len();
             disk.opened
         });

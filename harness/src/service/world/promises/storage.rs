@@ -328,9 +328,10 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     pub(super) fn a_start_on_a_full_disk_frees_the_log(&mut self) {
-        self.calm();
-        (0..12).for_each(|_| self.write_and_wait(0));
-        for is_broken in [true, false] {
+        // In one of three rounds, the state machine is ahead of the stored commit index.
+        for is_broken in [true, false, false, false] {
+            self.calm();
+            (0..12).for_each(|_| self.write_and_wait(0));
             self.end_process(0, false);
             drop(self.machines[0].disk.remove("reserve"));
             let machine = &self.machines[0];
@@ -339,6 +340,14 @@ impl<const DISK: bool> World<'_, DISK> {
                 .set_capacity(Some(machine.disk.used_bytes() + 512));
             machine.breakdown.disk.store(is_broken, Relaxed);
             self.start(0);
+            // The next start shows the log, and cannot make it smaller.
+            self.end_process(0, false);
+            let machine = &mut self.machines[0];
+            machine.disk.set_capacity(None);
+            machine.breakdown.disk.store(true, Relaxed);
+            machine.broken_until = FOREVER;
+            self.start(0);
+            self.pass(SECOND / 2);
             let status = self.status(0, FIRST);
             let removed = status.last_entry - status.log_entries;
             match is_broken {
