@@ -13,7 +13,6 @@ use almadia_store_front::disk::Disk;
 use almadia_store_front::http;
 use almadia_store_front::metrics::Metrics;
 use almadia_store_front::tls::{self, TlsAcceptor};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -162,9 +161,7 @@ async fn run(
     let first = RegionMachine::new(Arc::clone(&state), RegionId::FIRST);
     let host = options.host(directory, Some(listeners.peers.into_std()?))?;
     // Each placed region has two open files.
-    getrlimit(Resource::RLIMIT_NOFILE)
-        .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most))
-        .unwrap_or_default();
+    let _files = http::raise_file_limit();
     let (sender, notices) = mpsc::unbounded_channel();
     let files = RegionFiles::new(
         directory.path(FOLDER),

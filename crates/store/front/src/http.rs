@@ -74,14 +74,18 @@ pub(crate) fn respond(
     response
 }
 
-/// Returns the maximum number of connections. First raises the limit of the process for open files, as far as the system allows
-/// that.
-fn max_connections() -> usize {
+/// Raises the limit of this process for open files, as far as the system allows that. Returns the new limit.
+#[must_use]
+pub fn raise_file_limit() -> u64 {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map(|(soft, hard)| {
         let raised = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
         raised.map_or(soft, |()| hard)
     });
-    let files = limit.unwrap_or(1024);
+    limit.unwrap_or(1024)
+}
+
+fn max_connections() -> usize {
+    let files = raise_file_limit();
     let connections = files.saturating_sub(OTHER_FILES).max(files / 4);
     usize::try_from(connections.min(MAX_CONNECTIONS)).unwrap_or(usize::MAX)
 }
