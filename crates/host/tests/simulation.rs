@@ -113,6 +113,14 @@ fn a_start_on_a_full_disk_frees_the_log() {
     let _totals = check_engine(1113);
 }
 
+/// In these runs, a host crashes in a job that writes to the log and then to a state machine.
+#[test]
+fn a_simulated_crash_keeps_the_order_of_the_two_disks() {
+    for seed in [525, 1417, 9805] {
+        let _totals = check_engine(seed);
+    }
+}
+
 /// In these runs, the repeated commands of a follower fill its lane to the leader.
 #[test]
 fn a_full_lane_drops_no_acknowledgements() {

@@ -15,6 +15,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::history::History;
 use super::ledger::{MACHINE, SKEW, Skew};
+use crate::storage::{Place as _, SimDisk};
 
 pub(super) const PANIC: &str = "the simulated command has panicked";
 
@@ -109,6 +110,16 @@ pub(super) struct Breakdown {
     pub(super) machine: usize,
     /// The groups of the state machines that exist.
     pub(super) groups: Mutex<Vec<u64>>,
+    pub(super) crashing: Mutex<Option<Crashing>>,
+}
+
+/// A job in which the machine crashes. The job runs to its end, and then the disk of the host returns to an earlier point. The disk of a
+/// state machine cannot return, so this point must be after its last transaction.
+#[derive(Debug)]
+pub(super) struct Crashing {
+    pub(super) disk: SimDisk,
+    /// The number of transactions that still succeed. It lets the crash also come before a transaction.
+    pub(super) transactions: u64,
 }
 
 impl Breakdown {
@@ -130,6 +141,10 @@ impl Breakdown {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn crashing(&self) -> MutexGuard<'_, Option<Crashing>> {
+        self.crashing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn has_machine(&self, group: u64) -> bool {
         self.groups().contains(&group)
     }
@@ -142,7 +157,12 @@ impl Breakdown {
     }
 
     fn check_disk(&self, has_disk: bool) -> io::Result<()> {
-        match has_disk && self.disk.load(Relaxed) {
+        let has_crashed = || {
+            self.crashing()
+                .as_ref()
+                .is_some_and(|it| it.transactions == 0)
+        };
+        match has_disk && (self.disk.load(Relaxed) || has_crashed()) {
             true => Err(io::Error::other("the simulated database is out of order")),
             false => Ok(()),
         }
@@ -220,7 +240,11 @@ impl<const DISK: bool> Observed<DISK> {
         Ok(content)
     }
 
-    fn check_position(&self, given: &[u8]) {
+    fn after_transaction(&self, given: &[u8]) {
+        if let Some(crashing) = self.breakdown.crashing().as_mut().filter(|_| DISK) {
+            crashing.disk.begin();
+            crashing.transactions -= 1;
+        }
         if DISK
             && self
                 .subject
@@ -342,7 +366,7 @@ impl<const DISK: bool> Machine for Observed<DISK> {
             );
             position.clone()
         })?;
-        self.check_position(&position);
+        self.after_transaction(&position);
         self.count = after;
         Ok(())
     }
@@ -386,7 +410,7 @@ impl<const DISK: bool> Machine for Observed<DISK> {
         let count = (&head[..]).get_u64_le();
         let position = with_count(count, position);
         self.subject.restore(from, &position)?;
-        self.check_position(&position);
+        self.after_transaction(&position);
         self.count = count;
         self.history.lock().restores += 1;
         self.history.lock().group(self.group).loaded(count);

@@ -16,7 +16,7 @@ use super::operator::Presence;
 use super::{FIRST, Handle, Happening, World, name};
 use crate::service::disk::Unreliable;
 use crate::service::network::{MILLISECOND, ProcessId, SECOND, Time};
-use crate::service::observed::Observed;
+use crate::service::observed::{Crashing, Observed};
 use crate::service::typed::Program;
 use crate::storage::{Place, SimDisk};
 
@@ -341,9 +341,8 @@ impl<const DISK: bool> World<'_, DISK> {
         let chance = if queue.0 == Queue::Background { 4 } else { 1 };
         let crashes =
             self.is_stormy && !is_apply && !machine.is_old_copy && self.dice.chance(chance);
-        if crashes {
-            machine.disk.begin();
-        }
+        let crashing = crashes.then(|| (Arc::clone(&machine.breakdown), machine.disk.clone()));
+        let transactions = self.now % 4;
         let (clock, took) = (
             self.clock(id.machine),
             Duration::from_micros(self.dice.below(self.climate.job_time)),
@@ -353,6 +352,13 @@ impl<const DISK: bool> World<'_, DISK> {
             return;
         };
         let mut jobs = running.jobs.remove(&queue).unwrap_or_default();
+        if let Some((breakdown, disk)) = &crashing {
+            disk.begin();
+            *breakdown.crashing() = Some(Crashing {
+                disk: disk.clone(),
+                transactions,
+            });
+        }
         if let Some(job) = jobs.pop_front() {
             (job.run)(&Context(Cell::new(clock), took, &running.mailbox));
         }
@@ -367,7 +373,8 @@ impl<const DISK: bool> World<'_, DISK> {
         } else {
             0
         };
-        if crashes {
+        if let Some((breakdown, _)) = crashing {
+            *breakdown.crashing() = None;
             return self.crash_within_action(id.machine);
         }
         // The engine may see the changed files before it receives the result.

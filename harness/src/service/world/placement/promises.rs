@@ -366,6 +366,8 @@ impl<const DISK: bool> World<'_, DISK> {
             self.pass(SECOND / 4);
         }
         (0..3).for_each(|_| self.create_placed(3, PLAIN, Policy::replicas(3)));
+        // After a long election, the stopped host would count as lost, and the calls would be refused.
+        self.wait_for_calls("create");
         self.stop_for_long(1);
         self.pass(7 * SECOND);
         assert!(
