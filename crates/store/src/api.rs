@@ -150,10 +150,13 @@ async fn call_placed(database: &Database, method: &str, text: &str) -> Result<Va
     let result = match method {
         "cluster.recover" => {
             let Recover { lost, empty } = params(text)?;
-            database
-                .recover_regions(&lost, empty)
-                .await
-                .map(|it| json!(it))
+            match database.stop_damaged().await {
+                Ok(()) => database
+                    .recover_regions(&lost, empty)
+                    .await
+                    .map(|it| json!(it)),
+                Err(error) => Err(error),
+            }
         }
         "cluster.pause" => database
             .placing

@@ -130,7 +130,7 @@ enum Command {
     Pause,
     /// End a pause.
     Resume,
-    /// With placement: let regions continue that have lost most of their nodes. Writes that only these nodes had are lost.
+    /// With placement: let regions continue that have mostly lost or damaged replicas. Writes that only these replicas had are lost.
     Recover {
         /// The ids of the nodes that are lost forever, separated by commas.
         #[arg(long, value_delimiter = ',')]

@@ -73,6 +73,12 @@ pub(crate) enum Message {
     },
     /// These backups are still being read.
     Backups(Vec<u64>),
+    /// Each node stops its damaged replicas, and answers with `Stopped` if it has any.
+    StopDamaged,
+    Stopped {
+        node: u64,
+        regions: Vec<RegionId>,
+    },
 }
 
 impl PlacedCommand {

@@ -124,6 +124,8 @@ impl Database {
         self: &Arc<Self>,
         held: &mut BTreeMap<u64, Instant>,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let is_removed = self.first.status().state == HostState::Removed && self.has_placement();
+        self.placing.is_removed.store(is_removed, Ordering::Relaxed);
         match self.state.is_vacated()? {
             true => self.forget_vacated(),
             false => self.open_all(held).await?,

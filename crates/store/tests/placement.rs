@@ -160,6 +160,7 @@ async fn a_running_cluster_turns_placement_on_and_drains_a_node() {
     assert!(cli(&cluster, &["resume"]).0);
     let (is_removed, said) = cli(&cluster, &["member", "remove", "3"]);
     assert!(is_removed && said.contains("draining node 3"), "{said}");
+    refuses_as_removed(&cluster, 2).await;
     assert!(
         cli(&cluster, &["member", "remove", "2"])
             .1
@@ -291,4 +292,109 @@ async fn lost_regions_are_recovered_from_replicas_and_from_files() {
     std::fs::write(&file, salvage(1).stdout).unwrap();
     assert!(cli(&cluster, &["import", &file]).0);
     assert_eq!(content(&cluster, 0).await, data);
+}
+
+async fn refuses_as_removed(cluster: &Processes, at: usize) {
+    let (mut removed, deadline) = (cluster.client(at, PATIENCE), Instant::now() + PATIENCE);
+    while !format!("{:?}", removed.call("get", json!({ "key": "b" })).await).contains("was removed")
+    {
+        assert!(Instant::now() < deadline, "a removed node takes requests");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Changes each value of a stopped node that consists of this letter.
+fn damage(cluster: &Processes, at: usize, letter: u8) {
+    for file in std::fs::read_dir(cluster.dir(at).join("regions")).unwrap() {
+        let path = file.unwrap().path();
+        let mut bytes = std::fs::read(&path).unwrap();
+        for part in bytes.chunks_mut(100).filter(|it| **it == [letter; 100]) {
+            part[0] = b'?';
+        }
+        std::fs::write(path, bytes).unwrap();
+    }
+}
+
+/// Reads a key until its node reports `count` damaged files.
+async fn find_damage(cluster: &Processes, at: usize, key: &str, count: usize) {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let health = call(cluster, at, "cluster.health", json!({})).await;
+        if health.to_string().matches("is damaged").count() >= count {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{at}, {key}: {health}");
+        let read = json!({ "key": key, "consistency": "stale" });
+        let mut client = cluster.client(at, Duration::from_millis(300));
+        drop(client.call("get", read).await);
+    }
+}
+
+/// The key `b` is damaged on two nodes, and `y` in another region on all three. The keys around them let the files open.
+#[tokio::test]
+async fn regions_with_a_damaged_majority_are_salvaged_and_recovered() {
+    let directory = TempDir::new().unwrap();
+    let cluster = Processes::local(directory.path(), 3, None, vec!["--replicas=3".to_owned()]);
+    let mut cluster = cluster.unwrap().with_program(Path::new(PROGRAM));
+    cluster.start_all().await.unwrap();
+    at_rest(&cluster, 3).await;
+    call(&cluster, 0, "cluster.split", json!({ "key": "m" })).await;
+    let is_split = |it: &Value| it["regions"][1].is_object();
+    until(
+        &mut cluster.client(0, PATIENCE),
+        "cluster.status",
+        json!({}),
+        is_split,
+    )
+    .await;
+    at_rest(&cluster, 3).await;
+    for key in ["a", "b", "c", "x", "y", "z"] {
+        call(
+            &cluster,
+            0,
+            "put",
+            json!({ "key": key, "value": key.repeat(10_000) }),
+        )
+        .await;
+    }
+    let mut data = content(&cluster, 0).await;
+    assert!(cli(&cluster, &["verify"]).0);
+    cluster.stop_all().await;
+    (0..2).for_each(|at| damage(&cluster, at, b'b'));
+    (0..3).for_each(|at| damage(&cluster, at, b'y'));
+    let folders = [0, 2, 1].map(|at| cluster.dir(at).join("regions"));
+    let output = Command::new(PROGRAM)
+        .arg("salvage")
+        .args(folders)
+        .output()
+        .unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(
+        !output.status.success()
+            && text.contains(&data["b"])
+            && text.contains(&data["c"])
+            && !text.contains('?')
+    );
+    (0..3).for_each(|at| cluster.start(at).unwrap());
+    for (at, key, count) in [
+        (0, "b", 1),
+        (1, "b", 1),
+        (0, "y", 2),
+        (1, "y", 2),
+        (2, "y", 1),
+    ] {
+        find_damage(&cluster, at, key, count).await;
+    }
+    let recover = json!({ "lost": [], "empty": true });
+    call(&cluster, 0, "cluster.recover", recover).await;
+    data.split_off("m");
+    assert!(content(&cluster, 1).await == data);
+    until(
+        &mut cluster.client(0, PATIENCE),
+        "cluster.status",
+        json!({}),
+        |it| it["placement"]["at_rest"] == true,
+    )
+    .await;
+    assert!(cli(&cluster, &["verify"]).0);
 }

@@ -144,14 +144,15 @@ pub(super) async fn recover(
         )
     });
     let summary = format!(
-        "{} regions continue with a remaining replica, which can lack recent writes; {} have none",
+        "{} regions continue with a remaining replica, which can lack recent writes; {} had none",
         result["recovered"], result["without_replica"]
     );
     print(&lines.chain([summary]).collect::<Vec<_>>())?;
-    match may_empty || ranges.is_empty() && result["without_replica"] == 0 {
-true => Ok(()),
-false => Err("some regions have no replica; `almadia-store salvage` reads their old files, and `--empty` lets them continue without data".into()),
-}
+    if may_empty || ranges.is_empty() && result["without_replica"] == 0 {
+        return Ok(());
+    }
+    let advice = "`almadia-store salvage` reads their old files, and `--empty` lets them continue without data";
+    Err(format!("some regions have no replica; {advice}").into())
 }
 
 /// Returns a line for each node that is being drained.

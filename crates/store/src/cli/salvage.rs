@@ -1,6 +1,8 @@
 //! `almadia-store salvage`: reads the keys of placed regions from files that no running node uses.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
@@ -11,9 +13,12 @@ use crate::Failure;
 use crate::region::{KeyRange, RegionId};
 use crate::state::{Question, State};
 
+/// The size of the parts that are read at once, in bytes. Damage costs a whole part.
+const PART_BYTES: usize = 4 << 10;
+
 #[derive(Args)]
 pub(crate) struct Salvage {
-    /// The folders `regions` of stopped nodes of one cluster. For each key, the newest file counts. After a crash, the files lack the writes
+    /// The folders `regions` of stopped nodes of one cluster. For each key, the newest intact copy counts. After a crash, the files lack the writes
     /// of the last ten seconds.
     #[arg(required = true)]
     folders: Vec<PathBuf>,
@@ -69,6 +74,59 @@ fn replicas_in(folder: &Path) -> io::Result<Vec<Replica>> {
     }
 }
 
+/// Reads each part of a range from the first replica in which it is intact. Returns false if damage ends the range early.
+fn read_range(
+    replicas: &[Replica],
+    mut range: KeyRange,
+    mut write: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
+) -> io::Result<bool> {
+    let copies = replicas.iter().filter(|it| it.range.contains(&range.start));
+    let (copies, mut open): (Vec<_>, Option<(&Replica, State)>) = (copies.collect(), None);
+    let mut failures = 0;
+    while let Some(&replica) = copies.get(failures) {
+        let state = match open.take().filter(|it| it.0.path == replica.path) {
+            Some((_, state)) => state,
+            None => {
+                show(&range, replica.path.display());
+                State::open_placed(&replica.path)?
+            }
+        };
+        let question = Question::Scan {
+            range: range.clone(),
+            limit: usize::MAX,
+            max_bytes: PART_BYTES,
+        };
+        match state
+            .answer(replica.id, &question)
+            .map(Option::unwrap_or_default)
+        {
+            Ok(part) => {
+                part.pairs
+                    .iter()
+                    .try_for_each(|(key, value)| write(key, value))?;
+                let Some(next) = part.next else {
+                    return Ok(true);
+                };
+                (range.start, failures, open) = (next, 0, Some((replica, state)));
+            }
+            // After an error, the file has to be opened again.
+            Err(error) => {
+                eprintln!("{error}");
+                failures += 1;
+            }
+        }
+    }
+    show(&range, "NO FILE");
+    Ok(copies.is_empty())
+}
+
+fn show(range: &KeyRange, source: impl Display) {
+    eprintln!(
+        "from {:?} on: {source}",
+        String::from_utf8_lossy(&range.start)
+    );
+}
+
 impl Salvage {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut replicas = Vec::new();
@@ -77,6 +135,7 @@ impl Salvage {
                 replicas_in(folder).map_err(|error| format!("{}: {error}", folder.display()))?,
             );
         }
+        replicas.sort_by_key(|it| Reverse(it.changes));
         let wanted = KeyRange {
             start: self.start.into_bytes(),
             end: self.end.map(String::into_bytes),
@@ -93,35 +152,21 @@ impl Salvage {
             .chain([wanted.end.clone()]);
         let mut out = BufWriter::new(io::stdout().lock());
         let mut writer = Writer::new(Format::Jsonl, &mut out)?;
+        let mut is_complete = true;
         for (&start, end) in edges.iter().zip(ends) {
-            let newest = replicas
-                .iter()
-                .filter(|it| it.range.contains(start))
-                .max_by_key(|it| it.changes);
-            eprintln!(
-                "from {:?} on: {}",
-                String::from_utf8_lossy(start),
-                newest.map_or(Path::new("NO FILE"), |it| &it.path).display()
-            );
-            let Some(replica) = newest else { continue };
-            let (state, mut next) = (State::open_placed(&replica.path)?, Some(start.clone()));
-            while let Some(start) = next {
-                let question = Question::Scan {
-                    range: KeyRange {
-                        start,
-                        end: end.clone(),
-                    },
-                    limit: usize::MAX,
-                    max_bytes: 1 << 20,
-                };
-                let page = state.answer(replica.id, &question)?.unwrap_or_default();
-                page.pairs
-                    .iter()
-                    .try_for_each(|(key, value)| writer.write(key, value))?;
-                next = page.next;
-            }
+            let range = KeyRange {
+                start: start.clone(),
+                end,
+            };
+            is_complete &= read_range(&replicas, range, |key, value| writer.write(key, value))?;
         }
         writer.end()?;
-        Ok(())
+        match is_complete {
+            true => Ok(()),
+            false => Err(
+                "some keys are only in damaged files; a later `--start` may reach more of them"
+                    .into(),
+            ),
+        }
     }
 }

@@ -213,7 +213,11 @@ impl Database {
                 None
             }
         });
-        damaged.chain(failed).map(|it| format!("{it}; the cluster replaces this replica after `--repair-after`, if a majority of the others works")).collect()
+        let advice = "the cluster replaces this replica after `--repair-after`, if a majority works; otherwise use `cli recover`";
+        damaged
+            .chain(failed)
+            .map(|it| format!("{it}; {advice}"))
+            .collect()
     }
 
     /// Returns why groups cannot work on any node.

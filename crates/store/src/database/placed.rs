@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use almadia_host::{
@@ -43,7 +44,10 @@ pub(crate) struct Placing {
     pub(super) files: Arc<RegionFiles>,
     pub(super) options: crate::options::Placing,
     pub(super) has_zone: bool,
-
+    /// The regions whose damaged replicas each node has stopped for the current recovery.
+    pub(super) stopped: Mutex<BTreeMap<u64, Vec<RegionId>>>,
+    /// Whether this node was removed. Its old replicas can still have a majority if their regions were recovered without them.
+    pub(super) is_removed: AtomicBool,
     /// Signals that a request has not found its region.
     pub(super) missed: Notify,
     pub(super) locals: Mutex<BTreeMap<u64, LocalReplica>>,
@@ -61,7 +65,8 @@ impl Placing {
             files,
             options: options.placing,
             has_zone: options.zone.is_some(),
-
+            stopped: Mutex::default(),
+            is_removed: AtomicBool::new(false),
             missed: Notify::new(),
             locals: Mutex::default(),
             report: Mutex::default(),
@@ -231,8 +236,7 @@ impl Database {
             // After each split, there can be a gap for a moment.
             let has_gap = self.lacks_routes();
             if std::mem::replace(&mut had_gap, has_gap) && has_gap {
-                self.has_gap
-                    .store(true, std::sync::atomic::Ordering::Relaxed);
+                self.has_gap.store(true, Ordering::Relaxed);
             }
             sleep(SURVEY).await;
         }

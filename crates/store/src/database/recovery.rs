@@ -1,15 +1,19 @@
 //! How placed regions continue after they have lost a majority of their replicas.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::Duration;
 
-use almadia_host::PlacementError;
+use almadia_host::{GroupReport, PlacementError};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use super::Database;
 use super::placed::describe;
+use super::requests::PATIENCE;
 use super::routes::PlacedGroup;
 use crate::Failure;
-use crate::command::{Outcome, PlacedCommand};
+use crate::command::{Message, Outcome, PlacedCommand};
 use crate::region::{KeyRange, Region, RegionId, gaps_between};
 
 #[derive(Default, Serialize)]
@@ -21,7 +25,50 @@ pub(crate) struct Recovered {
     lost: Vec<(String, Option<String>)>,
 }
 
+/// The time in which the nodes name their damaged replicas.
+const ANSWERS: Duration = Duration::from_secs(1);
+
 impl Database {
+    /// Stops all damaged replicas. They still vote, so a region with too many of them could be neither repaired nor recovered.
+    pub(crate) async fn stop_damaged(&self) -> Result<(), Failure> {
+        self.placing.stopped.lock().clear();
+        self.tell(Message::StopDamaged).await;
+        let deadline = Instant::now() + 2 * PATIENCE;
+        loop {
+            sleep(ANSWERS).await;
+            let loses_leader = |it: &&GroupReport| {
+                it.leader.is_some() && 2 * self.stopped_in(it).len() >= it.replicas.len()
+            };
+            let report = self.placing.new_report().await?;
+            match report.groups.iter().find(loses_leader) {
+                None => return Ok(()),
+                Some(it) if Instant::now() > deadline => {
+                    return Err(format!("region {} has not stopped yet", it.name).into());
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    pub(super) async fn stop_own_damaged(self: Arc<Self>) {
+        let (node, regions) = (self.node, self.placing.files.stop_damaged());
+        if !regions.is_empty() {
+            self.tell(Message::Stopped { node, regions }).await;
+        }
+    }
+
+    /// Returns the nodes that have stopped their replica of a region.
+    fn stopped_in(&self, group: &GroupReport) -> Vec<String> {
+        let stopped = self.placing.stopped.lock();
+        let nodes = stopped
+            .iter()
+            .filter(|it| it.1.iter().any(|id| id.to_string() == group.name));
+        nodes
+            .map(|it| it.0.to_string())
+            .filter(|it| group.replicas.contains(it))
+            .collect()
+    }
+
     /// Lets all placed regions continue without the nodes in `lost`. The call can be repeated after an error.
     ///
     /// Keys without a replica stay unavailable. With `may_empty`, they begin again without data.
@@ -39,10 +86,11 @@ impl Database {
             .into_iter()
             .filter(|it| it.leader.is_none())
         {
-            match host
-                .recover(&group.name, lost.iter().map(u64::to_string))
-                .await
-            {
+            let lost = lost
+                .iter()
+                .map(u64::to_string)
+                .chain(self.stopped_in(&group));
+            match host.recover(&group.name, lost).await {
                 Ok(()) => result.recovered += 1,
                 Err(PlacementError::NoData(name)) => dead.push(name),
                 // The region can elect a leader, or waits for its parent.
@@ -53,6 +101,7 @@ impl Database {
         result.without_replica = dead.len();
         for name in dead.iter().filter(|_| may_empty) {
             drop(host.delete(name).await);
+            self.change_routes(|it| drop(it.placed.remove(name)));
         }
         let (names, mut regions) = (host.names().await?, Vec::new());
         for name in names.iter().filter(|it| may_empty || !dead.contains(it)) {

@@ -145,6 +145,7 @@ impl Database {
         if let Some(reason) = self.disk.why_full() {
             return Err(ServiceError::Full(reason));
         }
+        self.check_membership()?;
         let deadline = Instant::now() + PATIENCE;
         loop {
             let reason = match self.route_of(key) {
@@ -177,6 +178,15 @@ impl Database {
                 }
             };
             self.pause(deadline, reason).await?;
+        }
+    }
+
+    fn check_membership(&self) -> Result<(), ServiceError> {
+        match self.placing.is_removed.load(Ordering::Relaxed) {
+            true => Err(ServiceError::Unavailable(
+                "this node was removed; ask another one".to_owned(),
+            )),
+            false => Ok(()),
         }
     }
 
@@ -232,6 +242,7 @@ impl Database {
         consistency: Consistency,
         question: &Question,
     ) -> Result<Answer, ServiceError> {
+        self.check_membership()?;
         let deadline = Instant::now() + PATIENCE;
         loop {
             let reason = match self.route_of(key) {

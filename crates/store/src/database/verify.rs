@@ -56,6 +56,12 @@ impl Database {
                         .map(|it| it.send((node, digest))),
                 ),
                 Notice::Told(Message::Backups(ids)) => self.backups.hear_of(ids),
+                Notice::Told(Message::StopDamaged) => {
+                    drop(tokio::spawn(Arc::clone(&self).stop_own_damaged()))
+                }
+                Notice::Told(Message::Stopped { node, regions }) => {
+                    drop(self.placing.stopped.lock().insert(node, regions))
+                }
             }
         }
     }

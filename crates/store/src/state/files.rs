@@ -7,6 +7,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,6 +37,8 @@ pub(crate) struct RegionFiles {
     notices: UnboundedSender<Notice>,
     /// The open files, by the ids of their groups.
     open: Mutex<BTreeMap<u64, (RegionId, Arc<State>)>>,
+    /// The damaged replicas that a recovery has stopped, by the ids of their groups.
+    stopped: Mutex<BTreeMap<u64, RegionId>>,
 }
 
 pub(crate) struct PlacedMachine {
@@ -57,6 +60,7 @@ impl RegionFiles {
             folder,
             notices,
             open: Mutex::default(),
+            stopped: Mutex::default(),
         })
     }
 
@@ -71,6 +75,9 @@ impl RegionFiles {
             RegionId(name.parse().map_err(io::Error::other)?),
             self.path(group)?,
         );
+        if self.is_stopped(group) {
+            return Err(io::Error::other("the file is damaged"));
+        }
         let state = Arc::new(State::open_placed(&path)?);
         state.notices.get_or_init(|| self.notices.clone());
         let region = RegionMachine {
@@ -92,7 +99,20 @@ impl RegionFiles {
     pub(crate) fn remove(&self, group: u64) -> io::Result<()> {
         let path = self.path(group)?;
         remove_files(&path)?;
+        self.stopped.lock().remove(&group);
         sync_name(&path)
+    }
+
+    /// Ends the damaged replicas at their next command, and returns their regions.
+    pub(crate) fn stop_damaged(&self) -> Vec<RegionId> {
+        let (open, mut stopped) = (self.open.lock(), self.stopped.lock());
+        let damaged = open.iter().filter(|(_, it)| it.1.kv.damage().is_some());
+        stopped.extend(damaged.map(|(group, it)| (*group, it.0)));
+        stopped.values().copied().collect()
+    }
+
+    fn is_stopped(&self, group: u64) -> bool {
+        self.stopped.lock().contains_key(&group)
     }
 
     pub(crate) fn get(&self, group: u64) -> Option<Arc<State>> {
@@ -120,6 +140,10 @@ impl DiskStateMachine for PlacedMachine {
         finish: impl FnOnce(Vec<Reply>) -> Bytes,
     ) -> io::Result<()> {
         match self.region.state.kv.damage() {
+            // After an error the replica would keep its vote. The host ends it only after a panic.
+            Some(damage) if self.files.is_stopped(self.group) => {
+                resume_unwind(Box::new(damage.to_string()))
+            }
             // A replica that fails passes on its leadership, and the cluster replaces it.
             Some(damage) => Err(io::Error::other(damage)),
             None => self.region.apply(commands, finish),
