@@ -274,6 +274,16 @@ async fn a_node_that_cannot_connect_to_its_leader_is_unhealthy() {
     let server_only = params.signed_by(&key, &issuer).unwrap();
     std::fs::write(&pem.cert, server_only.pem()).unwrap();
     std::fs::write(&pem.key, key.serialize_pem()).unwrap();
+    // The running nodes read the same files, and must keep their working certificate.
+    let deadline = tokio::time::Instant::now() + 5 * PATIENCE;
+    while !(1..=2).all(|node| log_of(&dir, node).contains("nodes.pem")) {
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "{}",
+            log_of(&dir, 1)
+        );
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     cluster.start(2).unwrap();
     let mut client = Client::new(cluster.nodes[2].client.clone(), PATIENCE);
     client = client.secured(Some(pem.client()));

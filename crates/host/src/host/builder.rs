@@ -256,7 +256,8 @@ impl HostBuilder {
     /// reach this host, and for both server and client use. `key` is the private key of this certificate. The hosts accept only
     /// certificates that `authority` has signed. All files have the PEM format.
     ///
-    /// The host reads the files again every two seconds, so renewed certificates need no restart.
+    /// The host reads the files again every two seconds, so renewed certificates need no restart. It keeps a working
+    /// certificate while `authority` refuses the new one, and reports [`Problem::Certificates`](crate::Problem::Certificates).
     pub fn tls(
         self,
         certificate: impl Into<PathBuf>,

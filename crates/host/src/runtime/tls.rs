@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{
     self, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
@@ -53,6 +53,8 @@ struct Loaded {
     content: [Vec<u8>; 3],
     acceptor: TlsAcceptor,
     connector: TlsConnector,
+    /// Why a host with the same authority would refuse the certificate.
+    refusal: Option<rustls::Error>,
 }
 
 impl Files {
@@ -86,6 +88,9 @@ impl Loaded {
         );
         let verifier = verifier.build();
         let verifier = verifier.map_err(|error| error_in(&files.authority, error))?;
+        let refusal = verifier
+            .verify_client_cert(&own[0], &own[1..], UnixTime::now())
+            .err();
         let acceptor = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(VERSIONS)
             .map_err(unfit)?
@@ -102,6 +107,7 @@ impl Loaded {
             content,
             acceptor: TlsAcceptor::from(Arc::new(acceptor)),
             connector: TlsConnector::from(Arc::new(connector)),
+            refusal,
         })
     }
 }
@@ -122,7 +128,12 @@ impl Tls {
     pub(super) fn reload(&self) -> Result<(), TlsError> {
         let content = self.files.read()?;
         if self.current.lock().content != content {
-            *self.current.lock() = Loaded::new(&self.files, content)?;
+            let (new, mut current) = (Loaded::new(&self.files, content)?, self.current.lock());
+            let replaces_good = current.refusal.is_none() && current.content[1] != new.content[1];
+            if let Some(refusal) = new.refusal.as_ref().filter(|_| replaces_good) {
+                return Err(error_in(&self.files.certificate, refusal));
+            }
+            *current = new;
             tracing::info!("new connections use the changed TLS files");
         }
         Ok(())
