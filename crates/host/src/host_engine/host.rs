@@ -57,6 +57,7 @@ use crate::error::WriteError;
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
 use crate::machine::Evidence;
+use crate::parts::group_file::GroupFile;
 use crate::snapshots::Snapshots;
 use crate::status::State;
 use crate::status::published::{GroupStatus, HostStatus, Hosts};
@@ -91,6 +92,7 @@ pub struct Engine {
     log: GroupLog<AnyFiles>,
     snapshots: Snapshots<AnyFiles>,
     storage: Storage,
+    group_file: Arc<GroupFile>,
     links: Links,
     /// The running groups. With the boxes, the map itself stays in the cache of the processor.
     groups: BTreeMap<GroupId, Box<Hosted>>,
@@ -145,6 +147,7 @@ impl Engine {
             now,
             ticks: 0,
             log: log.group(FIRST_GROUP),
+            group_file: Arc::new(GroupFile::new(snapshots.files().clone())),
             storage: Storage::new(log, snapshots.clone(), settings.limits.kept_bytes),
             settings,
             snapshots,

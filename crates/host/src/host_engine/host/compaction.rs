@@ -293,6 +293,10 @@ impl Engine {
     /// This is never taken back. Otherwise a new member with unknown features, or a failure of the first group, would lift the limit.
     pub(super) fn allow_kept_files(&mut self) {
         self.compaction.may_keep |= self.all_members_have(Features::KEPT_FILES);
+        if self.compaction.may_keep {
+            self.group_file
+                .allow_above(self.settings.limits.listed_groups);
+        }
     }
 
     pub(super) fn tick_compaction(&mut self) {

@@ -92,6 +92,7 @@ impl Engine {
             log: self.log.other(key.group),
             snapshots: self.snapshots.clone(),
             writer: Arc::clone(&self.storage.writer),
+            group_file: Arc::clone(&self.group_file),
             is_disk_full: self.storage.state.is_disk_full,
             has_leases: self.settings.has_leases,
             replace_after: self
