@@ -38,6 +38,10 @@ pub trait Process: Send {
     fn poll(&mut self, now: Instant) -> Option<Effect>;
     /// Returns the time at which `poll` has work without any event.
     fn next_deadline(&self) -> Instant;
+    /// Returns a pause before the next `poll`, in which further events will probably arrive. It only saves work.
+    fn pause(&self) -> Option<Duration> {
+        None
+    }
     /// Returns whether the process has ended. Run its remaining jobs, and then drop it.
     fn is_finished(&self) -> bool;
 }

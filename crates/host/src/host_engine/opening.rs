@@ -80,7 +80,7 @@ pub(crate) struct Opening {
     pub(super) former_clusters: Vec<u64>,
     pub(super) origin: Origin,
     pub(super) log: GroupLog<AnyFiles>,
-    pub(super) snapshots: Snapshots<AnyFiles>,
+    pub(super) snapshots: Arc<Snapshots<AnyFiles>>,
     pub(super) writer: Arc<Writer>,
     pub(super) group_file: Arc<GroupFile>,
     pub(super) is_disk_full: bool,
