@@ -38,7 +38,9 @@ const MISSED: [&str; 8] = [
 ];
 
 /// The faults that the runs from seed 0 would find only after minutes, with the seeds at which their search begins.
-const RARE: [(&str, &str); 4] = [
+const RARE: [(&str, &str); 6] = [
+    ("list-unsynced", "313"),
+    ("list-unnamed", "313"),
     ("placed-commit-raised", "17209"),
     ("full-start-kept", "1113"),
     ("full-start-unflushed", "1113"),

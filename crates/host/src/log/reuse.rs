@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::{Log, NEW, name_of};
-use crate::files::{File, Files};
+use crate::files::Files;
 
 /// The file extension of a file that waits for its reuse.
 const UNUSED: &str = ".unused";
@@ -116,14 +116,93 @@ impl<F: Files> Log<F> {
                 size_bytes,
             } = self.reuse.files.pop()?;
             // A reader may still use the file. So does the log, until the removal of the old name is durable.
-            match Arc::into_inner(file)
-                .filter(|it| has_room && it.size_bytes().is_ok_and(|it| it == size_bytes))
-            {
+            match Arc::into_inner(file).filter(|_| has_room) {
                 Some(file) if self.files.rename(&name, NEW).is_ok() => {
                     return Some((file, size_bytes));
                 }
                 Some(_) | None => drop(self.files.remove(&name)),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use almadia::{Entry, LogId, LogIndex, Payload};
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::files::File;
+    use crate::log::{Batch, Directory, GroupId, Options};
+
+    const GROUP: GroupId = GroupId(2);
+
+    fn open(files: &Directory) -> Log {
+        let options = Options {
+            segment_bytes: 64 << 10,
+            max_bytes: 256 << 10,
+            allocation_bytes: 4 << 10,
+            salt: 7,
+        };
+        Log::open(files.clone(), options).unwrap()
+    }
+
+    /// Replaces the only entry by further ones, until the log has begun the file with this number.
+    fn write_until(log: &mut Log, number: u64) -> LogIndex {
+        while log.next_number <= number {
+            let (last, mut batch) = (log.group(GROUP).last_index().0, Batch::default());
+            let entry = Entry {
+                id: LogId::new(1, last + 1),
+                payload: Payload::Data(vec![7; 5000].into()),
+                context: Bytes::new(),
+            };
+            batch.cut(GROUP, LogId::new(1, last));
+            batch.append(GROUP, &[entry].into());
+            log.write(&batch).unwrap();
+        }
+        log.plan_reuse();
+        log.clean().unwrap();
+        log.group(GROUP).last_index()
+    }
+
+    fn unused(files: &Directory) -> usize {
+        files
+            .names()
+            .unwrap()
+            .iter()
+            .filter(|it| is_unused(it))
+            .count()
+    }
+
+    #[test]
+    fn the_old_frames_of_a_reused_file_are_ignored() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Directory::open(directory.path()).unwrap();
+        let mut log = open(&files);
+        write_until(&mut log, 8);
+        assert!(log.has_room_for_unused() && unused(&files) > 2);
+        let last = write_until(&mut log, 9);
+        assert!(log.size_bytes() > 32 << 10, "the file is new");
+        drop(log);
+        assert_eq!(open(&files).group(GROUP).last_index(), last);
+        assert_eq!(unused(&files), 0);
+    }
+
+    #[test]
+    fn a_file_is_not_reused_while_it_is_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = open(&Directory::open(directory.path()).unwrap());
+        write_until(&mut log, 1);
+        let file = Arc::clone(&log.shared.segments.read()[&1]);
+        let read = || {
+            let mut bytes = [0; 200];
+            File::read_at(&*file, &mut bytes, 0).unwrap();
+            bytes
+        };
+        let before = read();
+        write_until(&mut log, 2);
+        assert_eq!(log.reuse.files.len(), 1);
+        write_until(&mut log, 3);
+        assert_eq!(read(), before);
     }
 }

@@ -40,3 +40,23 @@ impl Gathering {
         (self.has_write && self.expected > 0 && Some(now) < self.until).then_some(PAUSE)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_waits_only_for_callers_that_were_just_answered() {
+        let (mut gathering, now) = (Gathering::default(), Instant::now());
+        gathering.answered(2, now);
+        assert_eq!(gathering.pause(now), None);
+        gathering.write_arrived();
+        assert_eq!(gathering.pause(now), Some(PAUSE));
+        assert_eq!(gathering.pause(now + WINDOW), None);
+        // The second caller has left.
+        let later = now + 2 * WINDOW;
+        gathering.answered(1, later);
+        gathering.write_arrived();
+        assert_eq!(gathering.pause(later), None);
+    }
+}

@@ -34,10 +34,84 @@ impl<M: Machine> Replica<M> {
             return Ok(());
         };
         if !self.state.groups.has_file() && file.is_wanted_for(self.state.groups.count()) {
-            // The stored position has its own list. But one from before the last snapshot can refer to the old file.
+            // The stored position has its own list. But a crash could bring back an earlier one, which refers to the old file.
             self.machine.make_durable()?;
             self.state.groups.begin_file(file)?;
         }
         self.state.groups.update_file(file)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::files::AnyFiles;
+    use crate::log::{Directory, GroupId};
+    use crate::machine::{Command, DiskStateMachine, OnDisk};
+    use crate::parts::group_file::GroupFile;
+
+    #[derive(Default)]
+    struct Stored {
+        position: Bytes,
+        can_flush: bool,
+    }
+
+    impl DiskStateMachine for Stored {
+        type Output = ();
+
+        fn apply(
+            &mut self,
+            _: &[Command<'_>],
+            finish: impl FnOnce(Vec<()>) -> Bytes,
+        ) -> io::Result<()> {
+            self.position = finish(Vec::new());
+            Ok(())
+        }
+
+        fn position(&self) -> io::Result<Option<Bytes>> {
+            Ok(Some(self.position.clone()))
+        }
+
+        fn flush(&self) -> io::Result<()> {
+            self.can_flush
+                .then_some(())
+                .ok_or_else(|| io::ErrorKind::StorageFull.into())
+        }
+
+        fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn restore(&mut self, _: &mut dyn Read, _: &[u8]) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    #[test]
+    fn a_position_lists_the_groups_while_their_file_cannot_be_used() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("groups");
+        let files = Directory::open(directory.path()).unwrap();
+        let file = Arc::new(GroupFile::new(AnyFiles::new(files.clone())));
+        let mut replica = Replica::new(OnDisk(Stored::default()));
+        replica.group_file = Some(Arc::clone(&file));
+        (2..1000).for_each(|id| drop(replica.state.create_group(GroupId(id))));
+        let is_short = |replica: &mut Replica<OnDisk<Stored>>| {
+            replica.store_position().unwrap();
+            replica.machine.position.len() < 500
+        };
+        file.allow_above(10);
+        assert!(!is_short(&mut replica));
+        assert!(!path.exists(), "an old file is replaced without a flush");
+        replica.machine.0.can_flush = true;
+        assert!(is_short(&mut replica));
+        crate::files::Files::remove(&files, "groups").unwrap();
+        assert!(replica.state.delete_group(GroupId(2)));
+        assert!(!is_short(&mut replica));
     }
 }
