@@ -493,7 +493,8 @@ impl Process for Engine {
     }
 
     fn pause(&self) -> Option<Duration> {
-        self.gathering.pause(self.now)
+        // The time of a stopped engine does not advance.
+        self.gathering.pause(self.now).filter(|_| !self.is_stopped)
     }
 
     fn is_finished(&self) -> bool {

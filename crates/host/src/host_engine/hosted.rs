@@ -111,7 +111,6 @@ impl Hosted {
         group: Group<AnyFiles>,
         applier: Applier,
         status: Arc<Mutex<GroupStatus>>,
-        tick: u64,
     ) -> Self {
         let applied = group.node().last_applied();
         Self {
@@ -134,8 +133,8 @@ impl Hosted {
             is_queued: false,
             checks: None,
             shown: Cell::default(),
-            ticked: tick,
-            rested: tick,
+            ticked: 0,
+            rested: 0,
             place: Place::Asleep,
             is_checking: false,
             is_service: false,

@@ -102,6 +102,11 @@ impl Hosted {
         }
     }
 
+    /// Starts the clock of a group at this tick of the engine.
+    pub(in crate::host_engine) const fn begin_at(&mut self, tick: u64) {
+        (self.ticked, self.rested) = (tick, tick);
+    }
+
     /// Counts the ticks for which the group has rested, up to this tick of the engine.
     pub(in crate::host_engine) fn catch_up(&mut self, tick: u64) {
         if tick > self.ticked {
