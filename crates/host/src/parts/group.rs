@@ -66,6 +66,8 @@ pub struct Group<F: Files = Directory> {
     /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
     is_removed: bool,
     news: News,
+    /// The number of rivals to which this replica does not yield, because it was chosen to replace a leader.
+    precedence: u8,
     /// The number of ticks that this follower has had since it has heard a leader, or has searched for one.
     unheard_ticks: u32,
     /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
@@ -160,6 +162,7 @@ impl<F: Files> Group<F> {
             pace: Pace::new(id.0),
             rests: false,
             news: News::ToAsk,
+            precedence: 0,
             unheard_ticks: 0,
             supporters: None,
             leases_from: 0,
@@ -376,6 +379,10 @@ impl<F: Files> Group<F> {
             // The sender asks again. An idle leader receives too few messages to know whether the other node runs. It has woken
             // up now.
             return Ok(());
+        }
+        if self.outranks(&message) {
+            self.campaign();
+            return self.halted();
         }
         if matches!(message.body, Body::ReadIndex(_)) {
             self.requested();
