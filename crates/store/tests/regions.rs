@@ -74,3 +74,29 @@ async fn a_region_sleeps_and_wakes() {
     );
     cluster.stop_all().await;
 }
+
+/// `cli verify` relies on this.
+#[tokio::test]
+async fn a_starting_node_does_not_claim_to_list_all_regions() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = three_nodes(dir.path()).await;
+    let mut client = cluster.client(0, Duration::from_secs(30));
+    for key in 10..50 {
+        let split = client.call("cluster.split", json!({ "key": key.to_string() }));
+        split.await.expect("the region splits");
+    }
+    cluster.stop(0).await;
+    cluster.start(0).expect("the node starts");
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let status = status(&cluster.nodes[0].client).await.unwrap_or_default();
+        if status["has_all_regions"] == true {
+            let regions = status["regions"].as_array().expect("a list");
+            assert!(regions.windows(2).all(|it| it[0]["end"] == it[1]["start"]));
+            assert!(regions.last().is_some_and(|it| it["end"].is_null()));
+            return;
+        }
+        assert!(Instant::now() < deadline, "the regions do not open");
+        sleep(Duration::from_millis(1)).await;
+    }
+}

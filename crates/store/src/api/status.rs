@@ -46,7 +46,7 @@ pub(super) async fn status(database: &Database) -> Value {
         "state": database.first.status().state.to_string(),
         "nodes": nodes(database),
         "regions": regions,
-        "has_all_regions": !database.has_gap(),
+        "has_all_regions": database.are_all(&routes),
     });
     if let Some(report) = report {
         json["placement"] = placed::summary(database, &routes, &report);
@@ -67,9 +67,10 @@ pub(super) fn nodes(database: &Database) -> Map<String, Value> {
         .collect();
     let report = database.placing.report();
     // While a node takes the place of a lost one, it votes only in some regions. This node may lack some of them.
+    let is_known = report.is_some() || database.are_all(&routes);
     let votes = |replica| {
         let votes = |region: &Status| region.replicas.get(&replica).is_some_and(|it| it.is_voter);
-        (report.is_some() || !database.has_gap()) && regions.iter().all(votes)
+        is_known && regions.iter().all(votes)
     };
     let nodes = replicas.into_iter().map(|(replica, node)| {
         let client = node.name.parse().ok().and_then(|id: u64| clients.get(&id));

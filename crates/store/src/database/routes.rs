@@ -10,7 +10,7 @@ use almadia_host::{Bytes, OnDisk, Placed, Replicated, Status, WriteError};
 
 use super::Database;
 use crate::command::Outcome;
-use crate::region::{KeyRange, Region, RegionId};
+use crate::region::{KeyRange, Region, RegionId, gaps_between};
 use crate::state::{PlacedMachine, RegionMachine};
 
 pub(crate) type SharedGroup = Replicated<OnDisk<RegionMachine>>;
@@ -75,6 +75,13 @@ impl Route {
 impl Database {
     pub(crate) fn routes(&self) -> Arc<Routes> {
         Arc::clone(&self.routes.read())
+    }
+
+    /// Returns whether these routes lack no region. After a start, the regions open one after the other. The catalog names the missing
+    /// half of a placed split, so its short gap does not count.
+    pub(crate) fn are_all(&self, routes: &Routes) -> bool {
+        gaps_between(routes.values().map(|it| &it.range)).is_empty()
+            || self.state.is_vacated().unwrap_or(false) && !self.has_gap()
     }
 
     pub(super) fn route_of(&self, key: &[u8]) -> Option<Arc<Route>> {
