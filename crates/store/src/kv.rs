@@ -161,6 +161,11 @@ impl Kv {
     }
 
     pub(crate) fn open_with_cache(path: &Path, cache_bytes: usize) -> io::Result<Self> {
+        Self::create_if_missing(path)?;
+        Self::open_in_place(path, cache_bytes)
+    }
+
+    fn open_in_place(path: &Path, cache_bytes: usize) -> io::Result<Self> {
         let health = Health::new(path);
         let (database, base) = open(path, &health, cache_bytes)?;
         let layers = Layers {

@@ -29,6 +29,21 @@ pub(crate) fn remove_files(path: &Path) -> io::Result<()> {
 }
 
 impl Kv {
+    /// Creates an empty map, unless its file or its checksums exist. The file gets its name only when it is complete. Otherwise a full
+    /// disk or a crash would leave a file that looks damaged.
+    pub(super) fn create_if_missing(path: &Path) -> io::Result<()> {
+        if path.try_exists()? || sums_path(path).try_exists()? {
+            return Ok(());
+        }
+        let new = successor(path);
+        remove_pair(&new)?;
+        drop(Self::open_in_place(&new, 0)?);
+        // After a crash, checksums without their file would look damaged too. The next opening computes them.
+        fs::rename(&new, path)?;
+        remove_pair(&new)?;
+        super::sync_name(path)
+    }
+
     /// Replaces the content durably by the records that `fill` inserts. `fill` receives the old content. Changes during the call remain.
     /// After a crash, the file has the old or the new content.
     pub(crate) fn rewrite(
@@ -39,7 +54,7 @@ impl Kv {
         self.check_end()?;
         let (view, path) = (self.view(), successor(&self.path));
         remove_pair(&path)?;
-        Self::open_with_cache(&path, self.cache_bytes)
+        Self::open_in_place(&path, self.cache_bytes)
             .and_then(|new| {
                 new.change_database(|records| fill(&view, &mut Filling::new(&new, records)))
             })

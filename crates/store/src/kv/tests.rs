@@ -333,3 +333,19 @@ fn damaged_checksums_hide_no_damage_and_cause_none() {
         );
     }
 }
+
+#[test]
+fn a_failed_creation_leaves_no_damaged_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, new) = (
+        directory.path().join("kv.redb"),
+        directory.path().join("kv.new.part"),
+    );
+    std::fs::create_dir(&new).unwrap();
+    assert!(Kv::open(&path).is_err() && !path.exists());
+    std::fs::remove_dir(&new).unwrap();
+    // On a full disk, redb can set the size of its file, but cannot write the header.
+    std::fs::write(&new, vec![0; 1 << 20]).unwrap();
+    assert!(Kv::open(&path).unwrap().damage().is_none());
+    assert_eq!(directory.path().read_dir().unwrap().count(), 2);
+}
