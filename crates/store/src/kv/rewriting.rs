@@ -1,4 +1,4 @@
-//! How a map gives disk space back: it replaces its file by a smaller one, or removes it. redb itself only reuses its free pages.
+//! How the file of a map is created, replaced by a smaller one, and removed. redb itself never gives disk space back.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
