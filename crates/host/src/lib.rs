@@ -18,7 +18,6 @@ mod placement;
 mod problem;
 mod runtime;
 mod service;
-mod small;
 pub mod snapshots;
 mod status;
 

@@ -63,8 +63,6 @@ struct Hold {
 pub(super) struct Hosted {
     /// The tick of the engine up to which the clock of the group has advanced.
     ticked: u64,
-    /// The last tick of the engine that the group has not had.
-    rested: u64,
     pub(super) place: Place,
     /// Whether `checks` needs ticks.
     pub(super) is_checking: bool,
@@ -103,7 +101,7 @@ pub(super) struct Hosted {
     waiting: VecDeque<(Bytes, Caller)>,
     holds: BTreeMap<NodeId, Hold>,
     pub(super) checks: Option<Box<Checks>>,
-    duty: Option<Box<Duty>>,
+    duty: Option<Duty>,
 }
 
 impl Hosted {
@@ -111,6 +109,7 @@ impl Hosted {
         group: Group<AnyFiles>,
         applier: Applier,
         status: Arc<Mutex<GroupStatus>>,
+        tick: u64,
     ) -> Self {
         let applied = group.node().last_applied();
         Self {
@@ -133,8 +132,7 @@ impl Hosted {
             is_queued: false,
             checks: None,
             shown: Cell::default(),
-            ticked: 0,
-            rested: 0,
+            ticked: tick,
             place: Place::Asleep,
             is_checking: false,
             is_service: false,

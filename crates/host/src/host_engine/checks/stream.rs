@@ -11,7 +11,6 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use crate::parts::items::{Contents, Items};
-use crate::small::{grow_map, grow_queue};
 
 /// A question is repeated after this number of ticks without an answer.
 const ASK_TICKS: u64 = 20;
@@ -70,7 +69,7 @@ struct Peer {
     acknowledged: u64,
     /// The offer that waits until this replica has reached its end.
     offer: Option<Offer>,
-    inquiry: Option<Box<Inquiry>>,
+    inquiry: Option<Inquiry>,
 }
 
 struct Inquiry {
@@ -96,7 +95,7 @@ pub(super) struct Stream {
     /// All items in `span`.
     items: VecDeque<Item>,
     /// The content of each item, or nothing if the replicas cannot decode it.
-    contents: Option<Box<Contents>>,
+    contents: Contents,
     /// The ticks at which items have arrived, and the last index at each.
     arrivals: VecDeque<(u64, u64)>,
     span: Span,
@@ -111,7 +110,7 @@ impl Stream {
     pub(super) fn new(start: u64, limits: (usize, u64)) -> Self {
         Self {
             items: VecDeque::new(),
-            contents: None,
+            contents: Contents::default(),
             arrivals: VecDeque::new(),
             span: (start, start),
             base: 0,
@@ -130,19 +129,17 @@ impl Stream {
             return;
         }
         let mut sum = self.sum_of(self.items.len());
-        grow_queue(&mut self.items).extend(items.list.iter().map(|it| {
+        self.items.extend(items.list.iter().map(|it| {
             sum = sum.wrapping_add(it.hash);
             Item {
                 index: it.index,
                 sum,
             }
         }));
-        if items.have_contents() {
-            self.contents.get_or_insert_default().push(items);
-        }
+        self.contents.push(items);
         match self.arrivals.back_mut().filter(|it| it.0 == tick) {
             Some(arrival) => arrival.1 = last,
-            None => grow_queue(&mut self.arrivals).push_back((tick, last)),
+            None => self.arrivals.push_back((tick, last)),
         }
         while self.size_bytes() > self.limits.0 && self.items.len() > 1 {
             self.drop_first(1);
@@ -150,8 +147,7 @@ impl Stream {
     }
 
     fn size_bytes(&self) -> usize {
-        self.items.len() * size_of::<Item>()
-            + self.contents.as_ref().map_or(0, |it| it.size_bytes())
+        self.items.len() * size_of::<Item>() + self.contents.size_bytes()
     }
 
     /// Records that this replica lacks the items up to an index, for example because it has restored a snapshot.
@@ -168,7 +164,7 @@ impl Stream {
         };
         (self.span.0, self.base) = (last.index, last.sum);
         self.items.drain(..count);
-        self.contents.iter_mut().for_each(|it| it.drop_first(count));
+        self.contents.drop_first(count);
     }
 
     /// Returns the index after which a peer still needs the items.
@@ -217,13 +213,10 @@ impl Stream {
 
     /// Returns the content of the item at this position. Its hash stands for a content that is not kept.
     fn content(&self, at: usize) -> Bytes {
-        self.contents
-            .as_ref()
-            .and_then(|it| it.get(at))
-            .unwrap_or_else(|| {
-                let hash = self.sum_of(at + 1).wrapping_sub(self.sum_of(at));
-                Bytes::copy_from_slice(&hash.to_le_bytes())
-            })
+        self.contents.get(at).unwrap_or_else(|| {
+            let hash = self.sum_of(at + 1).wrapping_sub(self.sum_of(at));
+            Bytes::copy_from_slice(&hash.to_le_bytes())
+        })
     }
 
     /// Returns the number of items up to an index.
@@ -265,7 +258,7 @@ impl Stream {
     }
 
     pub(super) fn offered(&mut self, from: NodeId, offer: Offer, acknowledged: u64) {
-        let peer = grow_map(&mut self.peers, from).entry(from).or_default();
+        let peer = self.peers.entry(from).or_default();
         peer.acknowledged = acknowledged;
         if offer.span.0 == offer.span.1 && offer.span.1 > peer.verdict.done {
             // The peer lacks these items, and this replica may never have one with this index.
@@ -300,11 +293,11 @@ impl Stream {
             } else if digest == Some(offered) {
                 (verdict.done, verdict.compared) = (last, last);
             } else {
-                peer.inquiry = Some(Box::new(Inquiry {
+                peer.inquiry = Some(Inquiry {
                     last,
                     pieces: Vec::new(),
                     asks_at: Some(tick),
-                }));
+                });
             }
         }
         let asks_at = peer
@@ -408,8 +401,12 @@ impl Stream {
 
     /// Records the first index at which the decoded items differ, among those up to `last`.
     pub(super) fn judged(&mut self, with: NodeId, last: u64, difference: Option<u64>, tick: u64) {
-        let is_judged = |it: &&mut Peer| it.inquiry.as_ref().is_some_and(|it| it.asks_at.is_none());
-        if let Some(Peer { verdict, .. }) = self.peers.get_mut(&with).filter(is_judged) {
+        if let Some(Peer {
+            verdict,
+            inquiry: Some(Inquiry { asks_at: None, .. }),
+            ..
+        }) = self.peers.get_mut(&with)
+        {
             verdict.differs = difference.map(|index| (verdict.compared, index));
             self.conclude(with, last, true, tick);
         }
