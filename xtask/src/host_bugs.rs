@@ -38,7 +38,11 @@ const MISSED: [&str; 8] = [
 ];
 
 /// The faults that the runs from seed 0 would find only after minutes, with the seeds at which their search begins.
-const RARE: [(&str, &str); 4] = [
+const RARE: [(&str, &str); 8] = [
+    ("damaged-end", "1468"),
+    ("unused-forever", "2308"),
+    ("list-unsynced", "313"),
+    ("list-unnamed", "313"),
     ("placed-commit-raised", "17209"),
     ("full-start-kept", "1113"),
     ("full-start-unflushed", "1113"),

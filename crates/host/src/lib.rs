@@ -18,6 +18,7 @@ mod placement;
 mod problem;
 mod runtime;
 mod service;
+mod small;
 pub mod snapshots;
 mod status;
 

@@ -32,6 +32,7 @@ mod kept;
 mod record;
 mod recovery;
 mod reserve;
+mod reuse;
 mod segment;
 
 use std::collections::BTreeMap;
@@ -54,6 +55,7 @@ use self::end::{End, Extent};
 use self::index::{GroupIndex, Place};
 use self::kept::Kept;
 use self::record::read_batch;
+use self::reuse::Reuse;
 use self::segment::{
     FRAME_HEADER_BYTES, HEADER_BYTES, Header, VERSION, VERSION_WITH_KEPT, frame_bytes,
 };
@@ -178,6 +180,8 @@ fn io_error(number: u64) -> impl FnOnce(io::Error) -> LogError {
 
 /// The name of a log file that is being created. When it is complete, it gets its final name.
 const NEW: &str = "new";
+/// The usual size of a page in the cache of the system.
+const PAGE_BYTES: u64 = 4096;
 
 /// The number of a log file has at most this number of bits.
 const NUMBER_BITS: u32 = 40;
@@ -279,6 +283,7 @@ pub struct Log<F: Files = Directory> {
     kept: BTreeMap<u64, Kept>,
     /// How often a kept file was read.
     kept_loads: u64,
+    reuse: Reuse<F::File>,
 }
 
 impl<F: Files> Log<F> {
@@ -412,6 +417,10 @@ impl<F: Files> Log<F> {
             let step = self.options.allocation_bytes.max(1);
             allocated = end.next_multiple_of(step);
             self.buffer.resize((allocated - start) as usize, 0);
+        } else if start.div_ceil(PAGE_BYTES) < end.div_ceil(PAGE_BYTES) {
+            // The system would first read a page that is not cached, unless all of it is replaced.
+            let page_end = end.next_multiple_of(PAGE_BYTES).min(allocated);
+            self.buffer.resize((page_end - start) as usize, 0);
         }
         let written = framed.and_then(|()| open.file.write_at(&self.buffer, start));
         let written = match written {
@@ -425,6 +434,7 @@ impl<F: Files> Log<F> {
         };
         let written = written.and_then(|()| open.file.sync());
         written.map_err(io_error(header.number))?;
+        self.reuse.written_bytes += end - start;
         open.end = end;
         open.allocated = allocated;
         self.next_sequence += 1;
@@ -451,8 +461,11 @@ impl<F: Files> Log<F> {
 
     fn create_segment(&mut self, repeated: &[u8]) -> Result<Open<F::File>, LogError> {
         let first_sequence = self.next_sequence;
-        let created = self.files.create(NEW).map_err(io_error(self.next_number));
-        let created = created.and_then(|file| self.fill_segment(file, 0, repeated));
+        let created = self
+            .take_unused()
+            .map_or_else(|| Ok((self.files.create(NEW)?, 0)), Ok)
+            .map_err(io_error(self.next_number));
+        let created = created.and_then(|(file, bytes)| self.fill_segment(file, bytes, repeated));
         match created {
             Err(error) if error.is_disk_full() && self.has_reserve => {
                 self.next_sequence = first_sequence;

@@ -6,6 +6,8 @@
 pub mod command;
 pub mod formation;
 pub mod group;
+pub(crate) mod group_file;
+mod group_list;
 pub(crate) mod items;
 pub mod members;
 mod moves;
@@ -23,4 +25,5 @@ mod state;
 pub mod storage;
 mod writes;
 
-pub(crate) use self::state::{GroupNews, Owner};
+pub(crate) use self::group_list::GroupNews;
+pub(crate) use self::state::Owner;

@@ -101,13 +101,20 @@ async fn drive(
             Poll::Ready(event) => Poll::Ready(event),
             Poll::Pending => timer.as_mut().poll(context).map(|()| None),
         });
-        let first = first.await;
-        let now = Instant::now();
-        let more = std::iter::from_fn(|| events.try_recv().ok()).take(MAX_EVENTS);
-        first
-            .into_iter()
-            .chain(more)
-            .for_each(|event| process.handle(now, event));
+        let mut next = first.await;
+        while let Some(first) = next {
+            let now = Instant::now();
+            let more = std::iter::from_fn(|| events.try_recv().ok()).take(MAX_EVENTS);
+            [first]
+                .into_iter()
+                .chain(more)
+                .for_each(|event| process.handle(now, event));
+            // The pause is too short for a timer of Tokio.
+            next = process
+                .pause()
+                .map(thread::sleep)
+                .and_then(|()| events.try_recv().ok());
+        }
     }
 }
 

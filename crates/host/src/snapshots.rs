@@ -102,6 +102,10 @@ impl<F: Files> Snapshots<F> {
         })
     }
 
+    pub(crate) const fn files(&self) -> &F {
+        &self.files
+    }
+
     pub(crate) fn space_bytes(&self) -> Option<(u64, u64)> {
         self.files.space_bytes()
     }

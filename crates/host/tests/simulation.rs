@@ -109,6 +109,11 @@ fn the_other_fixed_courses_pass() {
 }
 
 #[test]
+fn the_list_of_groups_survives_crashes() {
+    assert!(check_engine(313).restarts >= 6);
+}
+
+#[test]
 fn a_start_on_a_full_disk_frees_the_log() {
     let _totals = check_engine(1113);
 }

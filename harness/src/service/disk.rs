@@ -101,9 +101,9 @@ impl Files for Unreliable<SimDisk> {
             if self.1.is_nearly_full.load(Relaxed) {
                 5
             } else {
-                50
+                50 << 30
             },
-            100,
+            100 << 30,
         ))
     }
 }

@@ -298,6 +298,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             turns: 1,
             groups_for_period: 2,
             openings: 1,
+            listed_groups: 0,
             allocation_bytes: 512,
             kept_bytes: 1,
             step_bytes: 2 << 10 << self.dice.below(4),

@@ -41,7 +41,7 @@ pub(super) const IN_SERVICES: &[Fault] = &[
     ("service-silent-early", "a replica falls silent before it has compared its results", "host_engine/checks.rs", "asks_all || «self.is_open(to)» &&", Never),
     ("service-silent-verify", "`verify` does not wait for a silent replica", "host_engine/checks.rs", "None => «self.asks_since.is_some_and(|it| tick - it > FRESH_TICKS)»,", Always),
     ("service-pause-lost", "a disk error hides the unknown command that follows", "parts/replica.rs", "«(self.unknown, known) = (Some(reason), Ok(()));»", Use("known = Err(ReplicaError::NeedsUpgrade(reason));")),
-    ("service-no-stamp", "writes do not wait until the clocks are known", "parts/group/requests.rs", "|| «self.stamping.waits» ||", Never),
+    ("service-no-stamp", "writes do not wait until the clocks are known", "parts/group/requests.rs", "|| «self.stamping.waits()» ||", Never),
     ("service-diverged-reads", "a diverged replica can be read", "host_engine/hosted/services.rs", "«self.applier.replica.seal();»", Skip),
     ("service-diverged-starts", "a diverged replica starts again", "host_engine/host/services.rs", "«write_diverged(&mut self.storage.batch, id, Some((after + 1, last)));»", Skip),
     ("service-copy-stays", "a group is closed while `verify` reads its state", "host_engine/host/life_cycle.rs", "|| «self.life_cycle.reading.contains(&id)»;", Never),

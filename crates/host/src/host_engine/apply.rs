@@ -64,7 +64,7 @@ pub(super) struct Applier {
     pub(super) key: ReplicaKey,
     pub(super) replica: Arc<dyn AnyReplica>,
     pub(super) callers: Callers,
-    snapshots: Snapshots<AnyFiles>,
+    snapshots: Arc<Snapshots<AnyFiles>>,
     tasks: Mutex<VecDeque<Task>>,
     progress: Mutex<Progress>,
     is_stopped: AtomicBool,
@@ -86,7 +86,7 @@ impl Applier {
         key: ReplicaKey,
         replica: Arc<dyn AnyReplica>,
         callers: Callers,
-        snapshots: Snapshots<AnyFiles>,
+        snapshots: Arc<Snapshots<AnyFiles>>,
     ) -> Self {
         let slice = if replica.has_disk() { usize::MAX } else { 1 };
         Self {
@@ -106,7 +106,15 @@ impl Applier {
     }
 
     pub(super) fn add(&self, tasks: Vec<Task>) {
-        self.tasks.lock().extend(tasks);
+        let mut waiting = self.tasks.lock();
+        for task in tasks {
+            match (waiting.back_mut(), task) {
+                (Some(Task::Apply(runs)), Task::Apply(more)) if are_few(runs) && are_few(&more) => {
+                    runs.extend(more)
+                }
+                (_, task) => waiting.push_back(task),
+            }
+        }
     }
 
     /// Makes all jobs end soon, without their remaining work.
@@ -283,6 +291,11 @@ impl Applier {
             Err(error) => MachineReport::Saved(Err((Operation::Snapshot, error))),
         }
     }
+}
+
+/// Returns whether these entries can share their transaction with further ones.
+fn are_few(runs: &[Entries]) -> bool {
+    runs.len() < 64 && runs.iter().map(Entries::size_bytes).sum::<u64>() < 256 << 10
 }
 
 /// Removes the next task from the queue. Takes at most `slice` entries, and leaves the rest there.

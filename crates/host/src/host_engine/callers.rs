@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use crate::error::WriteError;
 use crate::parts::replica::Applied;
 use crate::parts::requests::{MAX_UNFINISHED, Origin};
+use crate::small::grow_queue;
 
 /// The memory that the host counts for an unfinished write in addition to its command, in bytes. So the number of unfinished
 /// writes is limited, even if the commands are empty.
@@ -59,7 +60,7 @@ impl Callers {
         // The requests of the engine itself have numbers too, but no callers.
         let position = (number - waiting.first) as usize;
         waiting.callers.resize_with(position, || None);
-        waiting.callers.push_back(Some(caller));
+        grow_queue(&mut waiting.callers).push_back(Some(caller));
     }
 
     pub(super) fn shrink_to_fit(&self) {

@@ -21,6 +21,7 @@ use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
 use super::settings::{Divergence, ELECTION_TICKS, Settings};
 use crate::machine::{Agenda, Evidence, IsSame, Rules};
 use crate::parts::items::Items;
+use crate::small::grow_map;
 
 /// The numbers of ticks between two standings of a busy and of an idle group.
 const BUSY_TICKS: u64 = 5;
@@ -60,10 +61,37 @@ struct Standing {
     verdicts: LiteMap<u64, [Verdict; 2]>,
 }
 
+/// What a replica keeps of the last [`Standing`] of another one.
 struct Peer {
-    standing: Box<Standing>,
+    start: u32,
+    clock: u64,
+    version: u32,
+    is_paused: bool,
+    asks: bool,
+    /// The index of the last state that the peer has offered.
+    last_state: u64,
+    /// The indexes up to which the peer agrees with each third replica. Zero after a difference.
+    agreed: Box<[(u64, [u64; 2])]>,
     received: Instant,
     tick: u64,
+}
+
+impl Peer {
+    fn new(standing: &Standing, me: NodeId, received: Instant, tick: u64) -> Self {
+        let thirds = standing.verdicts.iter().filter(|it| *it.0 != me.get());
+        let agreed = |it: Verdict| if it.differs.is_none() { it.compared } else { 0 };
+        Self {
+            start: standing.start,
+            clock: standing.clock,
+            version: standing.version,
+            is_paused: standing.is_paused,
+            asks: standing.asks,
+            last_state: standing.offers[Evidence::States as usize].span.1,
+            agreed: thirds.map(|(&id, it)| (id, it.map(agreed))).collect(),
+            received,
+            tick,
+        }
+    }
 }
 
 /// Items whose bytes differ. A job decodes them, because this runs code of the user.
@@ -137,7 +165,7 @@ pub(super) struct Checks {
     me: NodeId,
     start: u32,
     /// `None` for a state machine that is not a service.
-    rules: Option<Rules>,
+    rules: Option<Box<Rules>>,
     pub(super) agenda: Agenda,
     /// The time of a timer that is still due after a command, and the first and the last tick of such commands.
     overdue: Option<(u64, u64, u64)>,
@@ -172,7 +200,7 @@ impl Checks {
         (rules.is_some() || divergence != Divergence::Ignore).then(|| Self {
             me,
             start,
-            rules,
+            rules: rules.map(Box::new),
             agenda: Agenda::default(),
             overdue: None,
             divergence,
@@ -267,7 +295,7 @@ impl Checks {
             let is_asked = self
                 .peers
                 .get_mut(&to)
-                .is_some_and(|it| std::mem::take(&mut it.standing.asks));
+                .is_some_and(|it| std::mem::take(&mut it.asks));
             if !asks && !is_asked {
                 continue;
             }
@@ -306,7 +334,6 @@ impl Checks {
 
     /// Forgets the other replicas if everything is compared with them. Their next standings contain all that is needed.
     pub(super) fn forget_if_done(&mut self) {
-        self.outbox.shrink_to_fit();
         if self.streams.iter().all(Stream::is_done) {
             self.peers = LiteMap::new();
             self.streams.iter_mut().for_each(Stream::forget_all);
@@ -344,7 +371,7 @@ impl Checks {
                 let is_new = self
                     .peers
                     .get(&from)
-                    .is_none_or(|it| it.standing.start != standing.start);
+                    .is_none_or(|it| it.start != standing.start);
                 let own = standing
                     .verdicts
                     .get(&self.me.get())
@@ -356,14 +383,8 @@ impl Checks {
                     }
                     stream.offered(from, standing.offers[at], own[at].done);
                 }
-                self.peers.insert(
-                    from,
-                    Peer {
-                        standing,
-                        received,
-                        tick,
-                    },
-                );
+                grow_map(&mut self.peers, from)
+                    .insert(from, Peer::new(&standing, self.me, received, tick));
             }
             Note::Question(kind, question) => {
                 let answer = self.streams[kind as usize].answer(question, self.max_note_bytes);
@@ -371,11 +392,8 @@ impl Checks {
             }
             Note::Answer(kind, start, answer) => {
                 // After another start, a replica can have another version, and other bytes for the same item.
-                let peer = self
-                    .peers
-                    .get(&from)
-                    .filter(|it| it.standing.start == start)?;
-                let version = peer.standing.version;
+                let peer = self.peers.get(&from).filter(|it| it.start == start)?;
+                let version = peer.version;
                 let doubts = self.streams[kind as usize].answered(from, answer, tick);
                 trial = doubts.map(|doubts| Trial {
                     case: Case {
@@ -405,7 +423,7 @@ impl Checks {
         if self
             .peers
             .get(&case.peer)
-            .is_some_and(|it| it.standing.start == case.start)
+            .is_some_and(|it| it.start == case.start)
         {
             self.streams[case.kind as usize].judged(case.peer, last, difference, tick);
             self.advance(case.peer, tick);
@@ -430,8 +448,9 @@ impl Checks {
             let differs = |id| self.streams[at].verdict(id).differs;
             let span = differs(witness)?;
             let agrees = |id: NodeId| {
-                let verdict = peer.standing.verdicts.get(&id.get()).map(|it| it[at]);
-                verdict.is_some_and(|it| it.differs.is_none() && it.compared >= span.1)
+                peer.agreed
+                    .iter()
+                    .any(|it| it.0 == id.get() && it.1[at] >= span.1)
             };
             members
                 .has_quorum(|id| id == witness || differs(id).is_some() && agrees(id))
@@ -444,9 +463,7 @@ impl Checks {
         let verdict = self.streams[Evidence::States as usize].verdict(id);
         let is_away = match self.fresh(id, tick) {
             // A replica pauses as soon as it knows that it differs, and this one may need longer.
-            Some(Peer { standing, .. }) => {
-                standing.is_paused && standing.offers[Evidence::States as usize].span.1 < index
-            }
+            Some(peer) => peer.is_paused && peer.last_state < index,
             None => self.asks_since.is_some_and(|it| tick - it > FRESH_TICKS),
         };
         match verdict {

@@ -10,6 +10,7 @@ use tokio::sync::oneshot::Sender;
 use super::apply::MachineReport;
 use super::callers::Caller;
 use super::checks::Judgement;
+use super::hosted::Hosted;
 use super::key::ReplicaKey;
 use super::links::LinkResult;
 use super::net::{NetEffect, NetEvent};
@@ -18,9 +19,7 @@ use super::placing::{PlacementOutcome, PlacementRequest};
 use super::shared::{AnyReplica, Summary};
 use super::writer::LogReport;
 use crate::error::{OpenError, ReadError, WriteError};
-use crate::files::AnyFiles;
 use crate::log::GroupId;
-use crate::parts::group::Group;
 use crate::parts::items::Items;
 use crate::parts::members::NamesChange;
 use crate::parts::roles::RoleChange;
@@ -38,6 +37,10 @@ pub trait Process: Send {
     fn poll(&mut self, now: Instant) -> Option<Effect>;
     /// Returns the time at which `poll` has work without any event.
     fn next_deadline(&self) -> Instant;
+    /// Returns a pause before the next `poll`, in which further events will probably arrive. It only saves work.
+    fn pause(&self) -> Option<Duration> {
+        None
+    }
     /// Returns whether the process has ended. Run its remaining jobs, and then drop it.
     fn is_finished(&self) -> bool;
 }
@@ -101,10 +104,7 @@ pub(super) enum Outcome {
     Log(Box<LogReport>, Duration),
     Machine(ReplicaKey, Box<MachineReport>),
     Link(Box<LinkResult>),
-    Opened(
-        ReplicaKey,
-        Box<Result<(Group<AnyFiles>, Summary), OpenError>>,
-    ),
+    Opened(ReplicaKey, Box<Result<(Box<Hosted>, Summary), OpenError>>),
     /// The snapshots of these deleted groups were removed (true), or could not be removed.
     Removed(Vec<GroupId>, bool),
     /// The state machines of openings of these groups were dropped.

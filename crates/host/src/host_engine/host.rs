@@ -7,15 +7,18 @@
 //! * `cluster` forms the cluster, keeps track of the other hosts, and stops the host.
 //! * `members` serves the calls that change the members.
 //! * `life_cycle` opens, closes and deletes groups.
-//! * `routing` passes messages, tasks and results between a group and the other parts.
+//! * `routing` passes messages, tasks and results between a group and the other parts. `applying` starts the tasks.
+//! * `gathering` lets writes that arrive at almost the same time share a round.
 //! * `ticks` passes the ticks to the groups that need them. `sleep` wakes groups after failures, and `turns` limits how many wake at once.
 //! * `compaction` decides which groups save their state, and which writes wait.
 //! * `services` stamps the time, fires timers, and compares the replicas.
 //! * `placement` follows the catalog, keeps the placed replicas, and routes calls to them.
 //! * `reporting` publishes the status and the metrics.
 
+mod applying;
 mod cluster;
 mod compaction;
+mod gathering;
 mod life_cycle;
 mod members;
 mod placement;
@@ -34,8 +37,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::applying::Collected;
 use self::cluster::Cluster;
 use self::compaction::Compaction;
+use self::gathering::Gathering;
 use self::life_cycle::LifeCycle;
 use self::members::Changes;
 use self::placement::Placement;
@@ -57,6 +62,7 @@ use crate::error::WriteError;
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
 use crate::machine::Evidence;
+use crate::parts::group_file::GroupFile;
 use crate::snapshots::Snapshots;
 use crate::status::State;
 use crate::status::published::{GroupStatus, HostStatus, Hosts};
@@ -89,14 +95,17 @@ pub struct Engine {
     /// The number of ticks since the start.
     ticks: u64,
     log: GroupLog<AnyFiles>,
-    snapshots: Snapshots<AnyFiles>,
+    snapshots: Arc<Snapshots<AnyFiles>>,
     storage: Storage,
+    group_file: Arc<GroupFile>,
     links: Links,
     /// The running groups. With the boxes, the map itself stays in the cache of the processor.
     groups: BTreeMap<GroupId, Box<Hosted>>,
     /// The groups that have received an event, and whose output was not collected yet.
     touched: BTreeSet<GroupId>,
     timetable: Timetable,
+    gathering: Gathering,
+    collected: Collected,
     first_replica: Arc<dyn AnyReplica>,
     cluster: Cluster,
     changes: Changes,
@@ -145,13 +154,16 @@ impl Engine {
             now,
             ticks: 0,
             log: log.group(FIRST_GROUP),
+            group_file: Arc::new(GroupFile::new(snapshots.files().clone())),
             storage: Storage::new(log, snapshots.clone(), settings.limits.kept_bytes),
             settings,
-            snapshots,
+            snapshots: Arc::new(snapshots),
             links,
             groups: BTreeMap::new(),
             touched: BTreeSet::new(),
             timetable: Timetable::default(),
+            gathering: Gathering::default(),
+            collected: Collected::default(),
             first_replica,
             cluster: Cluster::default(),
             changes: Changes::default(),
@@ -224,6 +236,7 @@ impl Engine {
         };
         match request {
             Request::Write(target, command, caller) => {
+                self.gathering.write_arrived();
                 if let Some(hosted) = self.touch_target(target) {
                     hosted.write(command, caller);
                 }
@@ -379,6 +392,7 @@ impl Engine {
 
     /// Collects the output of all parts, and orders the effects by their urgency.
     fn round(&mut self) {
+        self.gathering.round_begins();
         if self.placement.is_enabled {
             self.placement_round();
         }
@@ -386,6 +400,7 @@ impl Engine {
         self.start_openings();
         self.begin_turns();
         self.work_of_groups();
+        self.start_collected();
         self.needs_round |= self.timetable.turns.is_due(self.settings.limits.turns);
         self.needs_round |= self.placement.has_work();
         self.start_saves();
@@ -396,7 +411,8 @@ impl Engine {
         let can_wait = self.groups.len() == 1 || self.storage.has_spare_room(0);
         let stuck = || self.compaction.stuck(self.ticks, can_wait);
         let log_jobs: Vec<LogJob> = self.storage.jobs(has_time, stuck).collect();
-        // The disk takes the longest, so it begins first. A write on this thread delays everything else, so it comes last.
+        // The way to the disks of the other hosts is the longest. A write on this thread delays everything else, so it comes last.
+        self.effects.extend(self.links.effects().map(Effect::Net));
         let mut inline = None;
         for log_job in log_jobs {
             match self.log_job(log_job) {
@@ -407,7 +423,7 @@ impl Engine {
                 job => self.effects.push_back(Effect::Run(job)),
             }
         }
-        self.effects.extend(self.links.effects().map(Effect::Net));
+
         for work in self.links.jobs().collect::<Vec<_>>() {
             self.run(Queue::Background, || {
                 work().map(|it| Outcome::Link(Box::new(it)))
@@ -457,6 +473,7 @@ impl Process for Engine {
     fn poll(&mut self, now: Instant) -> Option<Effect> {
         if self.effects.is_empty() && !self.is_stopped {
             self.advance(now);
+            self.needs_round |= self.collected.is_due(now);
             while self.effects.is_empty()
                 && std::mem::take(&mut self.needs_round)
                 && !self.is_stopped
@@ -468,9 +485,16 @@ impl Process for Engine {
     }
 
     fn next_deadline(&self) -> Instant {
-        self.link_clock
-            .as_ref()
-            .map_or(self.clock.next, |it| it.next.min(self.clock.next))
+        let link_tick = self.link_clock.as_ref().map(|it| it.next);
+        link_tick
+            .into_iter()
+            .chain(self.collected.deadline())
+            .fold(self.clock.next, Instant::min)
+    }
+
+    fn pause(&self) -> Option<Duration> {
+        // The time of a stopped engine does not advance.
+        self.gathering.pause(self.now).filter(|_| !self.is_stopped)
     }
 
     fn is_finished(&self) -> bool {

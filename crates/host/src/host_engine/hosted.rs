@@ -63,6 +63,8 @@ struct Hold {
 pub(super) struct Hosted {
     /// The tick of the engine up to which the clock of the group has advanced.
     ticked: u64,
+    /// The last tick of the engine that the group has not had.
+    rested: u64,
     pub(super) place: Place,
     /// Whether `checks` needs ticks.
     pub(super) is_checking: bool,
@@ -101,7 +103,7 @@ pub(super) struct Hosted {
     waiting: VecDeque<(Bytes, Caller)>,
     holds: BTreeMap<NodeId, Hold>,
     pub(super) checks: Option<Box<Checks>>,
-    duty: Option<Duty>,
+    duty: Option<Box<Duty>>,
 }
 
 impl Hosted {
@@ -109,7 +111,6 @@ impl Hosted {
         group: Group<AnyFiles>,
         applier: Applier,
         status: Arc<Mutex<GroupStatus>>,
-        tick: u64,
     ) -> Self {
         let applied = group.node().last_applied();
         Self {
@@ -132,7 +133,8 @@ impl Hosted {
             is_queued: false,
             checks: None,
             shown: Cell::default(),
-            ticked: tick,
+            ticked: 0,
+            rested: 0,
             place: Place::Asleep,
             is_checking: false,
             is_service: false,

@@ -16,6 +16,7 @@ use crate::log::{Batch, GroupLog};
 use crate::machine::Machine;
 use crate::parts::Owner;
 use crate::parts::group::Group;
+use crate::parts::group_file::GroupFile;
 use crate::parts::items::Items;
 use crate::parts::members::Members;
 use crate::parts::recovery::{begin_with_state, replace_log, replay};
@@ -79,8 +80,9 @@ pub(crate) struct Opening {
     pub(super) former_clusters: Vec<u64>,
     pub(super) origin: Origin,
     pub(super) log: GroupLog<AnyFiles>,
-    pub(super) snapshots: Snapshots<AnyFiles>,
+    pub(super) snapshots: Arc<Snapshots<AnyFiles>>,
     pub(super) writer: Arc<Writer>,
+    pub(super) group_file: Arc<GroupFile>,
     pub(super) is_disk_full: bool,
     pub(super) has_leases: bool,
     /// The number of ticks after which a silent member can be replaced.
@@ -131,6 +133,8 @@ impl Opening {
             // After an error, the group starts with its whole log.
             drop(self.free_log(&replica));
         }
+        replica.group_file =
+            (M::HAS_DISK && self.log.id() == FIRST_GROUP).then(|| Arc::clone(&self.group_file));
         let is_compared = self.divergence != Some(Divergence::Ignore);
         replica.results = is_compared.then(|| Items::new(replica.machine().rules().is_some()));
         let members = Arc::clone(replica.members());

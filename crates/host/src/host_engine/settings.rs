@@ -23,6 +23,8 @@ pub struct Limits {
     pub groups_for_period: usize,
     /// The number of groups without any state that are opened at the same time.
     pub openings: usize,
+    /// The number of groups that a position lists. A longer list has its own file.
+    pub listed_groups: usize,
     /// The log grows in steps of this size. All writers wait while the zeros of a step are written.
     pub allocation_bytes: u64,
     /// One cleaning begins no further kept file after it has kept this number of bytes. All writers wait meanwhile.
@@ -45,6 +47,7 @@ impl Default for Limits {
             turns: 256,
             groups_for_period: 2000,
             openings: 256,
+            listed_groups: 32,
             allocation_bytes: 256 << 10,
             kept_bytes: 32 << 20,
             step_bytes: SYNC_BYTES,

@@ -28,7 +28,7 @@ const CLEAN_TICKS: u64 = 10;
 const CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
 /// The maximum size of a write that the thread of the engine does itself, in bytes. This saves waking two threads, which takes up
 /// to a third of the time of the disk.
-const QUICK_BYTES: usize = 4 << 10;
+const QUICK_BYTES: usize = 32 << 10;
 /// After a write that has taken longer than this, the engine does no writes itself for an election timeout. It sends no messages
 /// while it writes, so other hosts could think that it has failed.
 const SLOW_WRITE: Duration = Duration::from_millis(10);

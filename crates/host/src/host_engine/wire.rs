@@ -57,7 +57,7 @@ impl Features {
     pub(super) const RESUMPTION: Self = Self(2);
     /// The command that deletes a group.
     pub(super) const DELETION: Self = Self(4);
-    /// Version 2 of the log files.
+    /// Version 2 of the log files and of positions.
     pub(super) const KEPT_FILES: Self = Self(8);
     /// [`Frame::Note`], and the command that compares states.
     pub(super) const NOTES: Self = Self(16);

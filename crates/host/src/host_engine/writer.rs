@@ -113,11 +113,13 @@ impl Writer {
             LogJob::Check => {
                 // The old record stays true.
                 drop(log.record_end());
+                log.review_reuse();
                 LogOutcome::Checked(log.check_files())
             }
             LogJob::Close => {
                 while let Some(LogOutcome::Written(_)) = self.write(&mut log) {}
                 drop(log.record_end());
+                log.remove_unused();
                 return None;
             }
         };
@@ -162,6 +164,7 @@ impl Writer {
     }
 
     fn clean(&self, log: &mut Log<AnyFiles>, stuck: &BTreeSet<GroupId>) -> LogOutcome {
+        log.plan_reuse();
         let blocking = match log.is_disk_full() {
             // Every file that can go helps. Moving entries into kept files would free nothing.
             true => log.clean_to(2 * log.reserve_bytes(), &|_| false, 0),

@@ -127,6 +127,7 @@ impl<F: Files> Log<F> {
         if self.record_end().is_err() {
             self.end.remove(&self.files).map_err(io_error(number))?;
         }
+        self.set_aside(number);
         remove_if_exists(&self.files, &name_of(number))
             .and_then(|()| self.files.sync_names())
             .map_err(io_error(number))?;

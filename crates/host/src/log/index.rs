@@ -9,6 +9,7 @@ use bytes::Bytes;
 use litemap::LiteMap;
 
 use super::record::{Record, RunHeader};
+use crate::small::{grow_map, grow_queue};
 
 /// The position of data in the log files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +93,7 @@ impl GroupIndex {
         match record {
             Record::Entries { run, offset } => {
                 self.truncate(run.first);
-                self.runs.push_back(Run::new(run, at(offset)));
+                grow_queue(&mut self.runs).push_back(Run::new(run, at(offset)));
             }
             Record::Moved { run, offset } => self.replace(Run::new(run, at(offset))),
             Record::HardState(hard_state) => self.hard_state = hard_state,
@@ -102,7 +103,7 @@ impl GroupIndex {
                 self.begins_after = last;
             }
             Record::Put { key, value } if value.is_empty() => drop(self.values.remove(&key)),
-            Record::Put { key, value } => drop(self.values.insert(key, value)),
+            Record::Put { key, value } => drop(grow_map(&mut self.values, key).insert(key, value)),
             Record::Remove => *self = Self::default(),
         }
     }

@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicU64;
 use parking_lot::RwLock;
 
 use super::end::End;
+use super::reuse::{Reuse, is_unused};
 use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION};
 use super::{
     KEPT, Log, LogError, NEW, NUMBER_BITS, Open, Options, Place, Shared, io_error, name_of,
@@ -56,6 +57,7 @@ impl<F: Files> Log<F> {
             end: End::missing(),
             kept: BTreeMap::new(),
             kept_loads: 0,
+            reuse: Reuse::new(),
         };
         log.end = End::open(&log.files).map_err(io_error(0))?;
         let headers = log.find_segments()?;
@@ -88,6 +90,9 @@ impl<F: Files> Log<F> {
         if names.iter().any(|name| name == NEW) {
             // The process was stopped while it created this file.
             self.files.remove(NEW).map_err(io_error(0))?;
+        }
+        for name in names.iter().filter(|it| is_unused(it)) {
+            self.files.remove(name).map_err(io_error(0))?;
         }
         let numbers_of = |kind: u64| {
             let numbers = names.iter().filter_map(|name| {

@@ -197,7 +197,11 @@ impl LogCommand {
         chunk.put_u64_le(id.number);
         chunk.put_u32_le(unfinished);
         chunk.put_slice(content);
-        chunk.split().freeze()
+        match chunk.len() == chunk.capacity() {
+            // A split would allocate a counter.
+            true => std::mem::take(chunk).freeze(),
+            false => chunk.split().freeze(),
+        }
     }
 
     /// Decodes the data of a log entry. Returns `None` if [`Request`] has no variant for the entry, for example because a later

@@ -66,6 +66,8 @@ pub struct Group<F: Files = Directory> {
     /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
     is_removed: bool,
     news: News,
+    /// The number of rivals to which this replica does not yield, because it was chosen to replace a leader.
+    precedence: u8,
     /// The number of ticks that this follower has had since it has heard a leader, or has searched for one.
     unheard_ticks: u32,
     /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
@@ -102,7 +104,7 @@ pub struct Group<F: Files = Directory> {
     /// snapshot.
     saved: LogId,
     /// The work that the next call of [`work`](Self::work) returns.
-    work: Work,
+    work: Option<Box<Work>>,
     /// Whether the disk of this host is full. The log then has only its reserved space, for elections and for compaction.
     is_disk_full: bool,
     /// Whether the group began with data that no log entry contains, for example a part of the state of another group.
@@ -115,7 +117,7 @@ pub struct Group<F: Files = Directory> {
     /// The last entry that compaction may remove, while another replica catches up from a snapshot.
     held_after: Option<LogIndex>,
     /// The name and the address that this replica has to record for itself.
-    renamed: Option<Member>,
+    renamed: Option<Box<Member>>,
     roles: Option<Arc<Roles>>,
     /// `None` for a group on all hosts.
     placed: Option<Box<Placed>>,
@@ -160,6 +162,7 @@ impl<F: Files> Group<F> {
             pace: Pace::new(id.0),
             rests: false,
             news: News::ToAsk,
+            precedence: 0,
             unheard_ticks: 0,
             supporters: None,
             leases_from: 0,
@@ -168,7 +171,7 @@ impl<F: Files> Group<F> {
             requested_until: 0,
             pipeline,
             saved: saved.map_or(LogId::ZERO, |it| it.last_included),
-            work: Work::default(),
+            work: None,
             is_disk_full: false,
             is_leader_full: false,
             is_leaving: false,
@@ -377,12 +380,18 @@ impl<F: Files> Group<F> {
             // up now.
             return Ok(());
         }
+        if self.outranks(&message) {
+            self.campaign();
+            return self.halted();
+        }
         if matches!(message.body, Body::ReadIndex(_)) {
             self.requested();
         }
         let refused = self.node.step(message).err();
         let reply = refused.and_then(StepError::into_reply);
-        self.work.messages.extend(reply);
+        if let Some(reply) = reply {
+            self.work.get_or_insert_default().messages.push(reply);
+        }
         self.is_removed &= self.node.leader().is_none();
         self.halted()
     }
@@ -410,7 +419,7 @@ impl<F: Files> Group<F> {
         batch: &mut Batch,
         room: &mut u64,
     ) -> Result<Work, Halted> {
-        let mut work = std::mem::take(&mut self.work);
+        let mut work = self.work.take().map(|it| *it).unwrap_or_default();
         loop {
             self.send_writes(&mut work, room);
             let (node, has_no_lease) = (&mut self.node, self.now < self.leases_from);
@@ -456,9 +465,9 @@ impl<F: Files> Group<F> {
     ///
     /// If the storage cannot be read.
     pub fn written(&mut self, number: u64) -> Result<(), Halted> {
-        let mut work = std::mem::take(&mut self.work);
+        let mut work = self.work.take().unwrap_or_default();
         let finished = self.finish(number, &mut work);
-        self.work = work;
+        self.work = Some(work);
         finished
     }
 

@@ -55,6 +55,10 @@ impl Items {
         }
     }
 
+    pub(crate) const fn have_contents(&self) -> bool {
+        self.contents.is_some()
+    }
+
     pub(crate) fn reserve(&mut self, count: usize) {
         self.list.reserve(count);
         let is_full = |it: &&mut BytesMut| it.is_empty() && it.capacity() < count;

@@ -6,6 +6,7 @@
 mod beginning;
 mod error;
 mod placed;
+mod position;
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read};
@@ -19,12 +20,14 @@ pub use self::error::ReplicaError;
 pub(crate) use self::error::is_permanent;
 use self::error::is_unknown;
 use super::command::{Content, Decoded, written_data};
+use super::group_file::GroupFile;
+use super::group_list::{GroupList, GroupNews};
 use super::items::Items;
 use super::members::Members;
 use super::pipeline::Task;
 use super::placed::{Split, SplitStage};
 use super::requests::{Admission, Origin, RequestId};
-use super::state::{GroupNews, Owner, State};
+use super::state::{Owner, State};
 use super::storage::GroupStorage;
 use crate::log::{Files, GroupId};
 use crate::machine::{Command, Machine, Output, Stamp};
@@ -66,6 +69,8 @@ pub struct Replica<M> {
     unknown: Option<String>,
     /// The last entry that has requested a comparison of the states.
     pub(crate) verified: Option<LogIndex>,
+    /// Only the running first group has this file, and only if its state machine has a disk.
+    pub(crate) group_file: Option<Arc<GroupFile>>,
 }
 
 /// A request from a committed log entry. Its outcome was not reported to the caller yet.
@@ -100,13 +105,14 @@ impl<M: Machine> Replica<M> {
             results: None,
             unknown: None,
             verified: None,
+            group_file: None,
         }
     }
 
     /// Makes this replica write its owner into positions and snapshots, and refuse those of other owners.
     pub(crate) fn set_owner(&mut self, owner: Owner, former_clusters: &[u64]) {
         self.owner = Some(owner);
-        self.state.extras.owner = self.owner;
+        self.state.owner = self.owner;
         self.former_clusters = former_clusters.to_vec();
     }
 
@@ -148,11 +154,12 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), ReplicaError> {
         self.state.replicas.clone_from(storage.first_members());
         self.state.members = members;
+        let mut mark = None;
         if let Some(position) = self.machine.stored_position()? {
             let position = Snapshot::decode(position).map_err(|_| ReplicaError::UnknownSnapshot)?;
-            self.state.read(&mut &*position.data)?;
-            self.check_owner(self.state.extras.owner)?;
-            self.state.extras.owner = self.owner;
+            mark = self.state.read_position(&mut &*position.data)?;
+            self.check_owner(self.state.owner)?;
+            self.state.owner = self.owner;
             self.state.replicas = position.conf_state;
             self.stored = self.state.last_applied;
         }
@@ -160,10 +167,15 @@ impl<M: Machine> Replica<M> {
         if let Some(snapshot) = snapshot.filter(|it| it.last_included > self.last_applied()) {
             let content = snapshots.read(storage.id(), snapshot.last_included)?;
             self.restore(&snapshot, content)?;
+            mark = None;
         }
         let LogId { index, .. } = self.last_applied();
         if index.next() < storage.first_index()? || index > storage.last_index()? {
             return Err(ReplicaError::OtherDirectory(self.last_applied()));
+        }
+        if let Some(mark) = mark {
+            self.state.groups =
+                GroupList::read_file(snapshots.files(), mark).map_err(ReplicaError::GroupFile)?;
         }
         storage.begin_with(self.state.replicas.clone());
         Ok(())
@@ -187,7 +199,7 @@ impl<M: Machine> Replica<M> {
 
     /// Returns the ids of the other groups that the cluster has created.
     pub fn groups(&self) -> impl Iterator<Item = u64> {
-        self.state.groups.keys().copied()
+        self.state.groups.ids().created.keys().copied()
     }
 
     /// Returns the result that a request to create this group would have, if the group exists.
@@ -211,13 +223,13 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns the ids of the groups that the cluster has deleted.
-    pub(crate) const fn deleted_groups(&self) -> &BTreeSet<u64> {
-        &self.state.extras.deleted
+    pub(crate) fn deleted_groups(&self) -> &BTreeSet<u64> {
+        &self.state.groups.ids().deleted
     }
 
     /// Returns how the list of groups has changed since the last call. `replica` is the id of this replica.
     pub(crate) fn take_group_news(&mut self, replica: u64) -> GroupNews {
-        self.state.take_group_news(replica)
+        self.state.groups.take_news(replica)
     }
 
     /// Returns the indexes of the first and of the last command that the state machine is applying.
@@ -232,7 +244,7 @@ impl<M: Machine> Replica<M> {
 
     /// Removes the other groups for which `keep` returns false from the list of the cluster.
     pub fn retain_groups(&mut self, keep: impl Fn(u64) -> bool) {
-        self.state.groups.retain(|&id, _| keep(id));
+        self.state.groups.rewrite().retain(|&id, _| keep(id));
     }
 
     /// Returns the current members of the Raft group, by their replica ids.
@@ -411,6 +423,9 @@ impl<M: Machine> Replica<M> {
     /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. The requests then remain pending.
     /// [`ReplicaError::Results`] if the state machine returns a wrong number of results.
     pub fn complete(&mut self, mut report: impl FnMut(Applied)) -> Result<(), ReplicaError> {
+        if self.pending_commands().is_some() {
+            self.shorten_position();
+        }
         let Self {
             machine,
             state,
@@ -545,16 +560,16 @@ impl<M: Machine> Replica<M> {
         }
         if last.is_some() {
             // Only a backup can move to another cluster.
-            self.check_owner(state.extras.owner)?;
+            self.check_owner(state.owner)?;
         } else {
-            state.extras.directed = None;
+            state.directed = None;
         }
         self.install(state, from)
     }
 
     /// Replaces the whole state. `from` contains the data of the state machine.
     fn install(&mut self, mut state: State, mut from: impl Read) -> Result<(), ReplicaError> {
-        state.extras.owner = self.owner;
+        state.owner = self.owner;
         let loaded = self.machine.load(&mut from, &state.position());
         // A disk can be full for a while. In that case, the old state is still there.
         loaded.map_err(|error| match M::HAS_DISK {
@@ -568,21 +583,6 @@ impl<M: Machine> Replica<M> {
         self.state = state;
         self.pending.clear();
         self.applying = None;
-        Ok(())
-    }
-
-    /// Returns whether the position on the disk of the state machine lacks applied entries. Only commands update this position.
-    /// So without [`store_position`](Self::store_position), other entries at the end of the log could never be removed.
-    pub(crate) fn is_position_old(&self) -> bool {
-        M::HAS_DISK && self.pending.is_empty() && self.stored < self.state.last_applied
-    }
-
-    /// Makes a state machine with its own disk store the current position, in a transaction without commands.
-    pub(crate) fn store_position(&mut self) -> Result<(), ReplicaError> {
-        let position = self.state.position();
-        let stored = self.machine.apply_all(&[], |_| position);
-        stored.map_err(ReplicaError::Disk)?;
-        self.stored = self.state.last_applied;
         Ok(())
     }
 }

@@ -12,6 +12,8 @@ use std::collections::VecDeque;
 use bytes::{Buf, BufMut, Bytes};
 use litemap::{Entry, LiteMap};
 
+use crate::small::{grow_map, grow_queue};
+
 /// Limits how far the writes of a host to a group can run ahead of the oldest unfinished one. For example, while write 0 is
 /// unfinished, the host accepts the writes 1 to 65535. Write 65536 has to wait, even if the writes 1 to 65535 are finished.
 pub const MAX_UNFINISHED: u64 = 1 << 16;
@@ -97,7 +99,8 @@ impl Requests {
     ///
     /// `oldest` is the number of the oldest write for which the same host still waits. The results of earlier writes are deleted.
     pub fn admit(&mut self, id: RequestId, oldest: u64) -> Admission {
-        let session = match self.origins.entry(id.origin.replica) {
+        let session = match grow_map(&mut self.origins, id.origin.replica).entry(id.origin.replica)
+        {
             Entry::Vacant(vacant) => vacant.insert(Session::new(id.origin.start)),
             Entry::Occupied(occupied) => occupied.into_mut(),
         };
@@ -114,7 +117,7 @@ impl Requests {
         }
         let position = (id.number - session.oldest) as usize;
         if session.results.len() <= position {
-            session.results.resize(position + 1, Slot::Unknown);
+            grow_queue(&mut session.results).resize(position + 1, Slot::Unknown);
         }
         match &mut session.results[position] {
             Slot::Applied(result) => Admission::Applied(result.clone()),

@@ -3,6 +3,8 @@
 //! The format begins with [`MAGIC`] and five integers of 8 bytes, all little-endian: the version, the term and the index of the
 //! last applied entry, and the sizes of the two parts that follow. The first part contains the results of writes. The second part
 //! contains up to three JSON values in a row: the members, the groups, and [`Extras`]. Older releases ignore the third value.
+//!
+//! Only a position can have version 2. It lists no groups, and refers to [their file](super::group_file) instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -13,6 +15,8 @@ use almadia_proto::Encode;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::group_file::{Fate, Mark};
+use super::group_list::{GroupList, NO_IDS};
 use super::members::{Members, NamesChange};
 use super::placed::{CATALOG, Directed, RESERVED, Split, host_of, is_route};
 use super::requests::Requests;
@@ -23,6 +27,7 @@ use crate::log::GroupId;
 const MAGIC: [u8; 8] = *b"almadia\0";
 /// The version of the snapshot format.
 const VERSION: u64 = 1;
+const VERSION_WITH_FILE: u64 = 2;
 /// The maximum size of the results of writes in a snapshot, in bytes. The list of members has the same limit.
 const MAX_PART_BYTES: u64 = 1 << 32;
 
@@ -42,37 +47,27 @@ pub(super) struct State {
     pub(super) replicas: ConfState,
     /// The wanted members, and the names of all replicas. `Group` also uses this value, so it is shared.
     pub(super) members: Arc<Members>,
-    /// All groups of the cluster except the first one, by their ids. Each value contains the first voters of its group.
-    pub(super) groups: Groups,
-    pub(super) extras: Extras,
-    /// The groups that were created or deleted since the last [`GroupNews`]. This list is not stored.
-    pub(super) changed_groups: Vec<u64>,
-}
-
-/// The changes in the list of groups. After a snapshot, it repeats the earlier ones.
-#[derive(Default)]
-pub(crate) struct GroupNews {
-    /// Each new group, and whether it was created before this replica has joined.
-    pub(crate) created: Vec<(u64, bool)>,
-    pub(crate) deleted: Vec<u64>,
-    pub(crate) adopted: Vec<u64>,
+    pub(super) groups: GroupList,
+    pub(super) owner: Option<Owner>,
+    pub(super) roles: Option<Arc<Roles>>,
+    pub(super) directed: Option<Arc<Directed>>,
 }
 
 /// The fields that the first release of the format lacks.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Extras {
+struct Extras {
     #[serde(default)]
-    pub(super) owner: Option<Owner>,
-    /// The ids of the deleted groups. They cannot be used again, because a host that was away may still have the old data.
+    owner: Option<Owner>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) deleted: BTreeSet<u64>,
-    /// The ids of the groups that have become placed groups.
+    deleted: BTreeSet<u64>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) adopted: BTreeSet<u64>,
+    adopted: BTreeSet<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) roles: Option<Arc<Roles>>,
+    roles: Option<Arc<Roles>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) directed: Option<Arc<Directed>>,
+    directed: Option<Arc<Directed>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    file: Option<Mark>,
 }
 
 /// Why a state cannot be read.
@@ -89,17 +84,13 @@ impl From<io::Error> for StateError {
 
 impl State {
     fn belongs_to_catalog(&self, group: GroupId) -> bool {
-        let has_placement = self
-            .extras
-            .roles
-            .as_ref()
-            .is_some_and(|it| it.has_placement);
-        has_placement && RESERVED.contains(&group.0) || self.extras.adopted.contains(&group.0)
+        let has_placement = self.roles.as_ref().is_some_and(|it| it.has_placement);
+        has_placement && RESERVED.contains(&group.0) || self.groups.ids().adopted.contains(&group.0)
     }
 
     pub(super) fn change_names(&mut self, change: NamesChange, index: u64) -> bool {
         let members = Arc::make_mut(&mut self.members);
-        match &mut self.extras.roles {
+        match &mut self.roles {
             Some(roles) => Arc::make_mut(roles).change_names(members, change, index),
             None => members.change_names(change),
         }
@@ -108,7 +99,7 @@ impl State {
     /// The engine notices new roles by the new address of the members.
     fn roles_mut(&mut self) -> (&mut Roles, &mut Members) {
         (
-            Arc::make_mut(self.extras.roles.get_or_insert_default()),
+            Arc::make_mut(self.roles.get_or_insert_default()),
             Arc::make_mut(&mut self.members),
         )
     }
@@ -124,8 +115,9 @@ impl State {
                 roles.release(members, &name, index)
             }
             ClusterChange::EnablePlacement => {
-                let are_free = self.groups.range(RESERVED).next().is_none()
-                    && self.extras.deleted.range(RESERVED).next().is_none();
+                let ids = self.groups.ids();
+                let are_free = ids.created.range(RESERVED).next().is_none()
+                    && ids.deleted.range(RESERVED).next().is_none();
                 if are_free && self.members.known.keys().all(|it| host_of(it.0) == it.0) {
                     self.create_group(CATALOG);
                     self.roles_mut().0.has_placement = true;
@@ -133,9 +125,9 @@ impl State {
                 self.belongs_to_catalog(CATALOG)
             }
             ClusterChange::Adopt(group) => {
-                if !self.extras.deleted.contains(&group) && self.extras.adopted.insert(group) {
-                    self.groups.remove(&group);
-                    self.changed_groups.push(group);
+                let ids = self.groups.ids();
+                if !ids.deleted.contains(&group) && !ids.adopted.contains(&group) {
+                    self.groups.set(group, Fate::Adopted);
                 }
                 true
             }
@@ -143,11 +135,11 @@ impl State {
     }
 
     pub(super) fn directed_mut(&mut self) -> &mut Directed {
-        Arc::make_mut(self.extras.directed.get_or_insert_default())
+        Arc::make_mut(self.directed.get_or_insert_default())
     }
 
     pub(super) fn frozen(&self) -> Option<Split> {
-        self.extras.directed.as_ref()?.frozen()
+        self.directed.as_ref()?.frozen()
     }
 
     /// Creates a group unless it exists, and returns its first voters. A deleted group has none.
@@ -155,40 +147,25 @@ impl State {
         if group != CATALOG && self.belongs_to_catalog(group) {
             return Bytes::new();
         }
-        if !self.extras.deleted.contains(&group.0) && !self.groups.contains_key(&group.0) {
-            self.groups.insert(group.0, self.replicas.voters.clone());
-            self.changed_groups.push(group.0);
+        let ids = self.groups.ids();
+        if !ids.deleted.contains(&group.0) && !ids.created.contains_key(&group.0) {
+            let voters = self.replicas.voters.iter().map(|it| it.get());
+            self.groups.set(group.0, Fate::Created(voters.collect()));
         }
         self.first_voters(group).unwrap_or_default()
     }
 
     pub(super) fn first_voters(&self, group: GroupId) -> Option<Bytes> {
-        let voters = self.groups.get(&group.0)?.iter();
+        let voters = self.groups.ids().created.get(&group.0)?.iter();
         Some(voters.flat_map(|id| id.get().to_le_bytes()).collect())
     }
 
     /// Deletes a group. Returns false if the cluster never had this group.
     pub(super) fn delete_group(&mut self, group: GroupId) -> bool {
-        if !self.belongs_to_catalog(group) && self.groups.remove(&group.0).is_some() {
-            self.extras.deleted.insert(group.0);
-            self.changed_groups.push(group.0);
+        if !self.belongs_to_catalog(group) && self.groups.ids().created.contains_key(&group.0) {
+            self.groups.set(group.0, Fate::Deleted);
         }
-        self.extras.deleted.contains(&group.0)
-    }
-
-    pub(super) fn take_group_news(&mut self, replica: u64) -> GroupNews {
-        let mut news = GroupNews::default();
-        for id in std::mem::take(&mut self.changed_groups) {
-            if let Some(voters) = self.groups.get(&id) {
-                let is_earlier = voters.iter().all(|it| it.get() != replica);
-                news.created.push((id, is_earlier));
-            } else if self.extras.deleted.contains(&id) {
-                news.deleted.push(id);
-            } else if self.extras.adopted.contains(&id) {
-                news.adopted.push(id);
-            }
-        }
-        news
+        self.groups.ids().deleted.contains(&group.0)
     }
 
     pub(super) fn change(&mut self, change: &MembershipChange) {
@@ -208,28 +185,44 @@ impl State {
         let position = Snapshot {
             last_included: self.last_applied,
             conf_state: self.replicas.clone(),
-            data: self.to_bytes().into(),
+            data: self.encode(self.groups.mark()).into(),
         };
         position.encode()
     }
 
     /// Returns the first part of a snapshot, which contains the data in `self`. The data of the state machine follows it.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
+        self.encode(None)
+    }
+
+    fn encode(&self, file: Option<Mark>) -> Vec<u8> {
+        let (version, ids) = match file {
+            Some(_) => (VERSION_WITH_FILE, &NO_IDS),
+            None => (VERSION, self.groups.ids()),
+        };
         let mut requests = Vec::new();
         self.requests.encode(&mut requests);
         let mut members = serde_json::to_vec(&*self.members).expect("all keys are text");
-        let groups = self.groups.iter();
+        let groups = ids.created.iter();
         let groups: BTreeMap<_, Vec<u64>> = groups
             .map(|(id, voters)| (id, voters.iter().map(|it| it.get()).collect()))
             .collect();
         serde_json::to_writer(&mut members, &groups).expect("all keys are text");
-        if self.extras != Extras::default() {
-            serde_json::to_writer(&mut members, &self.extras).expect("all keys are text");
+        let extras = Extras {
+            owner: self.owner,
+            deleted: ids.deleted.clone(),
+            adopted: ids.adopted.clone(),
+            roles: self.roles.clone(),
+            directed: self.directed.clone(),
+            file,
+        };
+        if extras != Extras::default() {
+            serde_json::to_writer(&mut members, &extras).expect("all keys are text");
         }
         let mut header = MAGIC.to_vec();
         let LogId { term, index } = self.last_applied;
         let sizes = [requests.len() as u64, members.len() as u64];
-        for number in [VERSION, term.0, index.0].into_iter().chain(sizes) {
+        for number in [version, term.0, index.0].into_iter().chain(sizes) {
             header.extend_from_slice(&number.to_le_bytes());
         }
         header.append(&mut requests);
@@ -239,6 +232,15 @@ impl State {
 
     /// Reads the data that [`to_bytes`](Self::to_bytes) has written.
     pub(super) fn read(&mut self, from: &mut impl Read) -> Result<(), StateError> {
+        self.read_position(from)?
+            .map_or(Ok(()), |_| Err(StateError::UnknownFormat))
+    }
+
+    /// Reads the data of a position. Returns a mark if the list of groups still has to be read from its file.
+    pub(super) fn read_position(
+        &mut self,
+        from: &mut impl Read,
+    ) -> Result<Option<Mark>, StateError> {
         let mut magic = MAGIC;
         from.read_exact(&mut magic)?;
         let mut number = || {
@@ -246,7 +248,8 @@ impl State {
             from.read_exact(&mut bytes)?;
             io::Result::Ok(u64::from_le_bytes(bytes))
         };
-        if (magic, number()?) != (MAGIC, VERSION) {
+        let version = number()?;
+        if magic != MAGIC || ![VERSION, VERSION_WITH_FILE].contains(&version) {
             return Err(StateError::UnknownFormat);
         }
         let last_applied = LogId::new(number()?, number()?);
@@ -264,22 +267,24 @@ impl State {
         self.requests = requests.ok_or(StateError::UnknownFormat)?;
         let (members, groups, extras) =
             read_members(&part(lengths[1])?).map_err(|_| StateError::UnknownFormat)?;
+        if extras.file.is_some() != (version == VERSION_WITH_FILE) {
+            return Err(StateError::UnknownFormat);
+        }
         self.members = Arc::new(members);
-        self.groups = groups;
-        self.extras = extras;
-        self.changed_groups = self
-            .groups
-            .keys()
-            .chain(&self.extras.deleted)
-            .chain(&self.extras.adopted)
-            .copied()
-            .collect();
+        (self.owner, self.roles, self.directed) = (extras.owner, extras.roles, extras.directed);
+        self.groups = GroupList::default();
+        groups
+            .into_iter()
+            .map(|(id, voters)| (id, Fate::Created(voters)))
+            .chain(extras.deleted.into_iter().map(|id| (id, Fate::Deleted)))
+            .chain(extras.adopted.into_iter().map(|id| (id, Fate::Adopted)))
+            .for_each(|(id, fate)| self.groups.set(id, fate));
         self.last_applied = last_applied;
-        Ok(())
+        Ok(extras.file)
     }
 }
 
-type Groups = BTreeMap<u64, Vec<NodeId>>;
+type Groups = BTreeMap<u64, Vec<u64>>;
 
 /// Reads the JSON values. The last two can be missing.
 fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
@@ -287,14 +292,11 @@ fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
     let members = Members::deserialize(&mut json)?;
     let groups = match json.end() {
         Ok(()) => BTreeMap::new(),
-        Err(_) => BTreeMap::<u64, Vec<u64>>::deserialize(&mut json)?,
+        Err(_) => Groups::deserialize(&mut json)?,
     };
     let extras = match json.end() {
         Ok(()) => Extras::default(),
         Err(_) => Extras::deserialize(&mut json)?,
     };
-    let groups = groups
-        .into_iter()
-        .map(|(id, voters)| (id, voters.into_iter().filter_map(NodeId::new).collect()));
-    Ok((members, groups.collect(), extras))
+    Ok((members, groups, extras))
 }

@@ -36,9 +36,9 @@ pub(crate) const PLACED: u8 = 6;
 pub struct GroupStorage<F: Files = Directory> {
     log: GroupLog<F>,
     first_members: ConfState,
-    /// The membership that results from all entries that the state machine has applied. `None` before the state machine is
-    /// restored.
-    members: Option<ConfState>,
+    /// The membership that results from all entries that the state machine has applied. `None` stands for the membership of the
+    /// snapshot, or for the first one.
+    members: Option<Box<ConfState>>,
     /// The error of the last attempt to read entries, if this attempt has failed because the disk does not work.
     failure: Arc<Mutex<Option<String>>>,
 }
@@ -66,7 +66,8 @@ impl<F: Files> GroupStorage<F> {
     /// Sets the members with which the Raft node starts. Pass the membership that results from all entries that the state machine
     /// has applied.
     pub(super) fn begin_with(&mut self, members: ConfState) {
-        self.members = Some(members);
+        let is_first = members == self.first_members && self.log.value(SNAPSHOT).is_none();
+        self.members = (!is_first).then(|| Box::new(members));
     }
 
     /// Removes and returns the error of the last attempt to read entries, if the disk has failed.
@@ -108,7 +109,7 @@ impl<F: Files> Storage for GroupStorage<F> {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         let snapshot = self.last_snapshot()?;
         let members = snapshot.map(|snapshot| snapshot.conf_state);
-        let members = self.members.clone().or(members);
+        let members = self.members.as_deref().cloned().or(members);
         Ok(InitialState {
             hard_state: self.log.hard_state(),
             conf_state: members.unwrap_or_else(|| self.first_members.clone()),

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::command::is_write;
 use super::requests::{MAX_UNFINISHED, Origin, RequestId};
+use crate::small::grow_queue;
 
 /// If the oldest write has no result after this number of ticks, the host sends all unfinished writes again.
 ///
@@ -69,7 +70,7 @@ impl Writes {
             number,
         };
         let command = encode(id, self.oldest);
-        self.commands.push_back(Some(command));
+        grow_queue(&mut self.commands).push_back(Some(command));
         Some(number)
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use almadia_harness::service::simulate_on_disk;
-use almadia_host::{OnDisk, OpenError, Replicated};
+use almadia_host::{DiskStateMachine, OnDisk, OpenError, Replicated};
 use tempfile::TempDir;
 
 use super::{builder, sockets, wait_until};
@@ -135,4 +135,45 @@ fn a_refused_recovery_applies_nothing() {
     host().recover(others, OnDisk(database())).unwrap();
     let recovered = host().open(OnDisk(database())).unwrap();
     assert_eq!(get(&recovered, "a"), Some("2".to_owned()));
+}
+
+#[test]
+fn a_transaction_does_not_store_the_list_of_groups() {
+    let directory = TempDir::new().unwrap();
+    let open = || {
+        almadia_host::Host::builder(directory.path())
+            .open(OnDisk(Database::open(directory.path()).unwrap()))
+    };
+    let host = open().unwrap();
+    host.write_blocking("a=1").unwrap();
+    let mut openings: Vec<_> = (2..500)
+        .map(|id| Box::pin(host.group(id, super::Counter::default())))
+        .collect();
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    openings.retain_mut(|it| it.as_mut().poll(&mut context).is_pending());
+    for opening in openings {
+        pollster::block_on(opening).unwrap();
+    }
+    for id in [7, 8] {
+        pollster::block_on(host.delete_group(id)).unwrap();
+        host.write_blocking("a=2").unwrap();
+        let position = host
+            .read_stale(|it| it.position().unwrap().unwrap())
+            .unwrap();
+        assert!(position.len() < 1000, "{}", position.len());
+    }
+    drop(host);
+
+    let path = directory.path().join("groups");
+    let list = std::fs::read_to_string(&path).unwrap();
+    for damaged in [&list.replace("[7,", "[9,"), &list[..100], ""] {
+        std::fs::write(&path, damaged).unwrap();
+        let error = open().unwrap_err().to_string();
+        assert!(error.contains("the file `groups`"), "{error}");
+    }
+    std::fs::write(&path, list + "[12,\"Del").unwrap();
+    let host = open().unwrap();
+    assert_eq!(host.groups().len(), 496);
+    let deleted = host.group_blocking(8, super::Counter::default());
+    assert!(matches!(deleted, Err(OpenError::GroupDeleted(8))));
 }

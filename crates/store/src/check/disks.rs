@@ -112,13 +112,15 @@ fn log_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Returns the end of the data in a log file: the position after the last byte that is not zero. The rest of the file contains
-/// only zeros, as space for further data.
+/// Returns the end of the frames in a log file, whose format is in `docs/host.md`. Zeros or frames of an earlier use follow.
 fn end_of_data(bytes: &[u8]) -> usize {
-    bytes
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(0, |at| at + 1)
+    let word = |at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
+    let (mut end, mut sequence, salt) = (64, word(24).unwrap_or(0), word(32).unwrap_or(0));
+    while let Some(head) = word(end).filter(|_| word(end + 8) == Some(sequence ^ salt)) {
+        end += (16 + (head >> 32) as usize).next_multiple_of(8);
+        sequence += 1;
+    }
+    end.min(bytes.len())
 }
 
 /// Appends random bytes to the log of a node, like an incomplete write after a power failure. When the node starts, it has to

@@ -202,6 +202,12 @@ impl<const DISK: bool> World<'_, DISK> {
                 name(at)
             );
         }
+        assert!(
+            self.climate.is_upgraded
+                || self.totals.upgrades > 0
+                || machine.disk.open("groups").is_err(),
+            "a position has a format that the others do not know"
+        );
         if !running.has_kept_files
             && Files::names(&machine.disk).is_ok_and(|it| it.iter().any(|it| it.ends_with(".kept")))
         {

@@ -34,7 +34,11 @@ impl<const DISK: bool> World<'_, DISK> {
         (5, Self::leaving_hosts_are_not_chosen),
         (1, Self::one_transfer_is_enough),
         (3, Self::a_closed_group_stops_no_other),
-        (3, Self::a_damaged_snapshot_is_replaced),
+        (3, |world| {
+            world.the_list_of_groups_survives_crashes();
+            world.only_a_busy_log_has_unused_files();
+            world.a_damaged_snapshot_is_replaced();
+        }),
         (2, Self::a_removal_waits_for_closed_groups),
         (5, Self::lost_members_can_be_removed),
         (3, Self::lost_files_are_noticed),
@@ -277,6 +281,7 @@ impl<const DISK: bool> World<'_, DISK> {
     fn old_hosts_get_no_new_formats(&mut self) {
         self.climate.is_upgraded = false;
         self.machines[2].features = Features::NONE;
+        self.climate.limits.listed_groups = 0;
         let group = self.second_group();
         self.is_patient = true;
         let host = self.handle(0, FIRST).cloned().expect("the host runs");

@@ -41,7 +41,7 @@ impl Checks {
             true => Some(now.clock),
             false => self.fresh(id, now.tick).map(|it| {
                 let passed = now.instant.saturating_duration_since(it.received);
-                it.standing.clock.saturating_add(passed.as_millis() as u64)
+                it.clock.saturating_add(passed.as_millis() as u64)
             }),
         };
         let clocks = self
@@ -69,7 +69,7 @@ impl Checks {
         if version < self.version() {
             let of = |id: NodeId| match id == self.me {
                 true => Some(self.version()),
-                false => self.fresh(id, now.tick).map(|it| it.standing.version),
+                false => self.fresh(id, now.tick).map(|it| it.version),
             };
             match members.members().into_iter().map(of).min().flatten() {
                 Some(lowest) => version = lowest.min(self.version()).max(version),

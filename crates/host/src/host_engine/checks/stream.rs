@@ -11,6 +11,7 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use crate::parts::items::{Contents, Items};
+use crate::small::{grow_map, grow_queue};
 
 /// A question is repeated after this number of ticks without an answer.
 const ASK_TICKS: u64 = 20;
@@ -69,7 +70,7 @@ struct Peer {
     acknowledged: u64,
     /// The offer that waits until this replica has reached its end.
     offer: Option<Offer>,
-    inquiry: Option<Inquiry>,
+    inquiry: Option<Box<Inquiry>>,
 }
 
 struct Inquiry {
@@ -95,7 +96,7 @@ pub(super) struct Stream {
     /// All items in `span`.
     items: VecDeque<Item>,
     /// The content of each item, or nothing if the replicas cannot decode it.
-    contents: Contents,
+    contents: Option<Box<Contents>>,
     /// The ticks at which items have arrived, and the last index at each.
     arrivals: VecDeque<(u64, u64)>,
     span: Span,
@@ -110,7 +111,7 @@ impl Stream {
     pub(super) fn new(start: u64, limits: (usize, u64)) -> Self {
         Self {
             items: VecDeque::new(),
-            contents: Contents::default(),
+            contents: None,
             arrivals: VecDeque::new(),
             span: (start, start),
             base: 0,
@@ -129,17 +130,19 @@ impl Stream {
             return;
         }
         let mut sum = self.sum_of(self.items.len());
-        self.items.extend(items.list.iter().map(|it| {
+        grow_queue(&mut self.items).extend(items.list.iter().map(|it| {
             sum = sum.wrapping_add(it.hash);
             Item {
                 index: it.index,
                 sum,
             }
         }));
-        self.contents.push(items);
+        if items.have_contents() {
+            self.contents.get_or_insert_default().push(items);
+        }
         match self.arrivals.back_mut().filter(|it| it.0 == tick) {
             Some(arrival) => arrival.1 = last,
-            None => self.arrivals.push_back((tick, last)),
+            None => grow_queue(&mut self.arrivals).push_back((tick, last)),
         }
         while self.size_bytes() > self.limits.0 && self.items.len() > 1 {
             self.drop_first(1);
@@ -147,7 +150,8 @@ impl Stream {
     }
 
     fn size_bytes(&self) -> usize {
-        self.items.len() * size_of::<Item>() + self.contents.size_bytes()
+        self.items.len() * size_of::<Item>()
+            + self.contents.as_ref().map_or(0, |it| it.size_bytes())
     }
 
     /// Records that this replica lacks the items up to an index, for example because it has restored a snapshot.
@@ -164,7 +168,7 @@ impl Stream {
         };
         (self.span.0, self.base) = (last.index, last.sum);
         self.items.drain(..count);
-        self.contents.drop_first(count);
+        self.contents.iter_mut().for_each(|it| it.drop_first(count));
     }
 
     /// Returns the index after which a peer still needs the items.
@@ -213,10 +217,13 @@ impl Stream {
 
     /// Returns the content of the item at this position. Its hash stands for a content that is not kept.
     fn content(&self, at: usize) -> Bytes {
-        self.contents.get(at).unwrap_or_else(|| {
-            let hash = self.sum_of(at + 1).wrapping_sub(self.sum_of(at));
-            Bytes::copy_from_slice(&hash.to_le_bytes())
-        })
+        self.contents
+            .as_ref()
+            .and_then(|it| it.get(at))
+            .unwrap_or_else(|| {
+                let hash = self.sum_of(at + 1).wrapping_sub(self.sum_of(at));
+                Bytes::copy_from_slice(&hash.to_le_bytes())
+            })
     }
 
     /// Returns the number of items up to an index.
@@ -258,7 +265,7 @@ impl Stream {
     }
 
     pub(super) fn offered(&mut self, from: NodeId, offer: Offer, acknowledged: u64) {
-        let peer = self.peers.entry(from).or_default();
+        let peer = grow_map(&mut self.peers, from).entry(from).or_default();
         peer.acknowledged = acknowledged;
         if offer.span.0 == offer.span.1 && offer.span.1 > peer.verdict.done {
             // The peer lacks these items, and this replica may never have one with this index.
@@ -293,11 +300,11 @@ impl Stream {
             } else if digest == Some(offered) {
                 (verdict.done, verdict.compared) = (last, last);
             } else {
-                peer.inquiry = Some(Inquiry {
+                peer.inquiry = Some(Box::new(Inquiry {
                     last,
                     pieces: Vec::new(),
                     asks_at: Some(tick),
-                });
+                }));
             }
         }
         let asks_at = peer
@@ -401,12 +408,8 @@ impl Stream {
 
     /// Records the first index at which the decoded items differ, among those up to `last`.
     pub(super) fn judged(&mut self, with: NodeId, last: u64, difference: Option<u64>, tick: u64) {
-        if let Some(Peer {
-            verdict,
-            inquiry: Some(Inquiry { asks_at: None, .. }),
-            ..
-        }) = self.peers.get_mut(&with)
-        {
+        let is_judged = |it: &&mut Peer| it.inquiry.as_ref().is_some_and(|it| it.asks_at.is_none());
+        if let Some(Peer { verdict, .. }) = self.peers.get_mut(&with).filter(is_judged) {
             verdict.differs = difference.map(|index| (verdict.compared, index));
             self.conclude(with, last, true, tick);
         }

@@ -37,7 +37,7 @@ const MAX_SAVES: usize = 4;
 /// Saves that hang do not count at all, up to this total number. Each of them occupies a thread.
 const MAX_HANGING_SAVES: usize = 64;
 /// A pause takes this many times as long as the work since the last one.
-const PAUSE_FACTOR: f64 = 1.5;
+const PAUSE_FACTOR: f64 = 3.0;
 /// A slow state machine does not occupy the disk, so longer pauses would not help.
 const MAX_PAUSE_TICKS: u32 = 2;
 /// The number of ticks between two checks that the snapshot files still exist.
@@ -293,6 +293,10 @@ impl Engine {
     /// This is never taken back. Otherwise a new member with unknown features, or a failure of the first group, would lift the limit.
     pub(super) fn allow_kept_files(&mut self) {
         self.compaction.may_keep |= self.all_members_have(Features::KEPT_FILES);
+        if self.compaction.may_keep {
+            self.group_file
+                .allow_above(self.settings.limits.listed_groups);
+        }
     }
 
     pub(super) fn tick_compaction(&mut self) {

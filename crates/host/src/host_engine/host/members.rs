@@ -29,6 +29,10 @@ use crate::status::State;
 
 /// A call on a removed host ends with an error if it has no news of a group for this number of ticks.
 const BLIND_TICKS: u64 = 5 * ELECTION_TICKS;
+/// The number of requests of the engine that wait for their results at the same time.
+const MAX_SENT: usize = 1024;
+/// The number of results of such requests that may stay in the state, and so in each transaction.
+const FEW_RESULTS: usize = 8;
 
 pub(super) type Caller = Sender<Result<(), WriteError>>;
 
@@ -39,6 +43,8 @@ pub(super) enum OwnRequest {
     /// An empty change, after which this host knows whether it has to refuse this one.
     Recheck(NamesChange, Caller),
     Create(GroupId),
+    /// Repeats a creation. The replicas drop the results of a host only at its next request.
+    DropResults(GroupId),
     Delete(GroupId, Caller),
     Role(RoleChange, Caller),
     Enable(Sender<Result<(), PlacementError>>),
@@ -73,6 +79,8 @@ pub(super) struct Changes {
     unsent: VecDeque<OwnRequest>,
     /// The requests that wait for their results, by their numbers.
     sent: BTreeMap<u64, OwnRequest>,
+    /// A group whose creation was sent together with many other requests.
+    one_of_many: Option<GroupId>,
     waiters: Vec<Waiter>,
     /// The changes of [`Engine::request_once`] that have no result yet.
     unfinished: BTreeSet<ClusterChange>,
@@ -124,7 +132,10 @@ impl Engine {
     /// Passes the waiting requests to the first group. Ends them if this host no longer takes part in it.
     pub(super) fn send_own_requests(&mut self) {
         if self.changes.unsent.is_empty() && self.changes.sent.is_empty() {
-            return;
+            match self.changes.one_of_many.take() {
+                Some(group) => self.request(OwnRequest::DropResults(group)),
+                None => return,
+            }
         }
         let Some(first) = self
             .groups
@@ -132,6 +143,7 @@ impl Engine {
             .filter(|it| !it.group.is_removed() && !it.is_paused())
         else {
             self.changes.unfinished.clear();
+            self.changes.one_of_many = None;
             let sent = std::mem::take(&mut self.changes.sent).into_values();
             for request in std::mem::take(&mut self.changes.unsent)
                 .into_iter()
@@ -144,11 +156,17 @@ impl Engine {
             }
             return;
         };
-        while let Some(request) = self.changes.unsent.pop_front() {
+
+        while self.changes.sent.len() < MAX_SENT {
+            let Some(request) = self.changes.unsent.pop_front() else {
+                return self.changes.unsent.shrink_to_fit();
+            };
             let number = match &request {
                 OwnRequest::Change(change, _) => first.group.change_names(change),
                 OwnRequest::Recheck(..) => first.group.change_names(&NamesChange::default()),
-                OwnRequest::Create(group) => first.group.create_group(*group),
+                OwnRequest::Create(group) | OwnRequest::DropResults(group) => {
+                    first.group.create_group(*group)
+                }
                 OwnRequest::Delete(group, _) => first.group.delete_group(*group),
                 OwnRequest::Role(change, _) => first
                     .group
@@ -161,6 +179,11 @@ impl Engine {
             let Some(number) = number else {
                 return self.changes.unsent.push_front(request);
             };
+            if let OwnRequest::Create(group) = request {
+                if self.changes.sent.len() >= FEW_RESULTS {
+                    self.changes.one_of_many = Some(group);
+                }
+            }
             self.changes.sent.insert(number, request);
             self.touched.insert(FIRST_GROUP);
         }
@@ -200,19 +223,10 @@ impl Engine {
                         WriteError::NoSuchMember
                     }),
                 ),
-                Some(OwnRequest::Role(
-                    RoleChange {
-                        name, is_learner, ..
-                    },
-                    caller,
-                )) => self.await_change(
-                    NamesChange {
-                        add: Some(name),
-                        remove: None,
-                    },
-                    is_learner,
-                    caller,
-                ),
+                Some(OwnRequest::Role(role, caller)) => {
+                    let (add, remove) = (Some(role.name), None);
+                    self.await_change(NamesChange { add, remove }, role.is_learner, caller);
+                }
                 Some(OwnRequest::Enable(caller)) => reply(
                     caller,
                     (!is_refused())
@@ -234,7 +248,12 @@ impl Engine {
                     reply(caller, Err(WriteError::NoSuchGroup))
                 }
                 Some(OwnRequest::Delete(group, caller)) => self.answer_when_removed(group, caller),
-                Some(OwnRequest::Change(_, None) | OwnRequest::Recheck(..)) | None => {}
+                Some(
+                    OwnRequest::Change(_, None)
+                    | OwnRequest::Recheck(..)
+                    | OwnRequest::DropResults(_),
+                )
+                | None => {}
             }
         }
     }

@@ -1,17 +1,16 @@
 //! The way of messages, tasks and results between a group and the other parts of the engine.
 
 use std::mem;
-use std::sync::Arc;
 
 use almadia::{Body, Message, NodeId, SnapshotStatus};
 use bytes::Bytes;
 use metrics::counter;
 
+use super::Engine;
 use super::services::stamp;
-use super::{Engine, job};
-use crate::host_engine::apply::{Applier, MachineReport, Purpose};
-use crate::host_engine::event::{Job, Outcome, Queue};
-use crate::host_engine::hosted::{Hosted, Place};
+use crate::host_engine::apply::{MachineReport, Purpose};
+
+use crate::host_engine::hosted::Place;
 use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::links::{self, SendError};
 use crate::host_engine::settings::FIRST_GROUP;
@@ -20,29 +19,10 @@ use crate::host_engine::storage::Written;
 use crate::host_engine::wire::{Frame, Sign};
 use crate::log::GroupId;
 use crate::parts::group::write_bytes;
-use crate::parts::pipeline::{Task, Work};
+use crate::parts::pipeline::Work;
 use crate::parts::placed::CATALOG;
 use crate::parts::replica::Applied;
 use crate::status::State;
-
-pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> Job {
-    let applier = Arc::clone(applier);
-    job(Queue::Apply(applier.key.group.0), move |context| {
-        let report = |report| context.send(Outcome::machine(applier.key, report).into());
-        applier.run(is_retry, &|| context.now(), &report);
-    })
-}
-
-/// Passes tasks to the state machine of a group.
-fn hand_out(hosted: &mut Hosted, tasks: Vec<Task>) -> Option<Job> {
-    let last = match tasks.last()? {
-        Task::Apply(runs) => runs.last().and_then(almadia::Entries::last_id),
-        Task::Restore(snapshot) => Some(snapshot.last_included),
-    };
-    hosted.handed = last.map_or(hosted.handed, |it| it.index);
-    hosted.applier.add(tasks);
-    Some(apply_job(&hosted.applier, false))
-}
 
 impl Engine {
     pub(super) fn receive(&mut self, from: NodeId, frame: Frame) {
@@ -185,7 +165,7 @@ impl Engine {
             hosted = self.groups.get_mut(&id).expect("the group runs");
         }
         hosted.answer_reads(&reads);
-        self.jobs.extend(hand_out(hosted, tasks));
+        self.jobs.extend(self.collected.hand_out(hosted, tasks));
         if let Some(number) = written {
             self.storage.report(Written::Ready(hosted.key(), number));
         }
@@ -229,6 +209,9 @@ impl Engine {
         }
         if !hosted.group.is_occupied() && self.timetable.is_regular(id) {
             self.timetable.turns.end(id);
+            if self.timetable.is_crowded(self.settings.limits.turns) && hosted.has_just_woken() {
+                hosted.free_buffers();
+            }
         }
     }
 
@@ -333,6 +316,7 @@ impl Engine {
         {
             self.split_changed(key.group);
         }
+        self.gathering.answered(results.len(), self.now);
         if key.group == FIRST_GROUP {
             self.learn(summary);
             self.own_requests_finished(results);

@@ -192,7 +192,7 @@ impl Engine {
             // A timer may be due, or writes may have waited for a stamp.
             self.touched.insert(id);
         }
-        for (to, note) in checks.outbox.drain(..) {
+        for (to, note) in std::mem::take(&mut checks.outbox) {
             self.links.send(to, Frame::Note(id, note));
         }
         let (group, me) = (&hosted.group, hosted.group.node().id());

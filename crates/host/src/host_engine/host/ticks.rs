@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::{Membership, NodeId};
 
 use super::Engine;
-use super::routing::apply_job;
+use super::applying::apply_job;
 use super::turns::Turns;
 use crate::host_engine::hosted::{Hosted, Line, Place, Rest};
 use crate::host_engine::settings::FIRST_GROUP;
@@ -88,6 +88,11 @@ impl Timetable {
             true => self.irregular.remove(&id),
             false => self.irregular.insert(id),
         };
+    }
+
+    /// Returns whether far more groups are awake than have a turn. Most of them only wait until they can sleep again.
+    pub(super) fn is_crowded(&self, turns: usize) -> bool {
+        self.awake.len() > 2 * turns
     }
 
     pub(super) fn is_regular(&self, id: GroupId) -> bool {

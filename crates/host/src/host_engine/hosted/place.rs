@@ -6,6 +6,9 @@ use super::Hosted;
 use crate::host_engine::checks::Checks;
 use crate::parts::pace::Liveness;
 
+/// A group that has woken for one request usually sleeps again within this number of ticks.
+const WOKEN_TICKS: u64 = 4;
+
 /// The place of a group in the timetable of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::host_engine) enum Place {
@@ -79,21 +82,36 @@ impl Hosted {
             && self.diverged.is_none()
     }
 
-    /// Frees the memory that a sleeping group does not need.
-    pub(in crate::host_engine) fn shrink_to_fit(&mut self) {
+    /// Returns whether the group has rested a moment ago, and so probably gets no further work soon.
+    pub(in crate::host_engine) const fn has_just_woken(&self) -> bool {
+        self.ticked - self.rested <= WOKEN_TICKS
+    }
+
+    pub(in crate::host_engine) fn free_buffers(&mut self) {
         self.group.shrink_to_fit();
-        self.readers = BTreeMap::new();
         self.waiting.shrink_to_fit();
         self.applier.callers.shrink_to_fit();
+    }
+
+    /// Frees the memory that a sleeping group does not need.
+    pub(in crate::host_engine) fn shrink_to_fit(&mut self) {
+        self.free_buffers();
+        self.readers = BTreeMap::new();
         if let Some(checks) = &mut self.checks {
             checks.forget_if_done();
         }
+    }
+
+    /// Starts the clock of a group at this tick of the engine.
+    pub(in crate::host_engine) const fn begin_at(&mut self, tick: u64) {
+        (self.ticked, self.rested) = (tick, tick);
     }
 
     /// Counts the ticks for which the group has rested, up to this tick of the engine.
     pub(in crate::host_engine) fn catch_up(&mut self, tick: u64) {
         if tick > self.ticked {
             self.group.skip(tick - self.ticked);
+            self.rested = tick;
             (self.ticked, self.served, self.progressed) =
                 (tick, self.group.now(), self.group.now());
         }

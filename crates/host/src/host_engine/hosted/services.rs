@@ -76,16 +76,16 @@ impl Hosted {
     pub(in crate::host_engine) fn do_duty(&mut self, command: Bytes) {
         let tick = self.group.now();
         let is_early = |it: &Duty| it.number.is_some() || it.tick == tick && it.command == command;
-        if !self.duty.as_ref().is_some_and(is_early)
+        if !self.duty.as_deref().is_some_and(is_early)
             && !self.is_paused()
             && !self.group.is_disk_full()
         {
             let number = self.group.write(&command);
-            self.duty = Some(Duty {
+            self.duty = Some(Box::new(Duty {
                 command,
                 tick,
                 number,
-            });
+            }));
         }
     }
 

@@ -165,7 +165,7 @@ impl<F: Files> Group<F> {
             has_caught_up: &has_caught_up,
             can_lead: &|peer| self.can_lead(peer),
         };
-        let renamed = self.renamed.as_ref();
+        let renamed = self.renamed.as_deref();
         let step = match renamed.filter(|it| self.name(leader).as_ref() != Some(&it.name)) {
             Some(member) if self.members.wanted.contains(&member.name) => {
                 naming(MemberChange::AddVoter, leader, member)
@@ -188,6 +188,6 @@ impl<F: Files> Group<F> {
     /// Makes this replica record a new name for itself as soon as it leads, and as soon as the name is wanted. Until then, it
     /// proposes no other membership change.
     pub(crate) fn rename(&mut self, member: Member) {
-        self.renamed = Some(member);
+        self.renamed = Some(Box::new(member));
     }
 }

@@ -29,9 +29,18 @@ pub(super) struct Forwarded {
     goes_first: bool,
 }
 
+impl Forwarded {
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.commands.shrink_to_fit();
+    }
+}
+
 /// The stamp that the leader of a service puts on its next write.
 #[derive(Debug, Default)]
-pub(super) struct Stamping {
+pub(super) struct Stamping(Option<Box<Stamps>>);
+
+#[derive(Debug, Default)]
+struct Stamps {
     /// Whether writes wait, because the stamp is not known.
     waits: bool,
     next: Option<Stamp>,
@@ -40,17 +49,26 @@ pub(super) struct Stamping {
 }
 
 impl Stamping {
+    fn waits(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.waits)
+    }
+
     /// Appends a command. Returns false if the node refuses it.
     pub(super) fn append<F: Files>(
         &mut self,
         node: &mut RawNode<GroupStorage<F>>,
         command: &Bytes,
     ) -> bool {
-        let stamp = self.next.filter(|_| is_write(command) || is_thaw(command));
+        let Some(stamps) = &mut self.0 else {
+            return node.propose(Bytes::new(), command.clone()).is_ok();
+        };
+        let stamp = stamps
+            .next
+            .filter(|_| is_write(command) || is_thaw(command));
         let context = stamp.map(Stamp::encode).unwrap_or_default();
         let is_appended = node.propose(context, command.clone()).is_ok();
-        let used = self.next.take_if(|_| is_appended && stamp.is_some());
-        if let Some((stamp, (_, counted))) = used.zip(self.counted.as_mut()) {
+        let used = stamps.next.take_if(|_| is_appended && stamp.is_some());
+        if let Some((stamp, (_, counted))) = used.zip(stamps.counted.as_mut()) {
             *counted += Duration::from_millis(stamp.passed);
         }
         is_appended
@@ -61,13 +79,14 @@ impl<F: Files> Group<F> {
     /// Sets the stamp for the writes that the next call of [`work_within`](Self::work_within) appends. With `None`, they wait.
     pub(crate) fn set_stamp(&mut self, stamp: Option<Stamp>, now: Instant) {
         let term = self.node.current_term();
+        let stamps = self.stamping.0.get_or_insert_default();
         // Other leaders have counted the time before this election.
-        let counted = self.stamping.counted.filter(|it| it.0 == term);
+        let counted = stamps.counted.filter(|it| it.0 == term);
         let counted = counted.or(stamp.map(|_| (term, now)));
         let passed = counted.map_or(0, |it| {
             now.saturating_duration_since(it.1).as_millis() as u64
         });
-        self.stamping = Stamping {
+        **stamps = Stamps {
             waits: stamp.is_none(),
             next: stamp.map(|it| Stamp { passed, ..it }),
             counted,
@@ -227,10 +246,10 @@ impl<F: Files> Group<F> {
             self.writes.begin_again(self.now);
         }
         if leader == self.node.id() {
-            if !self.stamping.waits {
+            if !self.stamping.waits() {
                 self.append_thaw();
             }
-            let room = if self.is_disk_full || self.stamping.waits || self.frozen().is_some() {
+            let room = if self.is_disk_full || self.stamping.waits() || self.frozen().is_some() {
                 &mut 0
             } else {
                 room

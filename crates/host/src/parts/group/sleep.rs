@@ -20,6 +20,9 @@ const ASK_TICKS: u32 = 6;
 /// After this number of such ticks, it asks all hosts. It may know no leader or a former one, and may be unable to campaign.
 const SEARCH_TICKS: u32 = ELECTION_TICKS as u32;
 
+/// How often a chosen successor asks for votes again instead of supporting a rival. It may be unable to win.
+const PRECEDENCE: u8 = 3;
+
 /// Whether a replica knows what the other replicas do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum News {
@@ -121,6 +124,7 @@ impl<F: Files> Group<F> {
         self.writes.shrink_to_fit();
         self.reads.shrink_to_fit();
         self.pipeline.shrink_to_fit();
+        self.forwarded.shrink_to_fit();
     }
 
     fn has_quorum(&self, supporters: &[NodeId]) -> bool {
@@ -238,8 +242,20 @@ impl<F: Files> Group<F> {
         let position = self.node.storage().id().0.checked_rem(voters.len() as u64);
         if position.is_some_and(|at| voters[at as usize] == me) {
             self.campaign();
+            self.precedence = PRECEDENCE;
         }
         true
+    }
+
+    /// Returns whether this is a pre-vote of a rival whose timeout has ended in the same moment. Granting it would split the votes.
+    pub(super) fn outranks(&mut self, message: &Message) -> bool {
+        if self.node.role() != RoleKind::PreCandidate {
+            self.precedence = 0;
+        }
+        let outranks = self.precedence > 0
+            && matches!(&message.body, Body::PreVote(it) if it.last_log <= self.node.last_log());
+        self.precedence -= u8::from(outranks);
+        outranks
     }
 
     /// Replaces a leader whose whole host has been silent for an election timeout.
@@ -256,34 +272,65 @@ mod tests {
     use almadia::{ConfState, Config};
 
     use super::*;
-    use crate::log::{Directory, GroupId, Log, Options};
+    use crate::log::{Batch, Directory, GroupId, Log, Options};
     use crate::parts::requests::Origin;
     use crate::parts::storage::GroupStorage;
 
-    /// Its membership is outdated: it has become a voter, and the leader is a replica that it does not know.
-    #[test]
-    fn a_replica_that_cannot_campaign_keeps_asking_all_hosts() {
-        let [me, former, leader] = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+    fn open(me: NodeId, members: ConfState) -> Group {
         let directory = tempfile::tempdir().unwrap();
         let log = Log::open(
             Directory::open(directory.path()).unwrap(),
             Options::default(),
         )
         .unwrap();
+        let storage = GroupStorage::new(log.group(GroupId(2)), members);
+        let origin = Origin {
+            replica: me.get(),
+            start: 1,
+        };
+        Group::open(
+            Config::builder(me).build().unwrap(),
+            storage,
+            origin,
+            Arc::default(),
+            100,
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn a_chosen_successor_does_not_split_the_votes() {
+        let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+        let [mut chosen, mut rival] = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
+        chosen.precedence = PRECEDENCE;
+        chosen.campaign();
+        rival.campaign();
+        let sent = |group: &mut Group, to| {
+            let mut messages = group.work(&mut Batch::default()).unwrap().messages;
+            messages.retain(|it| it.to == to);
+            messages
+        };
+        for _ in 0..2 {
+            let (there, back) = (sent(&mut chosen, ids[1]), sent(&mut rival, ids[0]));
+            there.into_iter().for_each(|it| rival.step(it).unwrap());
+            back.into_iter().for_each(|it| chosen.step(it).unwrap());
+        }
+        assert_eq!(
+            [chosen, rival].map(|it| it.node.role()),
+            [RoleKind::Candidate, RoleKind::PreCandidate]
+        );
+    }
+
+    /// Its membership is outdated: it has become a voter, and the leader is a replica that it does not know.
+    #[test]
+    fn a_replica_that_cannot_campaign_keeps_asking_all_hosts() {
+        let [me, former, leader] = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
         let members = ConfState {
             voters: vec![former],
             learners: vec![me],
             ..ConfState::default()
         };
-        let storage = GroupStorage::new(log.group(GroupId(2)), members);
-        let (config, origin) = (
-            Config::builder(me).build().unwrap(),
-            Origin {
-                replica: 1,
-                start: 1,
-            },
-        );
-        let mut group = Group::open(config, storage, origin, Arc::default(), 100).unwrap();
+        let mut group = open(me, members);
         let mut hosts = Liveness::default();
         hosts.heard(leader);
         let mut asked = group.take_askees(&hosts);

@@ -8,6 +8,7 @@ use almadia_proto::Decode;
 use super::{Replica, ReplicaError};
 use crate::machine::Machine;
 use crate::parts::formation::Plan;
+use crate::parts::group_list::GroupList;
 use crate::parts::members::Members;
 
 impl<M: Machine> Replica<M> {
@@ -15,10 +16,8 @@ impl<M: Machine> Replica<M> {
     /// the state machine and the results of writes.
     pub fn forget_cluster(&mut self) {
         self.state.members = Arc::default();
-        self.state.groups.clear();
-        self.state.extras.deleted.clear();
-        self.state.extras.adopted.clear();
-        self.state.extras.roles = None;
+        self.state.groups = GroupList::default();
+        self.state.roles = None;
     }
 
     /// Makes this state the first state of a new cluster, whose first members are in `plan`.
@@ -27,16 +26,19 @@ impl<M: Machine> Replica<M> {
         members.known.extend(plan.members.clone());
         let names = plan.members.values().map(|member| member.name.clone());
         members.wanted.extend(names);
-        if let Some(roles) = self.state.extras.roles.as_mut().map(Arc::make_mut) {
+        if let Some(roles) = self.state.roles.as_mut().map(Arc::make_mut) {
             for member in plan.members.values() {
                 roles.learners.remove(&member.name);
                 roles.draining.remove(&member.name);
             }
         }
         let replicas = plan.conf_state();
-        for voters in self.state.groups.values_mut() {
-            voters.clone_from(&replicas.voters);
-        }
+        let voters = Arc::from(&*replicas.voters);
+        self.state
+            .groups
+            .rewrite()
+            .values_mut()
+            .for_each(|it| it.clone_from(&voters));
         self.continue_with(replicas);
     }
 
@@ -89,7 +91,7 @@ impl<M: Machine> Replica<M> {
     /// position.
     pub fn continue_with(&mut self, replicas: ConfState) {
         self.state.replicas = replicas;
-        if let Some(directed) = &mut self.state.extras.directed {
+        if let Some(directed) = &mut self.state.directed {
             Arc::make_mut(directed).target = None;
         }
         let LogId { term, index } = self.state.last_applied;

@@ -73,6 +73,11 @@ pub enum ReplicaError {
          empty directory"
     )]
     Diverged(u64, u64),
+    /// The file `groups` in the directory is missing or damaged, or cannot be read.
+    #[error(
+        "the file `groups` beside the log cannot be read: {0}. Put it back, or start with an empty directory and an empty state machine"
+    )]
+    GroupFile(#[source] io::Error),
 }
 
 impl From<StateError> for ReplicaError {

@@ -13,11 +13,11 @@ use crate::parts::state::State;
 
 impl<M: Machine> Replica<M> {
     pub(crate) fn roles(&self) -> Option<Arc<Roles>> {
-        self.state.extras.roles.clone()
+        self.state.roles.clone()
     }
 
     pub(crate) fn directed(&self) -> Option<Arc<Directed>> {
-        self.state.extras.directed.clone()
+        self.state.directed.clone()
     }
 
     /// Makes a copy of another group the first state of this one. The `child` of a split needs a copy that is frozen for it.

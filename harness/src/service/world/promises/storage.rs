@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
+use almadia_host::log::Files;
 use almadia_host::{OpenError, Problem, ReplicaError, State, host_engine};
 
 use super::FOREVER;
@@ -13,6 +14,32 @@ use crate::service::world::process::Tool;
 use crate::service::world::{FIRST, SMALL_LOG_BYTES, World};
 
 impl<const DISK: bool> World<'_, DISK> {
+    pub(super) fn the_list_of_groups_survives_crashes(&mut self) {
+        self.climate.limits.listed_groups = 0;
+        for _ in 0..if DISK { 2 } else { 0 } {
+            self.second_group();
+            (0..3).for_each(|at| self.write_and_wait(at));
+            for at in 0..3 {
+                assert!(
+                    self.machines[at].disk.open("groups").is_ok(),
+                    "each transaction stores the list of groups"
+                );
+                self.crash(at);
+            }
+            self.calm();
+        }
+    }
+
+    pub(super) fn only_a_busy_log_has_unused_files(&mut self) {
+        let leader = self.calm();
+        self.fill_log(leader, FIRST);
+        self.pass(SECOND);
+        self.wait_until("unused log files stay", 30 * SECOND, |world| {
+            let names = Files::names(&world.machines[leader].disk).expect("reads do not fail");
+            !names.iter().any(|it| it.ends_with(".unused"))
+        });
+    }
+
     pub(super) fn a_closed_group_stops_no_other(&mut self) {
         let group = self.second_group();
         self.is_patient = true;

@@ -12,7 +12,6 @@ use tokio::sync::oneshot::{self, Sender};
 
 use super::Attempt;
 use crate::error::OpenError;
-use crate::files::AnyFiles;
 use crate::host_engine::apply::Applier;
 use crate::host_engine::callers::{Callers, reply};
 use crate::host_engine::checks::Checks;
@@ -22,12 +21,11 @@ use crate::host_engine::host::{Engine, job};
 use crate::host_engine::hosted::{Hosted, Line};
 use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::opening::{Beginning, Opening};
-use crate::host_engine::settings::{Divergence, FIRST_GROUP};
+use crate::host_engine::settings::{Divergence, FIRST_GROUP, Settings};
 use crate::host_engine::shared::{AnyReplica, Summary};
 use crate::host_engine::storage::Written;
 use crate::log::GroupId;
 use crate::parts::Owner;
-use crate::parts::group::Group;
 use crate::parts::members::Members;
 use crate::parts::placed::CATALOG;
 use crate::parts::replica::first_voters;
@@ -71,7 +69,49 @@ impl Attempt {
     }
 }
 
+/// Opens groups in a job. Their lasting memory is then not mixed with the buffers of the engine, whose allocation would become slow.
+struct Opener {
+    settings: Settings,
+    status: GroupStatus,
+}
+
+impl Opener {
+    fn open(
+        &self,
+        key: ReplicaKey,
+        replica: Arc<dyn AnyReplica>,
+        opening: Opening,
+    ) -> Result<(Box<Hosted>, Summary), OpenError> {
+        let (snapshots, divergence) = (Arc::clone(&opening.snapshots), opening.divergence);
+        let (group, mut summary) = replica.open(opening)?;
+        let node = group.node().id();
+        let callers = Callers::new(Origin {
+            replica: node.get(),
+            start: key.start,
+        });
+        let applier = Applier::new(key, replica, callers, snapshots);
+        let mut hosted = Hosted::new(group, applier, Arc::new(Mutex::new(self.status.clone())));
+        hosted.is_service = summary.rules.is_some();
+        hosted.checks = Checks::new(
+            (node, key.start),
+            summary.rules.take(),
+            (&self.settings, divergence),
+            summary.last_applied.0,
+        )
+        .map(Box::new);
+        hosted.is_checking = hosted.checks.is_some();
+        Ok((Box::new(hosted), summary))
+    }
+}
+
 impl Engine {
+    fn opener(&self) -> Opener {
+        Opener {
+            settings: self.settings.clone(),
+            status: self.published.first.lock().of_new_group(self.now),
+        }
+    }
+
     fn opening(
         &mut self,
         key: ReplicaKey,
@@ -92,6 +132,7 @@ impl Engine {
             log: self.log.other(key.group),
             snapshots: self.snapshots.clone(),
             writer: Arc::clone(&self.storage.writer),
+            group_file: Arc::clone(&self.group_file),
             is_disk_full: self.storage.state.is_disk_full,
             has_leases: self.settings.has_leases,
             replace_after: self
@@ -145,7 +186,9 @@ impl Engine {
 
     pub(in crate::host_engine::host) fn open_first_now(&mut self) -> Result<(), OpenError> {
         let (key, opening) = self.first_opening()?;
-        let opened = self.first_replica.open(opening)?;
+        let opened = self
+            .opener()
+            .open(key, Arc::clone(&self.first_replica), opening)?;
         self.opened(key, Ok(opened));
         Ok(())
     }
@@ -157,9 +200,12 @@ impl Engine {
     }
 
     fn run_openings(&mut self, openings: Vec<(ReplicaKey, Arc<dyn AnyReplica>, Opening)>) {
+        let opener = self.opener();
         self.jobs.push(job(Queue::Background, move |context| {
             for (key, replica, opening) in openings {
-                context.send(Outcome::Opened(key, Box::new(replica.open(opening))).into());
+                context.send(
+                    Outcome::Opened(key, Box::new(opener.open(key, replica, opening))).into(),
+                );
             }
         }));
     }
@@ -393,19 +439,14 @@ impl Engine {
     pub(in crate::host_engine::host) fn opened(
         &mut self,
         key: ReplicaKey,
-        opened: Result<(Group<AnyFiles>, Summary), OpenError>,
+        opened: Result<(Box<Hosted>, Summary), OpenError>,
     ) {
         let id = key.group;
         if id == FIRST_GROUP {
             match opened {
-                Ok((group, mut summary)) => {
-                    let status = Arc::clone(&self.published.first);
-                    self.start(
-                        key,
-                        (group, &mut summary),
-                        Arc::clone(&self.first_replica),
-                        status,
-                    );
+                Ok((mut hosted, mut summary)) => {
+                    hosted.status = Arc::clone(&self.published.first);
+                    self.start(hosted, &mut summary);
                     self.learn(summary);
                     self.allow_kept_files();
                 }
@@ -415,7 +456,7 @@ impl Engine {
         }
         let life = &mut self.life_cycle;
         life.weight -= life.attempts.get(&id).map_or(0, |it| it.weight);
-        let (group, mut summary) = match opened {
+        let (hosted, mut summary) = match opened {
             _ if self.life_cycle.deleted.contains(&id.0) => {
                 return self.end_attempt(id, OpenError::GroupDeleted(id.0));
             }
@@ -425,26 +466,18 @@ impl Engine {
             Ok(opened) => opened,
             Err(error) => return self.end_attempt(id, error),
         };
-        let Some(Attempt {
-            replica,
-            caller,
-            voters,
-            ..
-        }) = self.life_cycle.attempts.remove(&id)
-        else {
+        let Some(Attempt { caller, voters, .. }) = self.life_cycle.attempts.remove(&id) else {
             return;
         };
-        if read_first_voters(&self.log.other(id)).is_none() && !group.is_placed() {
+        if read_first_voters(&self.log.other(id)).is_none() && !hosted.group.is_placed() {
             write_first_voters(&mut self.storage.batch, id, &voters);
             self.storage.report(Written::Nothing);
         }
-        if !group.is_placed() {
+        if !hosted.group.is_placed() {
             self.published.groups.lock().insert(id.0);
         }
-        let status = Arc::new(Mutex::new(
-            self.published.first.lock().of_new_group(self.now),
-        ));
-        self.start(key, (group, &mut summary), replica, Arc::clone(&status));
+        let status = Arc::clone(&hosted.status);
+        self.start(hosted, &mut summary);
         if caller.send(Ok((key, status))).is_err() {
             // No handle exists, and the next call must be able to open the group.
             self.life_cycle
@@ -456,13 +489,10 @@ impl Engine {
         self.settle(id);
     }
 
-    fn start(
-        &mut self,
-        key: ReplicaKey,
-        (mut group, summary): (Group<AnyFiles>, &mut Summary),
-        replica: Arc<dyn AnyReplica>,
-        status: Arc<Mutex<GroupStatus>>,
-    ) {
+    fn start(&mut self, mut hosted: Box<Hosted>, summary: &mut Summary) {
+        let (key, last) = (hosted.key(), summary.last_applied.0);
+        hosted.begin_at(self.ticks);
+        let group = &mut hosted.group;
         group.set_members(&self.cluster.members);
         group.set_roles(self.cluster.roles.as_ref());
         if let Some(directed) = summary.directed.take() {
@@ -471,33 +501,14 @@ impl Engine {
         if self.cluster.is_leaving || self.life_cycle.closing.contains_key(&key.group) {
             group.leave();
         }
-        let applier = Applier::new(
-            key,
-            replica,
-            Callers::new(Origin {
-                replica: group.node().id().get(),
-                start: key.start,
-            }),
-            self.snapshots.clone(),
-        );
-        let mut hosted = Hosted::new(group, applier, status, self.ticks);
-        let (node, last) = (hosted.group.node().id(), summary.last_applied.0);
-        hosted.is_service = summary.rules.is_some();
-        hosted.checks = Checks::new(
-            (node, key.start),
-            summary.rules.take(),
-            (&self.settings, self.divergence(key.group)),
-            last,
-        )
-        .map(Box::new);
-        hosted.is_checking = hosted.checks.is_some();
+
         self.timetable.check_members(key.group, &hosted);
         match key.group {
             FIRST_GROUP => self.timetable.wake(key.group, &mut hosted),
             id => self.timetable.line_up(id, &mut hosted, Line::Host),
         }
         hosted.set_disk_full(self.storage.state.is_disk_full);
-        self.groups.insert(key.group, Box::new(hosted));
+        self.groups.insert(key.group, hosted);
         self.life_cycle.used.insert(key.group);
         if let Some(findings) = summary.findings.take() {
             self.take_findings(key, *findings, last);

@@ -1,0 +1,26 @@
+//! Collections of which each group has some. Most of them stay tiny, and the usual room for four elements would waste memory.
+
+use std::collections::VecDeque;
+
+use litemap::LiteMap;
+
+/// Up to this number of elements, a collection has no unused room.
+const FEW: usize = 4;
+
+/// Makes room for one more element.
+pub(crate) fn grow_queue<T>(queue: &mut VecDeque<T>) -> &mut VecDeque<T> {
+    if queue.len() < FEW {
+        queue.reserve_exact(1);
+    }
+    queue
+}
+
+/// Makes room for an element with this key.
+pub(crate) fn grow_map<K: Ord + Copy, V>(map: &mut LiteMap<K, V>, key: K) -> &mut LiteMap<K, V> {
+    if map.len() < FEW && !map.contains_key(&key) {
+        let mut pairs = std::mem::take(map).into_tuple_vec();
+        pairs.reserve_exact(1);
+        *map = LiteMap::from_sorted_store_unchecked(pairs);
+    }
+    map
+}
