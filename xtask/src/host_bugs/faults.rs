@@ -27,6 +27,7 @@ pub(super) const IN_PARTS: &[Fault] = &[
     ("write-lost", "a write that was lost is not sent again", "parts/writes.rs", "«now - self.since >= self.patience» {", Never),
     ("other-origin", "the result of another host's write counts for a write of this one", "host_engine/shared.rs", "if «write.id.origin == origin» ||", Always),
     ("oldest-write", "a write says that all before it are finished", "parts/writes.rs", "encode(id, «self.oldest»);", Use("number")),
+    ("copies-queued", "a leader queues each copy of a waiting write", "parts/group/requests.rs", "&& «self.ids.insert(id)» {", Always),
     ("requests-wait", "the creation of a group waits behind writes that have no room", "parts/group/requests.rs", "if «*room == 0» { self.writes", Never),
     ("early-read", "a read does not wait until the state machine is up to date", "parts/reads.rs", "self.waiting.entry(«index»)", Use("LogIndex(0)")),
     ("late-read", "a read joins a request that is under way", "parts/reads.rs", "«self.new.push(self.next_read);»", First("if let Some(mut last) = self.requested.last_entry() { last.get_mut().push(self.next_read); return self.next_read; }")),
@@ -66,6 +67,7 @@ pub(super) const IN_PARTS: &[Fault] = &[
 pub(super) const IN_ENGINE: &[Fault] = &[
     ("start-uncounted", "a start is not counted", "host_engine/directory.rs", "«about.starts += 1;»", First("about.starts = 0;")),
     ("paused-lease", "a lease outlasts a pause of its process", "host_engine/clock.rs", "if «!self.counts_missed» {", Always),
+    ("commands-unpaced", "a host forwards more writes than its connection takes, and repeats all", "host_engine/host/routing.rs", "room = «self.links.room(leader)»;", Use("u64::MAX")),
     ("log-unlimited", "writes never wait for room in the log", "host_engine/storage.rs", "if «!self.is_limited» {", Always),
     ("write-unretried", "a failed write of the log is not tried again", "host_engine/storage.rs", "*retry = u64::MAX; «self.jobs.push(LogJob::Write);»", Skip),
     ("batches-forgotten", "batches that have waited behind a failed write get no job", "host_engine/storage.rs", "if «self.write_failure.take().is_some()» {", Never),

@@ -266,6 +266,13 @@ impl Links {
         }
     }
 
+    /// Returns the size of the commands that can be sent to a replica now. The loss of one would make this host repeat all.
+    pub(super) fn room(&mut self, to: NodeId) -> u64 {
+        let peer = self.peers.entry(self.host_of(to)).or_default();
+        // The other half is for their encoding.
+        peer.lanes[Kind::Data as usize].room(&self.connections) / 2
+    }
+
     fn lane(&mut self, to: NodeId, kind: Kind) -> &mut Lane {
         &mut self.peers.entry(to).or_default().lanes[kind as usize]
     }

@@ -145,9 +145,9 @@ impl Storage {
         self.room() > self.state.max_bytes / 16 + bytes
     }
 
-    /// Returns the size of the log together with the changes that are not written yet, in bytes.
+    /// Returns the size that the log can have when all changes are written, in bytes. See [`Self::room`] for the factor.
     pub(super) fn used_bytes(&self) -> u64 {
-        self.state.size_bytes + self.unwritten_bytes + self.batch.size_bytes() as u64
+        self.state.size_bytes + 2 * (self.unwritten_bytes + self.batch.size_bytes() as u64)
     }
 
     /// Records that a follower has accepted entries, which a batch will contain at the end of this round.

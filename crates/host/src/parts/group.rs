@@ -413,7 +413,7 @@ impl<F: Files> Group<F> {
         self.work_within(batch, &mut { u64::MAX })
     }
 
-    /// Like [`work`](Self::work), but appends users' writes only while `room` is above zero. Subtracts their bytes from `room`.
+    /// Like [`work`](Self::work), but appends or forwards users' writes only while `room` is above zero. Subtracts their bytes from `room`.
     pub(crate) fn work_within(
         &mut self,
         batch: &mut Batch,

@@ -145,6 +145,9 @@ impl Engine {
                 self.links.send(to, Frame::Sign(id, Sign::Awake));
             }
         }
+        if let Some(leader) = hosted.other_leader().filter(|_| hosted.group.has_writes()) {
+            room = self.links.room(leader);
+        }
         stamp(hosted, &self.settings, self.now);
         let work = hosted.group.work_within(&mut self.storage.batch, &mut room);
         let Work {

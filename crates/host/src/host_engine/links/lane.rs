@@ -104,6 +104,15 @@ pub(super) struct Lane {
 }
 
 impl Lane {
+    /// Returns the number of bytes from which on further frames with users' data are dropped.
+    pub(super) fn room(&self, connections: &Connections) -> u64 {
+        let backlog = self.link.map_or(0, |link| connections.backlog(link));
+        connections
+            .limits
+            .queued_bytes
+            .saturating_sub(backlog + self.pending.len() as u64)
+    }
+
     /// Adds a frame. Returns false if the frame is dropped, because too many bytes wait.
     pub(super) fn push(&mut self, frame: &Frame, connections: &Connections) -> bool {
         let backlog = self.link.map_or(0, |link| connections.backlog(link));

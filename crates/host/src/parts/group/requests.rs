@@ -2,7 +2,7 @@
 //!
 //! Decides to which node a write is sent, and which commands the leader appends while its log has little room.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use almadia::{RawNode, RoleKind, Term};
@@ -14,6 +14,7 @@ use crate::machine::Stamp;
 use crate::parts::command::{Decoded, LogCommand, is_routed, is_thaw, is_write};
 use crate::parts::members::NamesChange;
 use crate::parts::pipeline::Work;
+use crate::parts::requests::RequestId;
 use crate::parts::roles::ClusterChange;
 use crate::parts::storage::GroupStorage;
 
@@ -23,7 +24,9 @@ const MAX_FORWARDED_BYTES: usize = 64 << 20;
 /// Writes of callers on other hosts that the leader has not appended yet.
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
-    commands: VecDeque<Bytes>,
+    commands: VecDeque<(RequestId, Bytes)>,
+    /// Hosts repeat the writes that wait for long. Their copies would make all later writes wait even longer.
+    ids: BTreeSet<RequestId>,
     bytes: usize,
     /// Whether these writes come before those of this host. This alternates, so that both get a share of the room.
     goes_first: bool,
@@ -32,6 +35,23 @@ pub(super) struct Forwarded {
 impl Forwarded {
     pub(super) fn shrink_to_fit(&mut self) {
         self.commands.shrink_to_fit();
+        if self.ids.is_empty() {
+            self.ids = BTreeSet::new();
+        }
+    }
+
+    fn push(&mut self, id: RequestId, command: Bytes) {
+        if self.bytes < MAX_FORWARDED_BYTES && self.ids.insert(id) {
+            self.bytes += command.len();
+            self.commands.push_back((id, command));
+        }
+    }
+
+    fn pop(&mut self) {
+        if let Some((id, command)) = self.commands.pop_front() {
+            self.bytes -= command.len();
+            self.ids.remove(&id);
+        }
     }
 }
 
@@ -187,28 +207,26 @@ impl<F: Files> Group<F> {
             return;
         }
         // A command of a later release would stop every replica.
-        for command in commands
+        for (id, command) in commands
             .into_iter()
-            .take_while(|it| Decoded::of(it).is_some())
+            .map_while(|it| Some((Decoded::of(&it)?.id, it)))
         {
             if !is_write(&command) {
                 drop(self.node.propose("", command));
-            } else if !self.is_disk_full && self.forwarded.bytes < MAX_FORWARDED_BYTES {
-                self.forwarded.bytes += command.len();
-                self.forwarded.commands.push_back(command);
+            } else if !self.is_disk_full {
+                self.forwarded.push(id, command);
             }
         }
     }
 
     fn append_forwarded(&mut self, room: &mut u64) {
-        while let Some(command) = self.forwarded.commands.front().filter(|_| *room > 0) {
+        while let Some((_, command)) = self.forwarded.commands.front().filter(|_| *room > 0) {
             let (bytes, is_routed) = (command.len(), is_routed(command));
             if !self.stamping.append(&mut self.node, command) {
                 return;
             }
             *room = room.saturating_sub(bytes as u64);
-            self.forwarded.bytes -= bytes;
-            self.forwarded.commands.pop_front();
+            self.forwarded.pop();
             if !is_routed {
                 self.requested();
             }
@@ -231,7 +249,7 @@ impl<F: Files> Group<F> {
     }
 
     /// Appends the waiting writes to the log if this node leads, or adds them to `work` for the leader. `room` is the number of
-    /// bytes that the log still accepts. The last appended command can exceed it.
+    /// bytes that the log or the connection to the leader still accepts. The last command can exceed it.
     pub(super) fn send_writes(&mut self, work: &mut Work, room: &mut u64) {
         let leadership = self.node.leader().map(|it| (it, self.node.current_term()));
         if self.node.role() != RoleKind::Leader {
@@ -265,8 +283,10 @@ impl<F: Files> Group<F> {
         }
         let mut commands = Vec::new();
         self.writes.send(|command| {
-            commands.push(command.clone());
-            true
+            let has_room = *room > 0;
+            *room = room.saturating_sub(command.len() as u64);
+            commands.extend(has_room.then(|| command.clone()));
+            has_room
         });
         if !commands.is_empty() {
             work.forwarded.push((leader, commands));

@@ -6,7 +6,7 @@ use almadia_host::host_engine::{ConnectionId, NetEvent};
 
 use super::FOREVER;
 use crate::service::network::{ProcessId, SECOND, Time};
-use crate::service::world::{FIRST, World};
+use crate::service::world::{FIRST, SMALL_LOG_BYTES, World};
 
 impl<const DISK: bool> World<'_, DISK> {
     pub(super) fn large_commands_cause_no_election(&mut self) {
@@ -23,6 +23,32 @@ impl<const DISK: bool> World<'_, DISK> {
             term,
             "a large command has caused an election"
         );
+    }
+
+    /// First the connection, and then the log of the leader is too small for all writes.
+    pub(super) fn waiting_writes_are_not_multiplied(&mut self) {
+        self.climate.limits.queued_bytes = 32 << 10;
+        for (writes, logs, stuck) in [(100, 32, 0), (50, 1, 10 * SECOND)] {
+            self.climate.max_log_bytes = Some(logs * SMALL_LOG_BYTES);
+            let leader = self.calm();
+            let before = self.status(leader, FIRST).last_entry;
+
+            for machine in self.machines.iter_mut().filter(|_| stuck > 0 && !DISK) {
+                machine.broken_until = self.now + stuck;
+                machine.breakdown.snapshot_error.store(true, Relaxed);
+            }
+            (0..writes).for_each(|_| self.write((leader + 1) % 3, FIRST, 2 << 10));
+            self.wait_until("a write does not end", 60 * SECOND, |it| {
+                !it.is_calling("write")
+            });
+            self.pass(SECOND);
+            let entries = self.status(leader, FIRST).last_entry - before;
+            assert!(
+                entries <= 2 * writes,
+                "{writes} writes have become {entries} entries"
+            );
+            (0..3).for_each(|at| self.stop_for_long(at));
+        }
     }
 
     /// The log fills several times during the transfer, and the connection is reset twice.

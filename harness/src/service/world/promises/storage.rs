@@ -30,6 +30,23 @@ impl<const DISK: bool> World<'_, DISK> {
         }
     }
 
+    /// A host applies entries before it stores their commit index. With a lower limit, its next start cuts the log at once.
+    pub(super) fn a_lonely_host_cuts_its_log_and_starts_again(&mut self) {
+        self.climate.max_log_bytes = Some(16 * SMALL_LOG_BYTES);
+        let group = self.second_group();
+        (0..24).for_each(|_| self.write(0, group, SMALL_LOG_BYTES / 16));
+        self.wait_until("a write does not end", 10 * SECOND, |it| {
+            !it.is_calling("write")
+        });
+        (0..3).for_each(|at| self.stop_for_long(at));
+        self.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+        for at in 0..3 {
+            self.start(at);
+            self.pass(SECOND / 4);
+            self.stop_for_long(at);
+        }
+    }
+
     pub(super) fn only_a_busy_log_has_unused_files(&mut self) {
         let leader = self.calm();
         self.fill_log(leader, FIRST);
@@ -163,7 +180,7 @@ impl<const DISK: bool> World<'_, DISK> {
         self.pass(SECOND / 10);
     }
 
-    /// Returns the newest log file of a machine, and the offset of its last byte that is not zero.
+    /// Returns the newest log file of a machine, and the offset of the last byte of its last batch. See `docs/host.md` for the format.
     fn end_of_log(&self, at: usize) -> (PathBuf, u64) {
         let disk = &self.machines[at].disk;
         let mut logs = disk.names().expect("reads do not fail");
@@ -172,8 +189,18 @@ impl<const DISK: bool> World<'_, DISK> {
         let file = disk.open(&newest).expect("the file exists");
         let mut bytes = vec![0; file.size_bytes().expect("reads do not fail") as usize];
         file.read_at(0, &mut bytes).expect("reads do not fail");
-        let last = bytes.iter().rposition(|&it| it != 0).unwrap_or_default();
-        (newest, last as u64)
+        let word = |at: u64| {
+            Some(u64::from_le_bytes(
+                *bytes.get(at as usize..)?.first_chunk()?,
+            ))
+        };
+        let (mut sequence, salt) = word(24).zip(word(32)).expect("the file has a header");
+        let (mut frame, mut end) = (64, 0);
+        while let Some(head) = word(frame).filter(|_| word(frame + 8) == Some(sequence ^ salt)) {
+            end = frame + 16 + (head >> 32);
+            (frame, sequence) = (end.next_multiple_of(8), sequence + 1);
+        }
+        (newest, end - 1)
     }
 
     pub(super) fn a_missing_snapshot_is_written_again(&mut self) {
