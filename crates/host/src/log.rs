@@ -337,14 +337,6 @@ impl<F: Files> Log<F> {
         missing.map_or(Ok(()), |number| Err(LogError::missing(number)))
     }
 
-    /// Returns whether the batch fits into the disk space that is already allocated. If not, its write is slower, because it must
-    /// also allocate space or create a new file.
-    pub(crate) fn has_space_for(&self, batch: &Batch) -> bool {
-        let end = |open: &Open<F::File>| open.end + frame_bytes(batch.size_bytes());
-        let open = self.open.as_ref();
-        open.is_some_and(|open| end(open) <= open.allocated.min(self.options.segment_bytes))
-    }
-
     /// Writes all changes of a batch and makes them durable.
     ///
     /// # Errors

@@ -1,40 +1,34 @@
 //! The runtime: threads, sockets, TLS, DNS and the clock. It carries out the effects of the engine, and decides nothing.
 //!
-//! One thread runs the engine and all connections, so a message does not pass through another thread. `workers` runs the jobs,
+//! One thread at a time runs the engine and all connections, so a message does not pass through another thread. `workers` runs the jobs,
 //! `network` serves the connections, and `tls` encrypts them. `directory` and `lock` also belong to the runtime. They are separate
 //! modules, because the log and the engine use them.
 
+mod driver;
 mod network;
 mod queue;
+mod standby;
 pub(crate) mod tls;
 mod workers;
 
-use std::cell::RefCell;
-use std::future::poll_fn;
 use std::io;
 use std::net::TcpListener;
-use std::pin::pin;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::sync_channel;
-use std::task::Poll;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::task::yield_now;
-use tokio::time::sleep_until;
 
+use self::driver::Driver;
 use self::network::Network;
+use self::standby::Standby;
 use self::tls::Tls;
 use self::workers::{APPLY_THREAD, STACK_BYTES, Workers};
 use crate::directory::Lock;
 use crate::error::OpenError;
-use crate::host_engine::{
-    Effect, Engine, Environment, Event, Job, JobContext, Mailbox, Process, Queue,
-};
+use crate::host_engine::{Engine, Environment, Mailbox, Process};
 
-/// The maximum number of events that the engine receives before it is polled again.
-const MAX_EVENTS: usize = 4096;
 const CORE_THREAD: &str = "almadia-core";
 const JOB_THREAD: &str = "almadia-job";
 
@@ -45,77 +39,32 @@ pub(crate) fn is_host_thread() -> bool {
         .is_some_and(|it| [CORE_THREAD, JOB_THREAD, APPLY_THREAD].contains(&it))
 }
 
-/// Collects the events of a job that runs on the thread of the engine.
-#[derive(Default)]
-struct Inline(RefCell<Vec<Event>>);
-
-impl JobContext for Inline {
-    fn now(&self) -> Instant {
-        Instant::now()
-    }
-
-    fn send(&self, event: Event) {
-        self.0.borrow_mut().push(event);
-    }
+/// Drives the engine until it has ended, on this thread and on a second one.
+fn run_engine<'a>(driver: Driver<'a>, runtime: &Runtime, workers: &Workers) {
+    let standby = Standby::new();
+    let take_turns = |mut own: Option<Driver<'a>>| {
+        while let Some(mut driver) = own.or_else(|| standby.wait()) {
+            let start = |job| workers.start_or_claim(job, || standby.is_ready());
+            // After a panic, the engine tells its callers when it is dropped.
+            let driven = catch_unwind(AssertUnwindSafe(|| runtime.block_on(driver.drive(start))));
+            let Ok(Some(job)) = driven else {
+                standby.end();
+                return driver.close();
+            };
+            own = standby.during(driver, || drop(catch_unwind(AssertUnwindSafe(job))));
+        }
+    };
+    thread::scope(|threads| {
+        // Without the second thread, the workers run all jobs.
+        drop(core_thread().spawn_scoped(threads, || take_turns(None)));
+        take_turns(Some(driver));
+    });
 }
 
-/// Drives a process until it is finished. `run` starts its jobs.
-async fn drive(
-    process: &mut dyn Process,
-    events: &mut UnboundedReceiver<Event>,
-    network: &Network,
-    run: impl Fn(Job),
-) {
-    // A new timer for each wait would cost two system calls.
-    let mut timer = pin!(sleep_until(process.next_deadline().into()));
-    loop {
-        let mut now = Instant::now();
-        while let Some(effect) = process.poll(now) {
-            match effect {
-                Effect::Net(effect) => network.carry_out(effect),
-                Effect::Run(job) if job.queue == Queue::Inline => {
-                    let inline = Inline::default();
-                    (job.run)(&inline);
-                    now = Instant::now();
-                    inline
-                        .0
-                        .take()
-                        .into_iter()
-                        .for_each(|event| process.handle(now, event));
-                }
-                Effect::Run(job) => run(job),
-            }
-        }
-        if process.is_finished() {
-            return;
-        }
-        if !events.is_empty() {
-            // The connections need their turn too.
-            yield_now().await;
-        }
-        let deadline = process.next_deadline().into();
-        if timer.deadline() != deadline {
-            timer.as_mut().reset(deadline);
-        }
-        let first = poll_fn(|context| match events.poll_recv(context) {
-            Poll::Ready(event) => Poll::Ready(event),
-            Poll::Pending => timer.as_mut().poll(context).map(|()| None),
-        });
-        let mut next = first.await;
-        while let Some(first) = next {
-            let now = Instant::now();
-            let more = std::iter::from_fn(|| events.try_recv().ok()).take(MAX_EVENTS);
-            [first]
-                .into_iter()
-                .chain(more)
-                .for_each(|event| process.handle(now, event));
-            // The pause is too short for a timer of Tokio.
-            next = process
-                .pause()
-                .map(thread::sleep)
-                .and_then(|()| events.try_recv().ok());
-        }
-    }
+fn core_thread() -> thread::Builder {
+    thread::Builder::new()
+        .name(CORE_THREAD.to_owned())
+        .stack_size(STACK_BYTES)
 }
 
 fn new_runtime() -> io::Result<Runtime> {
@@ -137,34 +86,27 @@ pub(crate) fn start(
 ) -> io::Result<JoinHandle<()>> {
     let (report, started) = sync_channel(1);
     // Tokio's runtime must be created and dropped on this thread, because the caller can be inside another runtime.
-    let thread = thread::Builder::new()
-        .name(CORE_THREAD.to_owned())
-        .stack_size(STACK_BYTES)
-        .spawn(move || {
-            let parts = new_runtime().and_then(|runtime| {
-                let workers = Workers::start(runtime.handle().clone(), mailbox.sender.clone())?;
-                let network = Network::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
-                listener.map(|it| network.listen(it)).transpose()?;
-                Ok((runtime, workers, network))
-            });
-            let (runtime, workers, network) = match parts {
-                Ok(parts) => parts,
-                Err(error) => return drop(report.send(Err(error))),
-            };
-            drop(report.send(Ok(())));
-            let mut events = mailbox.take_events();
-            // The runtime wakes a spawned task without a system call, but not the future that is passed to `block_on`.
-            let engine = runtime.block_on(runtime.spawn(async move {
-                drive(&mut engine, &mut events, &network, |job| workers.run(job)).await;
-                // A call that is being sent now would otherwise stay in the channel, and never end.
-                events.close();
-                while events.recv().await.is_some() {}
-                drop((events, network, workers));
-                engine
-            }));
-            // Each of these must have ended before the next one. `shutdown` returns when the mailbox is dropped.
-            drop((runtime, engine, lock, mailbox));
-        })?;
+    let thread = core_thread().spawn(move || {
+        let parts = new_runtime().and_then(|runtime| {
+            let workers = Workers::start(runtime.handle().clone(), mailbox.sender.clone())?;
+            let network = Network::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
+            listener.map(|it| network.listen(it)).transpose()?;
+            Ok((runtime, workers, network))
+        });
+        let (runtime, workers, network) = match parts {
+            Ok(parts) => parts,
+            Err(error) => return drop(report.send(Err(error))),
+        };
+        drop(report.send(Ok(())));
+        let mut events = mailbox.take_events();
+        run_engine(
+            Driver::new(&mut engine, &mut events, &network, &runtime),
+            &runtime,
+            &workers,
+        );
+        // Each of these must have ended before the next one. `shutdown` returns when the mailbox is dropped.
+        drop((events, network, workers, runtime, engine, lock, mailbox));
+    })?;
     match started
         .recv()
         .map_err(io::Error::other)
@@ -191,7 +133,8 @@ impl Environment for Blocking {
         let run = move || {
             let (runtime, mut mailbox) = (new_runtime()?, Mailbox::new());
             let network = Network::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
-            runtime.block_on(drive(process, &mut mailbox.events, &network, drop));
+            let mut driver = Driver::new(process, &mut mailbox.events, &network, &runtime);
+            runtime.block_on(driver.drive(|_| None::<()>));
             Ok(())
         };
         // The caller can be inside another runtime.

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use almadia::{Entries, Payload, Snapshot};
@@ -26,6 +26,9 @@ use crate::snapshots::Snapshots;
 /// A state machine in memory gets as many entries at once as it applies in about this time. Readers and callers then do not wait
 /// for a whole backlog. A state machine on a disk gets all entries, because each transaction has a fixed cost.
 const SLICE_TIME: Duration = Duration::from_millis(20);
+/// A job is expected to be brief if none of this number of tasks has taken longer than this time.
+const BRIEF_TASKS: u8 = 64;
+const BRIEF_TIME: Duration = Duration::from_micros(200);
 
 /// The result of a job of a state machine.
 pub(crate) enum MachineReport {
@@ -70,6 +73,8 @@ pub(super) struct Applier {
     is_stopped: AtomicBool,
     /// Whether the replica applies nothing any more. It can still save its state.
     is_paused: AtomicBool,
+    /// The number of further tasks that have to be brief, before this is expected of the next one.
+    doubts: AtomicU8,
 }
 
 struct Progress {
@@ -102,6 +107,7 @@ impl Applier {
             }),
             is_stopped: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
+            doubts: AtomicU8::new(1),
         }
     }
 
@@ -115,6 +121,11 @@ impl Applier {
                 (_, task) => waiting.push_back(task),
             }
         }
+    }
+
+    /// Returns whether the state machine is in memory, and has been fast recently.
+    pub(super) fn is_fast(&self) -> bool {
+        self.doubts.load(Ordering::Relaxed) == 0
     }
 
     /// Makes all jobs end soon, without their remaining work.
@@ -172,7 +183,13 @@ impl Applier {
             }
             if let Some(Task::Apply(runs)) = task.filter(|_| !self.replica.has_disk()) {
                 let count: usize = runs.iter().map(Entries::len).sum();
-                let fitting = count as f64 * SLICE_TIME.div_duration_f64(clock() - start);
+                let took = clock() - start;
+                let doubts = match took > BRIEF_TIME {
+                    true => BRIEF_TASKS,
+                    false => self.doubts.load(Ordering::Relaxed).saturating_sub(1),
+                };
+                self.doubts.store(doubts, Ordering::Relaxed);
+                let fitting = count as f64 * SLICE_TIME.div_duration_f64(took);
                 progress.slice = (fitting as usize).clamp(1, progress.slice.max(2 * count));
             }
         }

@@ -69,6 +69,14 @@ pub struct Job {
     pub queue: Queue,
     /// The work. It sends its results as events.
     pub run: Work,
+    /// Whether the job will probably end soon, and the engine can wait for it. If its queue is empty, the thread of the engine may then run it,
+    /// which saves waking two threads.
+    pub is_brief: bool,
+}
+
+impl Job {
+    /// The engine continues after this time, even if a brief job has not ended.
+    pub const MAX_DELAY: Duration = Duration::from_millis(10);
 }
 
 type Work = Box<dyn FnOnce(&dyn JobContext) + Send>;
@@ -76,8 +84,6 @@ type Work = Box<dyn FnOnce(&dyn JobContext) + Send>;
 /// The place of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Queue {
-    /// Run the job on the thread of the engine, and handle its events before any others.
-    Inline,
     /// Run the job after all earlier jobs of the log.
     Log,
     /// Run the job after all earlier jobs of the group with this id.

@@ -216,13 +216,8 @@ impl Engine {
     }
 
     fn log_job(&self, log_job: LogJob) -> Job {
-        let queue = if matches!(log_job, LogJob::WriteQuickly) {
-            Queue::Inline
-        } else {
-            Queue::Log
-        };
         let writer = Arc::clone(&self.storage.writer);
-        job(queue, move |context| {
+        job(Queue::Log, move |context| {
             let start = context.now();
             if let Some(report) = writer.run(log_job) {
                 context.send(Outcome::Log(Box::new(report), context.now() - start).into());
@@ -406,31 +401,39 @@ impl Engine {
         self.start_saves();
         // With several groups, the others would have to wait for the disk.
         let has_time = self.groups.len() == 1
-            && self.groups.values().all(|it| it.has_time())
+            && self
+                .groups
+                .values()
+                .all(|it| it.has_time() || it.has_single_write())
             && !self.snapshots.is_writing();
+        let is_brief = has_time && self.storage.has_brief_write();
         let can_wait = self.groups.len() == 1 || self.storage.has_spare_room(0);
         let stuck = || self.compaction.stuck(self.ticks, can_wait);
-        let log_jobs: Vec<LogJob> = self.storage.jobs(has_time, stuck).collect();
-        // The way to the disks of the other hosts is the longest. A write on this thread delays everything else, so it comes last.
+        let log_jobs: Vec<LogJob> = self.storage.jobs(stuck).collect();
+        // The way to the disks of the other hosts is the longest.
         self.effects.extend(self.links.effects().map(Effect::Net));
-        let mut inline = None;
-        for log_job in log_jobs {
-            match self.log_job(log_job) {
-                job @ Job {
-                    queue: Queue::Inline,
-                    ..
-                } => inline = Some(job),
-                job => self.effects.push_back(Effect::Run(job)),
-            }
+        let is_brief = is_brief && log_jobs.len() == 1;
+        for (at, log_job) in log_jobs.into_iter().enumerate() {
+            // A brief job delays everything after it.
+            let at = if is_brief { self.jobs.len() } else { at };
+            self.jobs.insert(
+                at,
+                Job {
+                    is_brief,
+                    ..self.log_job(log_job)
+                },
+            );
         }
-
         for work in self.links.jobs().collect::<Vec<_>>() {
             self.run(Queue::Background, || {
                 work().map(|it| Outcome::Link(Box::new(it)))
             });
         }
-        self.effects
-            .extend(self.jobs.drain(..).chain(inline).map(Effect::Run));
+        let count = self.jobs.len();
+        for (number, mut job) in (1..).zip(self.jobs.drain(..)) {
+            job.is_brief &= number == count && (is_brief || count == 1);
+            self.effects.push_back(Effect::Run(job));
+        }
     }
 
     /// Ends all calls and all work. The last job makes the remaining changes durable.
@@ -450,6 +453,7 @@ fn job(queue: Queue, run: impl FnOnce(&dyn JobContext) + Send + 'static) -> Job 
     Job {
         queue,
         run: Box::new(run),
+        is_brief: false,
     }
 }
 

@@ -176,6 +176,12 @@ impl Hosted {
         self.group.node().leader().filter(|_| !self.is_leader())
     }
 
+    /// Returns whether at most one entry waits for its commit, and no read waits.
+    pub(super) fn has_single_write(&self) -> bool {
+        let node = self.group.node();
+        node.last_log().index <= node.commit_index().next() && self.readers.is_empty()
+    }
+
     /// Returns whether another host leads the group, and no caller of this host waits.
     pub(super) fn has_time(&self) -> bool {
         self.other_leader().is_some() && self.readers.is_empty() && !self.group.has_writes()

@@ -26,12 +26,9 @@ const RETRY_TICKS: u64 = 4;
 const CLEAN_TICKS: u64 = 10;
 /// The number of ticks between two checks that the files of the log still exist.
 const CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
-/// The maximum size of a write that the thread of the engine does itself, in bytes. This saves waking two threads, which takes up
-/// to a third of the time of the disk.
-const QUICK_BYTES: usize = 32 << 10;
-/// After a write that has taken longer than this, the engine does no writes itself for an election timeout. It sends no messages
-/// while it writes, so other hosts could think that it has failed.
-const SLOW_WRITE: Duration = Duration::from_millis(10);
+/// A write is brief up to this size, if the last one has taken at most this time.
+const BRIEF_BYTES: usize = 32 << 10;
+const BRIEF_TIME: Duration = Duration::from_millis(1);
 
 /// Something that waits until a batch is durable.
 #[derive(Debug)]
@@ -90,10 +87,11 @@ pub(super) struct Storage {
     is_checking: bool,
     /// Whether cleaning may achieve something, even if the log is small.
     is_untidy: bool,
-    /// The ticks from which the next cleaning, the next check and the next quick write are due.
+    /// The ticks from which the next cleaning and the next check are due.
     next_clean: u64,
     next_check: u64,
-    next_quick_write: u64,
+    /// The time that the last write has taken.
+    write_time: Duration,
 }
 
 impl Storage {
@@ -118,7 +116,7 @@ impl Storage {
             is_untidy: true,
             next_clean: 0,
             next_check: CHECK_TICKS,
-            next_quick_write: 0,
+            write_time: Duration::ZERO,
         }
     }
 
@@ -155,30 +153,28 @@ impl Storage {
         self.accepted_bytes += bytes;
     }
 
-    /// Ends a round, and returns the jobs for the writer. `has_time` is true if the engine has nothing else to do during a write.
+    /// Returns whether this round ends with a write that will probably be brief.
+    pub(super) fn has_brief_write(&self) -> bool {
+        !self.reports.is_empty()
+            && self.batch.size_bytes() <= BRIEF_BYTES
+            && self.write_time <= BRIEF_TIME
+            && self.is_idle()
+    }
+
+    /// Ends a round, and returns the jobs for the writer.
     pub(super) fn jobs(
         &mut self,
-        has_time: bool,
         stuck: impl FnOnce() -> BTreeSet<GroupId>,
     ) -> impl Iterator<Item = LogJob> {
         self.accepted_bytes = 0;
         if !self.reports.is_empty() {
-            let is_quick = has_time
-                && self.batch.size_bytes() <= QUICK_BYTES
-                && self.is_idle()
-                && !self.state.is_disk_full
-                && self.now >= self.next_quick_write;
             let bytes = self.batch.size_bytes() as u64;
             self.unwritten_bytes += bytes;
             self.unwritten
                 .push_back((bytes, mem::take(&mut self.reports)));
             self.writer.add(self.batch.take());
             if self.write_failure.is_none() {
-                self.jobs.push(if is_quick {
-                    LogJob::WriteQuickly
-                } else {
-                    LogJob::Write
-                });
+                self.jobs.push(LogJob::Write);
             }
         }
         let needs_cleaning = self.is_untidy
@@ -230,13 +226,9 @@ impl Storage {
     /// Processes the result of a job that has taken the time `took`.
     pub(super) fn finished(&mut self, report: LogReport, took: Duration) -> Consequence {
         self.progressed = self.now;
-        self.state = report.state.unwrap_or(self.state);
+        self.state = report.state;
         let consequence = match report.outcome {
             LogOutcome::Written(count) => self.written(count, took),
-            LogOutcome::Declined => {
-                self.jobs.push(LogJob::Write);
-                Consequence::Nothing
-            }
             LogOutcome::WriteFailed(error) => {
                 self.write_failure = Some((error, self.now + RETRY_TICKS));
                 Consequence::Nothing
@@ -267,9 +259,7 @@ impl Storage {
             };
         }
         histogram!("almadia_log_write_seconds").record(took);
-        if took > SLOW_WRITE {
-            self.next_quick_write = self.now + ELECTION_TICKS;
-        }
+        self.write_time = took;
         if self.write_failure.take().is_some() {
             // The batches that have arrived since the failure have no jobs.
             self.jobs

@@ -16,8 +16,6 @@ const MAX_WRITE_BYTES: u64 = 16 << 20;
 pub(super) enum LogJob {
     /// Write the waiting batches.
     Write,
-    /// Like `Write`, but only if this takes no longer than one fsync.
-    WriteQuickly,
     /// Remove old files. The entries of these groups are moved out of the way.
     Clean(BTreeSet<GroupId>),
     /// Check that the files of the log still exist, and record where it ends.
@@ -29,14 +27,12 @@ pub(super) enum LogJob {
 /// The result of a [`LogJob`].
 pub(crate) struct LogReport {
     pub(super) outcome: LogOutcome,
-    pub(super) state: Option<LogState>,
+    pub(super) state: LogState,
 }
 
 pub(super) enum LogOutcome {
     /// This number of batches is durable.
     Written(usize),
-    /// A quick write was not possible.
-    Declined,
     WriteFailed(LogError),
     Cleaned {
         /// The groups that keep the oldest file in the log.
@@ -92,23 +88,9 @@ impl Writer {
     }
 
     pub(super) fn run(&self, job: LogJob) -> Option<LogReport> {
-        let log = match job {
-            LogJob::WriteQuickly => self.log.try_lock(),
-            LogJob::Write | LogJob::Clean(_) | LogJob::Check | LogJob::Close => {
-                Some(self.log.lock())
-            }
-        };
-        let Some(mut log) = log else {
-            return Some(LogReport {
-                outcome: LogOutcome::Declined,
-                state: None,
-            });
-        };
+        let mut log = self.log.lock();
         let outcome = match job {
-            LogJob::WriteQuickly if !self.waiting.lock().iter().all(|it| log.has_space_for(it)) => {
-                LogOutcome::Declined
-            }
-            LogJob::Write | LogJob::WriteQuickly => self.write(&mut log)?,
+            LogJob::Write => self.write(&mut log)?,
             LogJob::Clean(stuck) => self.clean(&mut log, &stuck),
             LogJob::Check => {
                 // The old record stays true.
@@ -125,7 +107,7 @@ impl Writer {
         };
         Some(LogReport {
             outcome,
-            state: Some(LogState::of(&log)),
+            state: LogState::of(&log),
         })
     }
 

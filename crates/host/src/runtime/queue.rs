@@ -5,12 +5,14 @@
 
 use std::sync::Arc;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 struct Shared<T> {
     /// The jobs, and whether the sender was dropped.
     waiting: Mutex<(Vec<T>, bool)>,
     is_changed: Condvar,
+    /// Is locked while jobs run.
+    turn: Mutex<()>,
 }
 
 /// The sending end of the queue. When it is dropped, the other thread receives the remaining jobs and then ends.
@@ -22,11 +24,20 @@ pub(super) fn channel<T>() -> (Sender<T>, Receiver<T>) {
     let shared = Arc::new(Shared {
         waiting: Mutex::new((Vec::new(), false)),
         is_changed: Condvar::new(),
+        turn: Mutex::new(()),
     });
     (Sender(Arc::clone(&shared)), Receiver(shared))
 }
 
 impl<T> Sender<T> {
+    /// If all earlier jobs have ended, returns a guard that holds back all later ones.
+    pub(super) fn claim(&self) -> Option<MutexGuard<'_, ()>> {
+        self.0
+            .turn
+            .try_lock()
+            .filter(|_| self.0.waiting.lock().0.is_empty())
+    }
+
     pub(super) fn send(&self, job: T) {
         self.0.waiting.lock().0.push(job);
         self.0.is_changed.notify_one();
@@ -41,16 +52,20 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// Waits until there are jobs, and returns all of them in order. Returns `None` if the queue is empty and the [`Sender`] was
-    /// dropped.
-    pub(super) fn receive(&self) -> Option<Vec<T>> {
-        let mut waiting = self.0.waiting.lock();
-        self.0
-            .is_changed
-            .wait_while(&mut waiting, |(jobs, is_closed)| {
-                jobs.is_empty() && !*is_closed
-            });
-        Some(std::mem::take(&mut waiting.0)).filter(|jobs| !jobs.is_empty())
+    /// Runs all jobs in order, until the [`Sender`] is dropped.
+    pub(super) fn serve(self, mut run: impl FnMut(T)) {
+        loop {
+            let is_idle = |(jobs, is_closed): &mut (Vec<T>, bool)| jobs.is_empty() && !*is_closed;
+            self.0
+                .is_changed
+                .wait_while(&mut self.0.waiting.lock(), is_idle);
+            let _turn = self.0.turn.lock();
+            let jobs = std::mem::take(&mut self.0.waiting.lock().0);
+            if jobs.is_empty() {
+                return;
+            }
+            jobs.into_iter().for_each(&mut run);
+        }
     }
 }
 
@@ -59,16 +74,21 @@ mod tests {
     #[test]
     fn all_work_is_taken_in_order() {
         let (sender, receiver) = super::channel();
-        let receiving = std::thread::spawn(move || {
-            std::iter::from_fn(|| receiver.receive())
-                .flatten()
-                .collect::<Vec<_>>()
-        });
-        (0..1000).for_each(|job| sender.send(job));
-        drop(sender);
-        assert_eq!(
-            receiving.join().expect("it ends"),
-            (0..1000).collect::<Vec<_>>()
-        );
+        let (done, order) = std::sync::mpsc::channel();
+        let other = done.clone();
+        std::thread::spawn(move || receiver.serve(|job| other.send(job).unwrap()));
+        for job in (0..10_000).step_by(2) {
+            let claim = sender.claim();
+            if claim.is_none() {
+                sender.send(job);
+            }
+            sender.send(job + 1);
+            std::thread::yield_now();
+            if claim.is_some() {
+                done.send(job).unwrap();
+            }
+        }
+        drop((sender, done));
+        assert!(order.iter().eq(0..10_000));
     }
 }

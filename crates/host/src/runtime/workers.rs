@@ -62,11 +62,7 @@ impl Workers {
                 Builder::new()
                     .name(name.to_owned())
                     .stack_size(STACK_BYTES)
-                    .spawn(move || {
-                        while let Some(jobs) = receiver.receive() {
-                            jobs.into_iter().for_each(|job| (job.run)(&context));
-                        }
-                    })?,
+                    .spawn(move || receiver.serve(|job| (job.run)(&context)))?,
             );
         }
         // This starts the first thread of the pool, which then stays.
@@ -74,15 +70,33 @@ impl Workers {
         Ok(workers)
     }
 
-    pub(super) fn run(&self, job: Job) {
-        match job.queue {
-            Queue::Inline | Queue::Log => self.queues[0].send(job),
-            Queue::Apply(group) => {
-                self.queues[1 + group as usize % (self.queues.len() - 1)].send(job)
-            }
-            Queue::Background => self.run_after(Duration::ZERO, job),
-            Queue::After(pause) => self.run_after(pause, job),
+    /// Passes a job to its thread. But returns a brief job that the caller can run now, if `may_claim` agrees.
+    pub(super) fn start_or_claim<F: Fn() -> bool>(
+        &self,
+        job: Job,
+        may_claim: F,
+    ) -> Option<impl FnOnce()> {
+        let queue = match job.queue {
+            Queue::Log => Ok(&self.queues[0]),
+            Queue::Apply(group) => Ok(&self.queues[1 + group as usize % (self.queues.len() - 1)]),
+            Queue::Background => Err(Duration::ZERO),
+            Queue::After(pause) => Err(pause),
+        };
+        if let Some(claim) = queue
+            .ok()
+            .filter(|_| job.is_brief && may_claim())
+            .and_then(Sender::claim)
+        {
+            return Some(move || {
+                (job.run)(&self.context);
+                drop(claim);
+            });
         }
+        match queue {
+            Ok(queue) => queue.send(job),
+            Err(pause) => self.run_after(pause, job),
+        }
+        None
     }
 
     fn run_after(&self, pause: Duration, job: Job) {

@@ -39,6 +39,8 @@ pub(super) struct Running<const DISK: bool> {
     pub(super) neglected: Vec<(u64, Call<DISK>)>,
     /// The time of the next [`Happening::Wake`].
     wakes_at: Time,
+    /// The queue of the job for which the engine waits, and the latest end of this wait.
+    brief_job: Option<(JobQueue, Time)>,
     pub(super) started: Time,
     /// Whether the host was asked to shut down.
     pub(super) is_leaving: bool,
@@ -209,6 +211,7 @@ impl<const DISK: bool> World<'_, DISK> {
             neglected: Vec::new(),
             placed: BTreeMap::new(),
             wakes_at: Time::MAX,
+            brief_job: None,
             started: self.now,
             is_leaving: false,
             has_kept_files: false,
@@ -250,10 +253,10 @@ impl<const DISK: bool> World<'_, DISK> {
             return;
         };
         running.wakes_at = Time::MAX;
-        let is_writing = running.jobs.contains_key(&(Queue::Inline, 0));
-        if now < paused_until || is_writing {
-            // The end of the inline job wakes the engine.
-            return self.wake_at(id, if is_writing { Time::MAX } else { paused_until });
+        // The end of a brief job wakes the engine earlier.
+        let blocked_until = paused_until.max(running.brief_job.map_or(0, |it| it.1));
+        if now < blocked_until {
+            return self.wake_at(id, blocked_until);
         }
         while let Ok(event) = running.mailbox.events.try_recv() {
             running.engine.handle(clock, event);
@@ -286,7 +289,7 @@ impl<const DISK: bool> World<'_, DISK> {
             self.check_replica_on(id.machine, group);
         }
         let (queue, pause) = match job.queue {
-            Queue::Inline | Queue::Log | Queue::Apply(_) => ((job.queue, 0), 0),
+            Queue::Log | Queue::Apply(_) => ((job.queue, 0), 0),
             Queue::Background => ((Queue::Background, self.next_number()), 0),
             Queue::After(pause) => {
                 self.totals.snapshot_pauses += 1;
@@ -296,9 +299,14 @@ impl<const DISK: bool> World<'_, DISK> {
                 )
             }
         };
-        let Some(jobs) = self.process(id).map(|it| it.jobs.entry(queue).or_default()) else {
+        let latest = self.now + Job::MAX_DELAY.as_micros() as Time;
+        let Some(running) = self.process(id) else {
             return;
         };
+        let jobs = running.jobs.entry(queue).or_default();
+        if job.is_brief && jobs.is_empty() {
+            running.brief_job.get_or_insert((queue, latest));
+        }
         jobs.push_back(job);
         if jobs.len() == 1 {
             self.schedule_job(id, queue, pause);
@@ -312,7 +320,7 @@ impl<const DISK: bool> World<'_, DISK> {
             _ if is_slow => SECOND,
             // Further commands are applied while a snapshot is written.
             Queue::Background if self.dice.chance(100) => 200 * MILLISECOND,
-            Queue::Inline | Queue::Log | Queue::Apply(_) | Queue::Background | Queue::After(_) => {
+            Queue::Log | Queue::Apply(_) | Queue::Background | Queue::After(_) => {
                 self.climate.job_time
             }
         };
@@ -351,6 +359,7 @@ impl<const DISK: bool> World<'_, DISK> {
         let Some(running) = self.process(id) else {
             return;
         };
+        running.brief_job.take_if(|it| it.0 == queue);
         let mut jobs = running.jobs.remove(&queue).unwrap_or_default();
         if let Some((breakdown, disk)) = &crashing {
             disk.begin();

@@ -48,7 +48,10 @@ impl Collected {
             self.groups.extend(has_new.then_some(id));
             return None;
         }
-        (self.groups.remove(&id) || has_new).then(|| apply_job(&hosted.applier, false))
+        (self.groups.remove(&id) || has_new).then(|| Job {
+            is_brief: !restores && hosted.applier.is_fast(),
+            ..apply_job(&hosted.applier, false)
+        })
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {

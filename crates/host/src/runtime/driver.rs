@@ -1,0 +1,114 @@
+//! The loop that passes events to a process, and carries out its effects.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+use std::thread;
+use std::time::Instant;
+
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::yield_now;
+use tokio::time::{Sleep, sleep_until};
+
+use super::network::Network;
+use crate::host_engine::{Effect, Event, Job, Process};
+
+/// The maximum number of events that the engine receives before it is polled again.
+const MAX_EVENTS: usize = 4096;
+/// The connections get a turn at the latest after this number of interruptions.
+const MAX_INTERRUPTIONS: u8 = 4;
+
+pub(super) struct Driver<'a> {
+    process: &'a mut dyn Process,
+    events: &'a mut UnboundedReceiver<Event>,
+    network: &'a Network,
+    /// A new timer for each wait would cost two system calls.
+    timer: Pin<Box<Sleep>>,
+    interruptions: u8,
+}
+
+impl<'a> Driver<'a> {
+    pub(super) fn new(
+        process: &'a mut dyn Process,
+        events: &'a mut UnboundedReceiver<Event>,
+        network: &'a Network,
+        runtime: &Runtime,
+    ) -> Self {
+        let _entered = runtime.enter();
+        let timer = Box::pin(sleep_until(process.next_deadline().into()));
+        Self {
+            process,
+            events,
+            network,
+            timer,
+            interruptions: 0,
+        }
+    }
+
+    /// Drives the process until it is finished. `start` gets its jobs, and interrupts this call by returning a value.
+    pub(super) async fn drive<T>(&mut self, start: impl Fn(Job) -> Option<T>) -> Option<T> {
+        if self.interruptions >= MAX_INTERRUPTIONS {
+            self.interruptions = 0;
+            yield_now().await;
+        }
+        let mut first = self.events.try_recv().ok();
+        loop {
+            self.handle(first);
+            let now = Instant::now();
+            while let Some(effect) = self.process.poll(now) {
+                match effect {
+                    Effect::Net(effect) => self.network.carry_out(effect),
+                    Effect::Run(job) => {
+                        if let Some(value) = start(job) {
+                            self.interruptions += 1;
+                            return Some(value);
+                        }
+                    }
+                }
+            }
+            if self.process.is_finished() {
+                return None;
+            }
+            first = self.wait().await;
+        }
+    }
+
+    /// Refuses further events. A call that is being sent now would otherwise stay in the channel, and never end.
+    pub(super) fn close(self) {
+        self.events.close();
+        while self.events.blocking_recv().is_some() {}
+    }
+
+    /// Passes this event and the waiting ones to the process.
+    fn handle(&mut self, mut next: Option<Event>) {
+        while let Some(first) = next {
+            let now = Instant::now();
+            self.process.handle(now, first);
+            let more = std::iter::from_fn(|| self.events.try_recv().ok());
+            more.take(MAX_EVENTS)
+                .for_each(|event| self.process.handle(now, event));
+            // The pause is too short for a timer of Tokio.
+            let paused = self.process.pause().map(thread::sleep);
+            next = paused.and_then(|()| self.events.try_recv().ok());
+        }
+    }
+
+    /// Returns the next event, or `None` at the deadline of the process.
+    async fn wait(&mut self) -> Option<Event> {
+        self.interruptions = 0;
+        if !self.events.is_empty() {
+            // The connections need their turn too.
+            yield_now().await;
+        }
+        let deadline = self.process.next_deadline().into();
+        if self.timer.deadline() != deadline {
+            self.timer.as_mut().reset(deadline);
+        }
+        let next = poll_fn(|context| match self.events.poll_recv(context) {
+            Poll::Ready(event) => Poll::Ready(event),
+            Poll::Pending => self.timer.as_mut().poll(context).map(|()| None),
+        });
+        next.await
+    }
+}
