@@ -105,3 +105,28 @@ fn a_read_does_not_block_its_thread_while_a_command_is_applied() {
     });
     assert!(has_ended || block_on(read).is_ok());
 }
+
+/// A fast state machine runs on the thread of the engine.
+#[test]
+fn a_host_continues_while_a_fast_state_machine_suddenly_hangs() {
+    let directory = TempDir::new().unwrap();
+    let ((report, applies), (allow, allowed)) = (mpsc::channel(), mpsc::channel());
+    let host = alone(&directory)
+        .open(Gate(report, Mutex::new(allowed)))
+        .unwrap();
+    for _ in 0..4 {
+        for _ in 0..100 {
+            allow.send(()).unwrap();
+            assert_eq!(host.write_blocking("x"), Ok(true));
+            applies.recv().unwrap();
+        }
+        thread::scope(|scope| {
+            let write = scope.spawn(|| host.write_blocking("x"));
+            applies.recv().unwrap();
+            let before = host.status().updated;
+            wait_until(|| host.status().updated > before);
+            allow.send(()).unwrap();
+            assert_eq!(write.join().unwrap(), Ok(true));
+        });
+    }
+}

@@ -1,4 +1,4 @@
-//! A group that receives a snapshot while its own is written.
+//! The compaction of a group at unusual moments.
 
 use almadia::{
     Body, Config, Entries, Entry, HardState, LogId, LogIndex, Message, NodeId, Payload, Snapshot,
@@ -23,9 +23,8 @@ fn snapshot(index: u64, plan: &Plan) -> Snapshot {
     }
 }
 
-/// The received one is not durable yet, so the log still looks as before.
-#[test]
-fn an_older_snapshot_does_not_replace_a_received_one() {
+/// Opens a follower that has applied five entries.
+fn follower(stored_commit: u64) -> (Group<SimDisk>, Log<SimDisk>, Plan) {
     let member = |id: u64| {
         let name = id.to_string();
         let address = String::new();
@@ -49,12 +48,12 @@ fn an_older_snapshot_does_not_replace_a_received_one() {
     let hard_state = HardState {
         current_term: Term(1),
         voted_for: None,
-        commit_index: LogIndex(5),
+        commit_index: LogIndex(stored_commit),
     };
     batch.set_hard_state(GROUP, hard_state);
     log.write(&batch).unwrap();
 
-    let [leader, me] = [1, 2].map(|id| NodeId::new(id).unwrap());
+    let me = NodeId::new(2).unwrap();
     let config = Config::builder(me).incarnation(1).applied(LogId::new(1, 5));
     let storage = GroupStorage::new(log.group(GROUP), plan.conf_state());
     let origin = Origin {
@@ -62,7 +61,28 @@ fn an_older_snapshot_does_not_replace_a_received_one() {
         start: 1,
     };
     let members = Members::new(&plan).into();
-    let mut group = Group::open(config.build().unwrap(), storage, origin, members, 60).unwrap();
+    let group = Group::open(config.build().unwrap(), storage, origin, members, 60).unwrap();
+    (group, log, plan)
+}
+
+/// A state machine on a disk can be ahead of the stored commit index.
+#[test]
+fn a_cut_right_after_the_start_stores_the_commit_index() {
+    let ((mut group, mut log, plan), mut batch) = (follower(1), Batch::default());
+    assert!(
+        group
+            .compact_durable(&mut batch, &snapshot(5, &plan))
+            .unwrap()
+    );
+    log.write(&batch).unwrap();
+    assert_eq!(log.group(GROUP).hard_state().commit_index, LogIndex(5));
+}
+
+/// The received one is not durable yet, so the log still looks as before.
+#[test]
+fn an_older_snapshot_does_not_replace_a_received_one() {
+    let (mut group, mut log, plan) = follower(5);
+    let [leader, me] = [1, 2].map(|id| NodeId::new(id).unwrap());
     let received = Message {
         from: leader,
         to: me,

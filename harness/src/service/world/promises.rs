@@ -53,10 +53,7 @@ impl<const DISK: bool> World<'_, DISK> {
         (3, Self::dead_connections_are_replaced_soon),
         (1, Self::a_transfer_keeps_its_rate),
         (1, Self::a_transfer_outlives_its_connection),
-        (3, |world| {
-            world.a_lonely_host_cuts_its_log_and_starts_again();
-            world.a_write_waits_for_a_majority_of_disks();
-        }),
+        (3, Self::a_write_waits_for_a_majority_of_disks),
         (3, |world| {
             world.waiting_writes_are_not_multiplied();
             world.a_later_read_asks_again();

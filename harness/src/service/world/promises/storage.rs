@@ -30,23 +30,6 @@ impl<const DISK: bool> World<'_, DISK> {
         }
     }
 
-    /// A host applies entries before it stores their commit index. With a lower limit, its next start cuts the log at once.
-    pub(super) fn a_lonely_host_cuts_its_log_and_starts_again(&mut self) {
-        self.climate.max_log_bytes = Some(16 * SMALL_LOG_BYTES);
-        let group = self.second_group();
-        (0..24).for_each(|_| self.write(0, group, SMALL_LOG_BYTES / 16));
-        self.wait_until("a write does not end", 10 * SECOND, |it| {
-            !it.is_calling("write")
-        });
-        (0..3).for_each(|at| self.stop_for_long(at));
-        self.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
-        for at in 0..3 {
-            self.start(at);
-            self.pass(SECOND / 4);
-            self.stop_for_long(at);
-        }
-    }
-
     pub(super) fn only_a_busy_log_has_unused_files(&mut self) {
         let leader = self.calm();
         self.fill_log(leader, FIRST);
