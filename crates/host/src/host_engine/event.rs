@@ -41,6 +41,10 @@ pub trait Process: Send {
     fn pause(&self) -> Option<Duration> {
         None
     }
+    /// Returns the moment before which a call will probably arrive, if that is too soon for the thread to sleep.
+    fn awake_until(&self) -> Option<Instant> {
+        None
+    }
     /// Returns whether the process has ended. Run its remaining jobs, and then drop it.
     fn is_finished(&self) -> bool;
 }

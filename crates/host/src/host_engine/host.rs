@@ -231,7 +231,7 @@ impl Engine {
         };
         match request {
             Request::Write(target, command, caller) => {
-                self.gathering.write_arrived();
+                self.gathering.write_arrived(self.now);
                 if let Some(hosted) = self.touch_target(target) {
                     hosted.write(command, caller);
                 }
@@ -499,6 +499,10 @@ impl Process for Engine {
     fn pause(&self) -> Option<Duration> {
         // The time of a stopped engine does not advance.
         self.gathering.pause(self.now).filter(|_| !self.is_stopped)
+    }
+
+    fn awake_until(&self) -> Option<Instant> {
+        self.gathering.awake_until(self.now)
     }
 
     fn is_finished(&self) -> bool {

@@ -68,6 +68,8 @@ pub struct Group<F: Files = Directory> {
     news: News,
     /// The number of rivals to which this replica does not yield, because it was chosen to replace a leader.
     precedence: u8,
+    /// The tick at which this replica has learned of its leader.
+    led_since: u64,
     /// The number of ticks that this follower has had since it has heard a leader, or has searched for one.
     unheard_ticks: u32,
     /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
@@ -163,6 +165,7 @@ impl<F: Files> Group<F> {
             rests: false,
             news: News::ToAsk,
             precedence: 0,
+            led_since: 0,
             unheard_ticks: 0,
             supporters: None,
             leases_from: 0,
@@ -387,7 +390,11 @@ impl<F: Files> Group<F> {
         if matches!(message.body, Body::ReadIndex(_)) {
             self.requested();
         }
+        let leader = self.node.leader();
         let refused = self.node.step(message).err();
+        if self.node.leader() != leader {
+            self.led_since = self.now;
+        }
         let reply = refused.and_then(StepError::into_reply);
         if let Some(reply) = reply {
             self.work.get_or_insert_default().messages.push(reply);

@@ -16,8 +16,8 @@ use crate::host_engine::{Effect, Event, Job, Process};
 
 /// The maximum number of events that the engine receives before it is polled again.
 const MAX_EVENTS: usize = 4096;
-/// The connections get a turn at the latest after this number of interruptions.
-const MAX_INTERRUPTIONS: u8 = 4;
+/// The connections get a turn at the latest after they were passed over this number of times.
+const MAX_OMISSIONS: u8 = 4;
 
 pub(super) struct Driver<'a> {
     process: &'a mut dyn Process,
@@ -25,7 +25,7 @@ pub(super) struct Driver<'a> {
     network: &'a Network,
     /// A new timer for each wait would cost two system calls.
     timer: Pin<Box<Sleep>>,
-    interruptions: u8,
+    omissions: u8,
 }
 
 impl<'a> Driver<'a> {
@@ -42,14 +42,14 @@ impl<'a> Driver<'a> {
             events,
             network,
             timer,
-            interruptions: 0,
+            omissions: 0,
         }
     }
 
     /// Drives the process until it is finished. `start` gets its jobs, and interrupts this call by returning a value.
     pub(super) async fn drive<T>(&mut self, start: impl Fn(Job) -> Option<T>) -> Option<T> {
-        if self.interruptions >= MAX_INTERRUPTIONS {
-            self.interruptions = 0;
+        if self.omissions >= MAX_OMISSIONS {
+            self.omissions = 0;
             yield_now().await;
         }
         let mut first = self.events.try_recv().ok();
@@ -61,7 +61,7 @@ impl<'a> Driver<'a> {
                     Effect::Net(effect) => self.network.carry_out(effect),
                     Effect::Run(job) => {
                         if let Some(value) = start(job) {
-                            self.interruptions += 1;
+                            self.omissions += 1;
                             return Some(value);
                         }
                     }
@@ -96,7 +96,20 @@ impl<'a> Driver<'a> {
 
     /// Returns the next event, or `None` at the deadline of the process.
     async fn wait(&mut self) -> Option<Event> {
-        self.interruptions = 0;
+        if let Some(end) = self
+            .process
+            .awake_until()
+            .filter(|_| self.omissions < MAX_OMISSIONS)
+        {
+            self.omissions += 1;
+            while Instant::now() < end {
+                match self.events.try_recv() {
+                    Ok(event) => return Some(event),
+                    Err(_) => thread::yield_now(),
+                }
+            }
+        }
+        self.omissions = 0;
         if !self.events.is_empty() {
             // The connections need their turn too.
             yield_now().await;

@@ -1,7 +1,7 @@
 //! When a round waits a moment for further writes.
 //!
 //! Callers that get their results together often write again together. If the first one of them had its own round, all others would wait
-//! behind its fsync on each host.
+//! behind its fsync on each host. A single caller can write again sooner than the engine falls asleep and wakes up.
 
 use std::time::{Duration, Instant};
 
@@ -9,6 +9,10 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_micros(200);
 /// The shortest possible sleep. Linux adds about 50 microseconds.
 const PAUSE: Duration = Duration::from_micros(1);
+/// The engine stays awake for this time after a result, if the last caller has written again within it.
+const LINGER: Duration = Duration::from_micros(40);
+/// A late caller can mean that other programs need the processor. For each [`WINDOW`] of the delay, one more caller has to be prompt.
+const MAX_DOUBTS: u8 = 64;
 
 #[derive(Default)]
 pub(super) struct Gathering {
@@ -16,24 +20,42 @@ pub(super) struct Gathering {
     expected: usize,
     until: Option<Instant>,
     has_write: bool,
+    /// The number of callers that have to be prompt before the engine stays awake again.
+    doubts: u8,
 }
 
 impl Gathering {
     pub(super) fn answered(&mut self, callers: usize, now: Instant) {
         if callers > 0 {
-            if self.until < Some(now) {
+            if self.until < Some(now) || self.expected == 0 {
                 (self.expected, self.until) = (0, Some(now + WINDOW));
             }
             self.expected += callers;
         }
     }
 
-    pub(super) const fn write_arrived(&mut self) {
+    pub(super) fn write_arrived(&mut self, now: Instant) {
+        if let Some(end) = self.end_of_linger() {
+            let delay = now.saturating_duration_since(end).as_micros();
+            let doubts = delay.div_ceil(WINDOW.as_micros()).min(MAX_DOUBTS.into());
+            self.doubts = self.doubts.saturating_sub(1).max(doubts as u8);
+        }
         (self.expected, self.has_write) = (self.expected.saturating_sub(1), true);
     }
 
     pub(super) const fn round_begins(&mut self) {
         self.has_write = false;
+    }
+
+    fn end_of_linger(&self) -> Option<Instant> {
+        self.until
+            .filter(|_| self.expected == 1)
+            .map(|it| it + LINGER - WINDOW)
+    }
+
+    pub(super) fn awake_until(&self, now: Instant) -> Option<Instant> {
+        self.end_of_linger()
+            .filter(|&it| self.doubts == 0 && now < it)
     }
 
     pub(super) fn pause(&self, now: Instant) -> Option<Duration> {
@@ -50,13 +72,26 @@ mod tests {
         let (mut gathering, now) = (Gathering::default(), Instant::now());
         gathering.answered(2, now);
         assert_eq!(gathering.pause(now), None);
-        gathering.write_arrived();
+        gathering.write_arrived(now);
         assert_eq!(gathering.pause(now), Some(PAUSE));
         assert_eq!(gathering.pause(now + WINDOW), None);
         // The second caller has left.
         let later = now + 2 * WINDOW;
         gathering.answered(1, later);
-        gathering.write_arrived();
+        gathering.write_arrived(later);
         assert_eq!(gathering.pause(later), None);
+    }
+
+    #[test]
+    fn the_engine_stays_awake_only_for_a_prompt_caller() {
+        let (mut gathering, mut now) = (Gathering::default(), Instant::now());
+        let is_awake = [LINGER, 2 * WINDOW, LINGER, LINGER, LINGER].map(|delay| {
+            gathering.answered(1, now);
+            let until = gathering.awake_until(now);
+            now += delay;
+            gathering.write_arrived(now);
+            until.is_some()
+        });
+        assert_eq!(is_awake, [true, true, false, false, true]);
     }
 }

@@ -20,6 +20,8 @@ const ASK_TICKS: u32 = 6;
 /// After this number of such ticks, it asks all hosts. It may know no leader or a former one, and may be unable to campaign.
 const SEARCH_TICKS: u32 = ELECTION_TICKS as u32;
 
+/// For this number of ticks, the signs of a new leader can be from before its election. Its entries use another connection.
+const OVERTAKEN_TICKS: u64 = 4;
 /// How often a chosen successor asks for votes again instead of supporting a rival. It may be unable to win.
 const PRECEDENCE: u8 = 3;
 
@@ -225,13 +227,17 @@ impl<F: Files> Group<F> {
     }
 
     /// Forgets the leader if this is the replica `gone`. Exactly one of the other voters then starts an election at once, if they
-    /// agree on which hosts run. Returns whether the leader is forgotten.
+    /// agree on which hosts run. Returns whether `gone` was the leader.
     pub(crate) fn replace_leader(&mut self, gone: NodeId, hosts: &Liveness) -> bool {
         let me = self.node.id();
         if gone == me || self.node.leader() != Some(gone) {
             return false;
         }
         self.wake();
+        if self.now < self.led_since + OVERTAKEN_TICKS && !hosts.is_lost(gone) {
+            // This replica asks again if the leader stays silent.
+            return true;
+        }
         if !self.node.forget_leader() {
             // Its lease may be valid.
             return true;
@@ -319,6 +325,31 @@ mod tests {
             [chosen, rival].map(|it| it.node.role()),
             [RoleKind::Candidate, RoleKind::PreCandidate]
         );
+    }
+
+    #[test]
+    fn a_sign_from_before_an_election_does_not_replace_the_winner() {
+        let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+        let mut groups = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
+        groups[0].campaign();
+        for from in [0, 1].repeat(8) {
+            let work = groups[from].work(&mut Batch::default()).unwrap();
+            work.written
+                .into_iter()
+                .for_each(|it| groups[from].written(it).unwrap());
+            let messages = work.messages.into_iter().filter(|it| it.to != ids[2]);
+            messages.for_each(|it| groups[1 - from].step(it).unwrap());
+            if groups[1].node.leader().is_some() {
+                break;
+            }
+        }
+        let mut hosts = Liveness::default();
+        hosts.heard(ids[0]);
+        for expected in [Some(ids[0]), None] {
+            assert!(groups[1].replace_leader(ids[0], &hosts));
+            assert_eq!(groups[1].node.leader(), expected);
+            groups[1].skip(OVERTAKEN_TICKS);
+        }
     }
 
     /// Its membership is outdated: it has become a voter, and the leader is a replica that it does not know.
