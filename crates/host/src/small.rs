@@ -15,6 +15,14 @@ pub(crate) fn grow_queue<T>(queue: &mut VecDeque<T>) -> &mut VecDeque<T> {
     queue
 }
 
+/// Moves all elements. The allocator of glibc is fastest up to 120 bytes, above all when many groups have fragmented the memory.
+pub(crate) fn append<T>(to: &mut Vec<T>, from: &mut Vec<T>) {
+    if to.is_empty() {
+        to.reserve_exact(from.len());
+    }
+    to.append(from);
+}
+
 /// Makes room for an element with this key.
 pub(crate) fn grow_map<K: Ord + Copy, V>(map: &mut LiteMap<K, V>, key: K) -> &mut LiteMap<K, V> {
     if map.len() < FEW && !map.contains_key(&key) {

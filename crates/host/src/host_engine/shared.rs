@@ -39,9 +39,9 @@ pub(crate) struct Summary {
     pub(super) roles: Option<Arc<Roles>>,
     pub(super) directed: Option<Arc<Directed>>,
     /// Only the first group has a list of groups.
-    pub(super) groups: GroupNews,
+    pub(super) groups: Option<Box<GroupNews>>,
     /// The rules of a service that was just opened.
-    pub(super) rules: Option<Rules>,
+    pub(super) rules: Option<Box<Rules>>,
     /// `None` if the state machine is no service, its results are not compared, and it knows all commands.
     pub(super) findings: Option<Box<Findings>>,
 }
@@ -52,7 +52,8 @@ pub(super) struct Findings {
     pub(super) results: Option<Items>,
     /// A copy of the state, if the last entry has requested a comparison.
     pub(super) copy: Option<io::Result<Box<dyn Read + Send>>>,
-    pub(super) agenda: Agenda,
+    /// Only a service has one.
+    pub(super) agenda: Option<Box<Agenda>>,
     /// The command or the snapshot that the program does not know.
     pub(super) unknown: Option<String>,
 }
@@ -126,7 +127,7 @@ impl<M: Machine> Slot<M> {
                 })
             }));
         }
-        let mut findings = Box::<Findings>::default();
+        let (mut findings, is_service) = (Box::<Findings>::default(), self.is_service);
         self.change(|replica| {
             let results = replica.results.as_mut().filter(|_| has_results);
             findings.results = results.map(Items::take);
@@ -134,7 +135,7 @@ impl<M: Machine> Slot<M> {
                 let copy = guarded(|| replica.machine().save());
                 findings.copy = Some(copy.map(|it| Box::new(Guarded(it)) as _));
             }
-            findings.agenda = replica.machine().agenda();
+            findings.agenda = is_service.then(|| replica.machine().agenda().into());
             Ok(())
         })?;
         Ok(Some(findings))
@@ -154,7 +155,9 @@ impl<M: Machine> Slot<M> {
             roles: replica.roles(),
             directed: replica.directed(),
             findings,
-            groups: replica.take_group_news(self.id),
+            groups: Some(replica.take_group_news(self.id))
+                .filter(|it| *it != GroupNews::default())
+                .map(Box::new),
         })
     }
 
@@ -303,7 +306,13 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
 
             (slot.replica, slot.is_service) = (Some(replica), rules.is_some());
             let summary = slot.summary(false, None).map_err(OpenError::State)?;
-            Ok((group, Summary { rules, ..summary }))
+            Ok((
+                group,
+                Summary {
+                    rules: rules.map(Box::new),
+                    ..summary
+                },
+            ))
         })
     }
 
@@ -315,6 +324,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     ) -> Result<Summary, ReplicaError> {
         let report = |write: Applied| {
             if write.id.origin == origin || is_route(write.id.origin.replica) {
+                writes.reserve_exact(writes.is_empty().into());
                 writes.push(write);
             }
         };

@@ -110,7 +110,9 @@ impl Batch {
     /// Stores the hard state of a group.
     pub fn set_hard_state(&mut self, group: GroupId, hard_state: HardState) {
         self.header(HARD_STATE, group);
-        self.value(&hard_state.encode());
+        self.bytes
+            .extend((hard_state.encoded_len() as u32).to_le_bytes());
+        hard_state.encode_to(&mut self.bytes);
     }
 
     /// Removes all entries of a group up to and including the entry `last`.

@@ -10,7 +10,7 @@ use super::group_file::{self, Fate, GroupFile, Mark};
 use crate::files::Files;
 
 /// The changes in the list of groups. After a snapshot, it repeats the earlier ones.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub(crate) struct GroupNews {
     /// Each new group, and whether it was created before this replica has joined.
     pub(crate) created: Vec<(u64, bool)>,

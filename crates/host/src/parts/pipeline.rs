@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::storage::write;
 use crate::log::{Batch, GroupId};
+use crate::small::append;
 
 /// The work that a host has to do for a group, in addition to writing the changes of the log.
 #[derive(Debug, Default)]
@@ -84,10 +85,12 @@ impl Pipeline {
         (group, batch): (GroupId, &mut Batch),
         work: &mut Work,
     ) -> bool {
-        work.messages.append(&mut ready.messages);
+        append(&mut work.messages, &mut ready.messages);
         work.wants_snapshot |= ready.snapshot_wanted.is_some();
         if ready.applies_to().is_some() && ready.snapshot.is_none() {
-            let task = Task::Apply(std::mem::take(&mut ready.committed_entries));
+            let mut runs = Vec::new();
+            append(&mut runs, &mut ready.committed_entries);
+            let task = Task::Apply(runs);
             let mut unwritten = self.unwritten.iter_mut().rev();
             match unwritten.find(|it| it.ready.snapshot.is_some()) {
                 Some(restoring) => restoring.then.push(task),
@@ -138,7 +141,7 @@ impl Pipeline {
         let Unwritten {
             mut ready, then, ..
         } = self.unwritten.pop_front()?;
-        work.messages.append(&mut ready.messages_after_persist);
+        append(&mut work.messages, &mut ready.messages_after_persist);
         work.tasks.extend(ready.snapshot.take().map(Task::Restore));
         work.tasks.extend(then);
         Some(ready)

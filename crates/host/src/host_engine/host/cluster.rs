@@ -234,7 +234,7 @@ impl Engine {
             self.cluster.changes += 1;
             self.publish_hosts();
         }
-        self.learn_groups(summary.groups);
+        self.learn_groups(summary.groups.map(|it| *it).unwrap_or_default());
     }
 
     /// Processes the request of a replica to become a member. Passes it to the leader of each group, because only the leader can

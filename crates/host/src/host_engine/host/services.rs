@@ -155,6 +155,7 @@ impl Engine {
         let Some(checks) = &mut hosted.checks else {
             return;
         };
+        let agenda = agenda.map(|it| *it).unwrap_or_default();
         let version = agenda.version;
         if version > checks.agenda.version
             && read_version(&self.log.other(key.group)) < Some(version)

@@ -252,7 +252,7 @@ impl<F: Files> Group<F> {
     /// bytes that the log or the connection to the leader still accepts. The last command can exceed it.
     pub(super) fn send_writes(&mut self, work: &mut Work, room: &mut u64) {
         let leadership = self.node.leader().map(|it| (it, self.node.current_term()));
-        if self.node.role() != RoleKind::Leader {
+        if self.node.role() != RoleKind::Leader && !self.forwarded.commands.is_empty() {
             // The other hosts send their writes to the next leader.
             self.forwarded = Forwarded::default();
         }

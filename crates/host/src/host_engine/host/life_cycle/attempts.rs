@@ -94,7 +94,7 @@ impl Opener {
         hosted.is_service = summary.rules.is_some();
         hosted.checks = Checks::new(
             (node, key.start),
-            summary.rules.take(),
+            summary.rules.take().map(|it| *it),
             (&self.settings, divergence),
             summary.last_applied.0,
         )
