@@ -17,6 +17,7 @@ use crate::files::{File, Files};
 /// Linux can cache a large write in pages of the same size. Each later small write into such a page, and its fsync, then takes time for
 /// the whole page. So no write has more than this number of bytes.
 const PIECE_BYTES: usize = 64 << 10;
+const PAGE_BYTES: usize = 4096;
 
 /// Returns whether this error means that the file system does not have the operation. POSIX specifies `EINVAL` for this.
 fn is_unsupported(error: &io::Error) -> bool {
@@ -179,9 +180,13 @@ impl File for fs::File {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut pieces = bytes
-            .chunks(PIECE_BYTES)
-            .zip((offset..).step_by(PIECE_BYTES));
+        // Zeros after a small frame are the space for further small ones.
+        let is_zero = |bytes: &[u8]| bytes.iter().all(|&it| it == 0);
+        let is_space = bytes.len() > PIECE_BYTES
+            && !is_zero(&bytes[..PAGE_BYTES])
+            && is_zero(&bytes[PAGE_BYTES..PIECE_BYTES]);
+        let size = if is_space { PAGE_BYTES } else { PIECE_BYTES };
+        let mut pieces = bytes.chunks(size).zip((offset..).step_by(size));
         pieces.try_for_each(|(piece, offset)| self.write_all_at(piece, offset))
     }
 

@@ -14,7 +14,7 @@ use crate::log::GroupId;
 use crate::parts::pipeline::Task;
 
 /// The shortest time between two starts of collected tasks.
-const PERIOD: Duration = Duration::from_millis(4);
+const PERIOD: Duration = Duration::from_millis(16);
 
 #[derive(Default)]
 pub(super) struct Collected {
