@@ -293,6 +293,9 @@ impl fmt::Display for Problem {
             }
             Self::DiskHanging => f.write_str("the disk does not answer"),
             Self::Log { error } => write!(f, "the log does not work: {error}"),
+            Self::LogFull { groups } if groups.is_empty() => {
+                f.write_str("writes wait until the log is compacted")
+            }
             Self::LogFull { groups } => {
                 write!(
                     f,

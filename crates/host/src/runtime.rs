@@ -45,8 +45,10 @@ fn run_engine<'a>(driver: Driver<'a>, runtime: &Runtime, workers: &Workers) {
     let take_turns = |mut own: Option<Driver<'a>>| {
         while let Some(mut driver) = own.or_else(|| standby.wait()) {
             let start = |job| workers.start_or_claim(job, || standby.is_ready());
+            // Tokio would postpone writes beyond its budget, and forget them when `block_on` returns.
+            let drive = tokio::task::unconstrained(driver.drive(start));
             // After a panic, the engine tells its callers when it is dropped.
-            let driven = catch_unwind(AssertUnwindSafe(|| runtime.block_on(driver.drive(start))));
+            let driven = catch_unwind(AssertUnwindSafe(|| runtime.block_on(drive)));
             let Ok(Some(job)) = driven else {
                 standby.end();
                 return driver.close();

@@ -19,6 +19,12 @@ const MAX_EVENTS: usize = 4096;
 /// The connections get a turn at the latest after they were passed over this number of times.
 const MAX_OMISSIONS: u8 = 4;
 
+/// In the first turn, Tokio finds the connections that have events. In the second one, it runs their tasks.
+async fn serve_connections() {
+    yield_now().await;
+    yield_now().await;
+}
+
 pub(super) struct Driver<'a> {
     process: &'a mut dyn Process,
     events: &'a mut UnboundedReceiver<Event>,
@@ -50,7 +56,7 @@ impl<'a> Driver<'a> {
     pub(super) async fn drive<T>(&mut self, start: impl Fn(Job) -> Option<T>) -> Option<T> {
         if self.omissions >= MAX_OMISSIONS {
             self.omissions = 0;
-            yield_now().await;
+            serve_connections().await;
         }
         let mut first = self.events.try_recv().ok();
         loop {
@@ -111,8 +117,7 @@ impl<'a> Driver<'a> {
         }
         self.omissions = 0;
         if !self.events.is_empty() {
-            // The connections need their turn too.
-            yield_now().await;
+            serve_connections().await;
         }
         let deadline = self.process.next_deadline().into();
         if self.timer.deadline() != deadline {

@@ -11,8 +11,8 @@ struct Shared<T> {
     /// The jobs, and whether the sender was dropped.
     waiting: Mutex<(Vec<T>, bool)>,
     is_changed: Condvar,
-    /// Is locked while jobs run.
-    turn: Mutex<()>,
+    /// Is locked while jobs run. Contains false after a panic, because later jobs rely on the results of earlier ones.
+    turn: Mutex<bool>,
 }
 
 /// The sending end of the queue. When it is dropped, the other thread receives the remaining jobs and then ends.
@@ -20,21 +20,34 @@ pub(super) struct Sender<T>(Arc<Shared<T>>);
 
 pub(super) struct Receiver<T>(Arc<Shared<T>>);
 
+/// The right to run the next jobs of a queue.
+pub(super) struct Turn<'a>(MutexGuard<'a, bool>);
+
+impl Turn<'_> {
+    pub(super) fn run(mut self, jobs: impl FnOnce()) {
+        if std::mem::take(&mut *self.0) {
+            jobs();
+            *self.0 = true;
+        }
+    }
+}
+
 pub(super) fn channel<T>() -> (Sender<T>, Receiver<T>) {
     let shared = Arc::new(Shared {
         waiting: Mutex::new((Vec::new(), false)),
         is_changed: Condvar::new(),
-        turn: Mutex::new(()),
+        turn: Mutex::new(true),
     });
     (Sender(Arc::clone(&shared)), Receiver(shared))
 }
 
 impl<T> Sender<T> {
     /// If all earlier jobs have ended, returns a guard that holds back all later ones.
-    pub(super) fn claim(&self) -> Option<MutexGuard<'_, ()>> {
+    pub(super) fn claim(&self) -> Option<Turn<'_>> {
         self.0
             .turn
             .try_lock()
+            .map(Turn)
             .filter(|_| self.0.waiting.lock().0.is_empty())
     }
 
@@ -59,18 +72,28 @@ impl<T> Receiver<T> {
             self.0
                 .is_changed
                 .wait_while(&mut self.0.waiting.lock(), is_idle);
-            let _turn = self.0.turn.lock();
+            let turn = Turn(self.0.turn.lock());
             let jobs = std::mem::take(&mut self.0.waiting.lock().0);
             if jobs.is_empty() {
                 return;
             }
-            jobs.into_iter().for_each(&mut run);
+            turn.run(|| jobs.into_iter().for_each(&mut run));
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn no_job_runs_after_a_panic() {
+        let (sender, receiver) = super::channel();
+        let job = || sender.claim().unwrap().run(|| panic!("the job fails"));
+        assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).is_err());
+        sender.send(());
+        drop(sender);
+        receiver.serve(|()| panic!("a later job runs"));
+    }
+
     #[test]
     fn all_work_is_taken_in_order() {
         let (sender, receiver) = super::channel();

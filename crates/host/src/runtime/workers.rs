@@ -87,10 +87,7 @@ impl Workers {
             .filter(|_| job.is_brief && may_claim())
             .and_then(Sender::claim)
         {
-            return Some(move || {
-                (job.run)(&self.context);
-                drop(claim);
-            });
+            return Some(move || claim.run(|| (job.run)(&self.context)));
         }
         match queue {
             Ok(queue) => queue.send(job),
