@@ -266,7 +266,8 @@ impl Raw {
         let entries = match self.entries.entries.as_slice() {
             [] => Entries::empty(),
             [only] => Entries::from([only.take(bytes)]),
-            all => all.iter().map(|entry| entry.share(bytes)).collect(),
+            // The vector saves instructions.
+            all => Vec::from_iter(all.iter().map(|entry| entry.share(bytes))).into(),
         };
         if !entries.follow(prev_log) {
             return Err(self.entries.refused(Reason::OutOfOrder));
