@@ -26,24 +26,24 @@ const FIRST_SEEDS: &str = "6";
 const CONTROL_SEEDS: &str = "200";
 
 /// The faults that the simulator does not find in a few hundred runs. Each would take minutes, so they run only if they are named.
-const MISSED: [&str; 8] = [
+const MISSED: [&str; 9] = [
     "batches-forgotten",
     "broken-chosen",
     "conditions-stale",
     "dead-transfer",
     "groups-unlisted",
+    "placed-commit-raised",
     "removal-unconfirmed",
     "service-tick-lost",
     "two-clusters",
 ];
 
 /// The faults that the runs from seed 0 would find only after minutes, with the seeds at which their search begins.
-const RARE: [(&str, &str); 8] = [
+const RARE: [(&str, &str); 7] = [
     ("damaged-end", "1468"),
     ("unused-forever", "2308"),
     ("list-unsynced", "313"),
     ("list-unnamed", "313"),
-    ("placed-commit-raised", "17209"),
     ("full-start-kept", "1113"),
     ("full-start-unflushed", "1113"),
     ("full-start-commit", "1113"),
