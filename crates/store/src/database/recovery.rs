@@ -69,6 +69,26 @@ impl Database {
             .collect()
     }
 
+    /// A damaged replica still answers until its next command, which needs a leader. If there is no intact replica, it becomes that leader.
+    async fn recover_region(
+        &self,
+        group: &GroupReport,
+        listed: &[String],
+    ) -> Result<(), PlacementError> {
+        let mut lost = [listed, &self.stopped_in(group)].concat();
+        let has_intact = group.replicas.iter().any(|it| !lost.contains(it));
+        loop {
+            match self.placing.host.recover(&group.name, lost.clone()).await {
+                Err(PlacementError::Member(node, _))
+                    if !has_intact && lost.contains(&node) && !listed.contains(&node) =>
+                {
+                    lost.retain(|it| *it != node)
+                }
+                result => return result,
+            }
+        }
+    }
+
     /// Lets all placed regions continue without the nodes in `lost`. The call can be repeated after an error.
     ///
     /// Keys without a replica stay unavailable. With `may_empty`, they begin again without data.
@@ -86,11 +106,8 @@ impl Database {
             .into_iter()
             .filter(|it| it.leader.is_none())
         {
-            let lost = lost
-                .iter()
-                .map(u64::to_string)
-                .chain(self.stopped_in(&group));
-            match host.recover(&group.name, lost).await {
+            let listed: Vec<String> = lost.iter().map(u64::to_string).collect();
+            match self.recover_region(&group, &listed).await {
                 Ok(()) => result.recovered += 1,
                 Err(PlacementError::NoData(name)) => dead.push(name),
                 // The region can elect a leader, or waits for its parent.
