@@ -301,6 +301,7 @@ impl<'a, const DISK: bool> World<'a, DISK> {
             listed_groups: 0,
             allocation_bytes: 512,
             kept_bytes: 1,
+            gain_bytes: 1,
             step_bytes: 2 << 10 << self.dice.below(4),
             queued_bytes: 4 << 10 << self.dice.below(4),
             large_bytes: 1 << 10,

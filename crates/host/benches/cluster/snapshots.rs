@@ -1,4 +1,4 @@
-//! The speed of the writers while a host takes or receives a large snapshot.
+//! The speed of the writers while a host takes or receives a large snapshot, and while it catches up afterwards.
 
 use std::error::Error;
 use std::path::Path;
@@ -24,42 +24,47 @@ pub(crate) fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
     let usual = (0..crate::ROUNDS).map(|_| hosts.measure(LOAD));
     let usual = Report::median_of(usual.collect::<Result<_, _>>()?);
     println!("64 writers, 128 bytes: {usual}");
-    let print = |what: &str, rounds: Vec<Report>| {
+    let print = |name: &str, what: &str, rounds: &[Report]| {
         let speeds = rounds.iter().map(|it| it.per_second() / usual.per_second());
         let speeds: Vec<f64> = speeds.collect();
-        println!("while a host {what} 1 GiB, each round: {speeds:.2?}");
+        println!("while {what}, each round: {speeds:.2?}");
         let slowest = speeds.into_iter().fold(f64::INFINITY, f64::min);
-        println!("RATIO {what}_snapshot {slowest:.2}");
+        println!("RATIO {name}_snapshot {slowest:.2}");
     };
-    print("takes", rounds_with_snapshot(&mut hosts, 0, LOAD)?);
+    let [_, during] = rounds_with_snapshot(&mut hosts, 0, LOAD)?;
+    print("takes", "a host takes 1 GiB", &during);
     hosts.kill_last();
     // The leader removes the entries that the last host lacks.
     let writers = 1024;
     rounds_with_snapshot(&mut hosts, 0, Load { writers, ..LOAD })?;
     hosts.start_next()?;
+    let [_, during] = rounds_with_snapshot(&mut hosts, HOSTS - 1, LOAD)?;
+    print("receives", "a host receives 1 GiB", &during);
+    let all = rounds_with_snapshot(&mut hosts, 0, LOAD)?.concat();
     print(
-        "receives",
-        rounds_with_snapshot(&mut hosts, HOSTS - 1, LOAD)?,
+        "after",
+        "it catches up, and the leader takes the next snapshot",
+        &all,
     );
     let elections = hosts.answer(0, "term")?.parse::<u64>()? - term.parse::<u64>()?;
     println!("{elections} elections\n");
     Ok(())
 }
 
-/// Writes until a host has completed a snapshot file. Returns the rounds in which that file was incomplete.
+/// Writes until a host has completed a snapshot file. Returns the rounds before that file began, and those in which it was incomplete.
 fn rounds_with_snapshot(
     hosts: &mut Hosts,
     at: usize,
     load: Load,
-) -> Result<Vec<Report>, Box<dyn Error>> {
+) -> Result<[Vec<Report>; 2], Box<dyn Error>> {
     eprintln!("writing until host {at} has a new snapshot");
     let (directory, start) = (hosts.directory_of(at), Instant::now());
     let is_incomplete = || {
         let mut files = directory.read_dir().into_iter().flatten().flatten();
         files.any(|it| it.path().extension().is_some_and(|it| it == "incomplete"))
     };
-    let mut rounds = Vec::new();
-    while rounds.is_empty() || is_incomplete() {
+    let mut rounds = [Vec::new(), Vec::new()];
+    while rounds[1].is_empty() || is_incomplete() {
         if start.elapsed() > PATIENCE {
             return Err("the snapshot does not end".into());
         }
@@ -75,7 +80,7 @@ fn rounds_with_snapshot(
             is_over.store(true, Relaxed);
             (report, watcher.join().expect("it does not panic"))
         });
-        rounds.extend(was_seen.then_some(report?));
+        rounds[usize::from(was_seen)].push(report?);
     }
     Ok(rounds)
 }

@@ -1,5 +1,6 @@
 //! One group that runs on this host: its Raft node, its callers, and the condition of its state machine.
 
+mod holds;
 mod place;
 mod services;
 
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
+use self::holds::Hold;
 pub(super) use self::place::{Line, Place, Rest};
 use self::services::Duty;
 pub(super) use self::services::{Pause, Verifying};
@@ -35,8 +37,6 @@ const RETRY_TICKS: u64 = 4;
 pub(super) const HANGING_TICKS: u64 = 5 * ELECTION_TICKS;
 /// After this number of failed attempts to save its state, a replica passes its leadership on.
 const MAX_SAVE_FAILURES: u32 = 5;
-/// The leader stops keeping entries for a replica that makes no progress for this number of ticks.
-const HOLD_TICKS: u64 = 30 * ELECTION_TICKS;
 
 /// An operation of the state machine that has failed, and will be tried again.
 pub(super) struct Failure {
@@ -45,17 +45,6 @@ pub(super) struct Failure {
     count: u32,
     /// The tick of the next attempt.
     retry_at: u64,
-}
-
-/// The entries that the leader keeps for a replica that catches up from a snapshot.
-struct Hold {
-    /// The replica needs all entries after this index.
-    after: LogIndex,
-    /// The size of the snapshot, and the transferred part, in bytes.
-    size_bytes: u64,
-    done_bytes: u64,
-    /// The tick of the last progress.
-    progressed: u64,
 }
 
 /// Each tick reads the fields before `group`, of thousands of groups. So they are small, and next to each other.
@@ -351,53 +340,6 @@ impl Hosted {
     pub(super) fn unsaved(&self) -> Option<Purpose> {
         let failed = self.save_failure.as_deref().map(|(_, purpose)| *purpose);
         failed.max(self.has_bad_snapshot.then_some(Purpose::Host))
-    }
-
-    /// Keeps the entries after a snapshot until the replica `to` has received the snapshot and these entries.
-    pub(super) fn hold(&mut self, to: NodeId, after: LogIndex) {
-        let new = Hold {
-            after,
-            size_bytes: 0,
-            done_bytes: 0,
-            progressed: self.group.now(),
-        };
-        let hold = self.holds.entry(to).or_insert(new);
-        hold.after = after;
-        self.group
-            .hold_after(self.holds.values().map(|it| it.after).min());
-    }
-
-    pub(super) fn transfer_progressed(&mut self, to: NodeId, done_bytes: u64, size_bytes: u64) {
-        if let Some(hold) = self
-            .holds
-            .get_mut(&to)
-            .filter(|it| done_bytes > it.done_bytes)
-        {
-            (hold.done_bytes, hold.size_bytes, hold.progressed) =
-                (done_bytes, size_bytes, self.group.now());
-        }
-    }
-
-    /// Ends the holds that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
-    pub(super) fn review_holds(&mut self, kept_bytes: u64, max_log_bytes: u64) {
-        let (node, now) = (self.group.node(), self.group.now());
-        self.holds.retain(|&to, hold| {
-            let Some(stored) = node.progress(to).map(almadia::Progress::match_index) else {
-                return false;
-            };
-            if stored > hold.after {
-                (hold.after, hold.progressed) = (stored, now);
-            }
-            // Beyond this size, the writes are almost as fast as the link, and another snapshot is cheaper.
-            let is_affordable = kept_bytes <= 4 * hold.size_bytes + 2 * max_log_bytes;
-            !self.group.has_caught_up(stored) && now - hold.progressed < HOLD_TICKS && is_affordable
-        });
-        self.group
-            .hold_after(self.holds.values().map(|it| it.after).min());
-    }
-
-    pub(super) fn is_held(&self) -> bool {
-        !self.holds.is_empty()
     }
 
     /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.

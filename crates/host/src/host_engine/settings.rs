@@ -31,6 +31,8 @@ pub struct Limits {
     pub kept_bytes: u64,
     /// The size of the steps in which a snapshot is made durable.
     pub step_bytes: u64,
+    /// A paced replica gains at least this number of bytes on its leader in a tick.
+    pub gain_bytes: u64,
     /// The size of all frames that wait in one lane. Further frames with users' data are dropped.
     pub queued_bytes: u64,
     /// A message with more entries than this, in bytes, is not repeated while it waits in a lane.
@@ -51,6 +53,7 @@ impl Default for Limits {
             allocation_bytes: 256 << 10,
             kept_bytes: 32 << 20,
             step_bytes: SYNC_BYTES,
+            gain_bytes: 1 << 20,
             queued_bytes: 64 << 20,
             large_bytes: 1 << 20,
             accepted: 1024,
@@ -209,5 +212,12 @@ impl Settings {
     /// compared to its log.
     pub(super) fn max_message_bytes(&self) -> u64 {
         (self.max_log_bytes / 8).min(1 << 20)
+    }
+
+    /// Returns the size of the entries by which a paced replica gains on its leader in a tick. A byte of an entry costs several times as
+    /// much as one of a snapshot.
+    pub(super) fn gain_bytes(&self) -> u64 {
+        let of_snapshots = self.snapshot_bytes_per_second as f64 * self.tick().as_secs_f64();
+        (of_snapshots as u64 / 4).max(self.limits.gain_bytes)
     }
 }

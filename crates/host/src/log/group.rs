@@ -111,6 +111,17 @@ impl<F: Files> GroupLog<F> {
         index.runs.iter().map(|run| u64::from(run.length)).sum()
     }
 
+    /// Returns the index of an entry that is about `bytes` bytes after the entry `first`. Returns `None` if the log ends earlier.
+    pub(crate) fn index_after(&self, first: LogIndex, bytes: u64) -> Option<LogIndex> {
+        let (group, mut sum) = (self.index.read(), 0);
+        let mut runs = group.runs.range(group.position(first)?..);
+        let last = runs.find(|run| {
+            sum += u64::from(run.length);
+            sum >= bytes
+        });
+        last.map(|run| run.last().next())
+    }
+
     /// Returns the term of the entry at `index`, as [`Storage::term`](almadia::Storage::term) requires it.
     ///
     /// # Errors

@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 
 use almadia::{
-    ConfState, Entries, EntriesRequest, HardState, InitialState, LogId, LogIndex, NodeId, Snapshot,
-    Storage, StorageError, Term,
+    ConfState, Entries, EntriesRequest, HardState, InitialState, LogId, LogIndex, NodeId, Purpose,
+    Snapshot, Storage, StorageError, Term,
 };
 use almadia_proto::{Decode, Encode};
 use bytes::{Buf, Bytes};
@@ -41,6 +41,8 @@ pub struct GroupStorage<F: Files = Directory> {
     members: Option<Box<ConfState>>,
     /// The error of the last attempt to read entries, if this attempt has failed because the disk does not work.
     failure: Arc<Mutex<Option<String>>>,
+    /// The paced replicas, and the first entry that each of them does not get yet.
+    pub(super) ends: Box<[(NodeId, LogIndex)]>,
 }
 
 /// Returns whether this error of the log means that the disk does not work at the moment.
@@ -60,6 +62,7 @@ impl<F: Files> GroupStorage<F> {
             first_members,
             members: None,
             failure: Arc::default(),
+            ends: Box::default(),
         }
     }
 
@@ -73,6 +76,11 @@ impl<F: Files> GroupStorage<F> {
     /// Removes and returns the error of the last attempt to read entries, if the disk has failed.
     pub(crate) fn take_failure(&self) -> Option<String> {
         self.failure.lock().take()
+    }
+
+    /// See [`GroupLog::index_after`].
+    pub(crate) fn index_after(&self, first: LogIndex, bytes: u64) -> Option<LogIndex> {
+        self.log.index_after(first, bytes)
     }
 
     pub(super) fn hard_state(&self) -> HardState {
@@ -117,8 +125,19 @@ impl<F: Files> Storage for GroupStorage<F> {
     }
 
     fn entries(&self, request: &EntriesRequest) -> Result<Entries, StorageError> {
+        let mut request = *request;
+        if let Some(&(_, end)) = self
+            .ends
+            .iter()
+            .find(|it| request.purpose == Purpose::Send(it.0))
+        {
+            if request.first >= end {
+                return Err(StorageError::TemporarilyUnavailable);
+            }
+            request.last = request.last.min(end.previous());
+        }
         let mut failure = self.failure.lock();
-        match self.log.entries(request) {
+        match self.log.entries(&request) {
             // The disk may work again later, so the Raft node has to try again.
             Err(StorageError::Other(error)) if is_temporary(&*error) => {
                 *failure = Some(error.to_string());

@@ -51,7 +51,10 @@ impl<const DISK: bool> World<'_, DISK> {
         (3, Self::a_stuck_host_leads_if_no_other_can),
         (1, Self::writers_wait_for_a_stuck_group),
         (3, Self::dead_connections_are_replaced_soon),
-        (1, Self::a_transfer_keeps_its_rate),
+        (1, |world| {
+            world.a_transfer_keeps_its_rate();
+            world.a_replica_catches_up_beside_the_writers();
+        }),
         (1, Self::a_transfer_outlives_its_connection),
         (3, Self::a_write_waits_for_a_majority_of_disks),
         (3, |world| {
@@ -76,7 +79,10 @@ impl<const DISK: bool> World<'_, DISK> {
         (3, Self::a_sleeping_leader_has_no_lease),
         (3, Self::sleeping_groups_fail_over_at_once),
         (3, Self::a_replica_without_its_entries_stays_awake),
-        (1, Self::a_large_snapshot_leaves_the_disk_to_writers),
+        (1, |world| {
+            world.a_large_snapshot_leaves_the_disk_to_writers();
+            world.held_entries_stop_no_writer();
+        }),
         (1, Self::a_large_snapshot_stops_no_other_group),
         (3, Self::an_opening_can_be_given_up_at_any_time),
         (2, Self::wrong_calls_change_nothing),

@@ -8,7 +8,8 @@
 //! A large snapshot would take the whole disk, and the writes of the log would wait behind it. So it pauses after each fsync, as long as
 //! the log is in use and has room.
 //!
-//! A leader also holds the entries after a snapshot while another replica catches up. These are kept too, but delay no writes.
+//! A leader also holds the entries after a snapshot while another replica catches up. These are kept too, but delay no writes,
+//! also while the next snapshot replaces them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -53,6 +54,8 @@ struct Demand {
     first_goal: LogIndex,
     since: u64,
     kept_bytes: u64,
+    /// The part of `kept_bytes` that was held for other replicas.
+    held_bytes: u64,
 }
 
 struct Save {
@@ -67,11 +70,6 @@ struct Save {
 }
 
 impl Save {
-    /// Returns whether the log should wait for this save, because moving its entries would delay all writers.
-    const fn is_worth_waiting(&self, now: u64) -> bool {
-        self.syncs > 0 && now - self.progressed < STUCK_TICKS
-    }
-
     const fn is_hanging(&self, now: u64) -> bool {
         now - self.progressed > HANGING_TICKS
     }
@@ -132,15 +130,26 @@ impl Compaction {
         self.demands.get(&id).map_or(0, |it| it.kept_bytes)
     }
 
+    /// Returns the size of the kept entries that count against the room of a group.
+    fn charged_bytes(&self, id: GroupId, now: u64) -> u64 {
+        let excused = self
+            .demands
+            .get(&id)
+            .filter(|_| self.is_worth_waiting(id, now));
+        self.kept_bytes(id)
+            .saturating_sub(excused.map_or(0, |it| it.held_bytes))
+    }
+
+    /// Returns whether a group writes a large snapshot that makes progress. Moving its entries instead would delay all writers.
+    fn is_worth_waiting(&self, id: GroupId, now: u64) -> bool {
+        self.saves
+            .get(&id)
+            .is_some_and(|it| it.syncs > 0 && now - it.progressed < STUCK_TICKS)
+    }
+
     /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if other groups need the room.
     pub(super) fn stuck(&self, now: u64, can_wait: bool) -> BTreeSet<GroupId> {
-        let is_awaited = |id| {
-            can_wait
-                && self
-                    .saves
-                    .get(id)
-                    .is_some_and(|it| it.is_worth_waiting(now))
-        };
+        let is_awaited = |&id| can_wait && self.is_worth_waiting(id, now);
         let stuck = self
             .demands
             .iter()
@@ -179,7 +188,7 @@ impl Engine {
             .filter(|it| self.ticks - it.since >= STUCK_TICKS);
         self.storage
             .room()
-            .saturating_sub(stuck.map_or(0, |it| it.kept_bytes))
+            .saturating_sub(stuck.map_or(0, |_| self.compaction.charged_bytes(id, self.ticks)))
     }
 
     /// Returns whether a leader may append one write although it has no room. Each failed attempt to save its state allows one,
@@ -332,16 +341,24 @@ impl Engine {
                 hosted.transfer_progressed(to, transfer.done_bytes, transfer.size_bytes);
             }
         }
+        let max_bytes = self.storage.state.max_bytes;
         held.retain(|id| {
-            // The time for compaction begins when the hold ends.
-            let kept_bytes = demands.get_mut(id).map_or(0, |demand| {
+            let Some(hosted) = self.groups.get_mut(id) else {
+                return false;
+            };
+            let kept_bytes = demands.get(id).map_or(0, |it| it.kept_bytes);
+            hosted.review_holds(kept_bytes, max_bytes);
+            if hosted.pace_holds(kept_bytes, max_bytes, &self.settings) {
+                self.touched.insert(*id);
+            }
+            if let Some(demand) = demands.get_mut(id) {
+                // The time for compaction begins when the hold ends.
                 demand.since = self.ticks;
-                demand.kept_bytes
-            });
-            self.groups.get_mut(id).is_some_and(|hosted| {
-                hosted.review_holds(kept_bytes, self.storage.state.max_bytes);
-                hosted.is_held()
-            })
+                if hosted.is_held() {
+                    demand.held_bytes = kept_bytes;
+                }
+            }
+            hosted.is_held()
         });
     }
 
@@ -361,6 +378,7 @@ impl Engine {
                     first_goal: last,
                     since: self.ticks,
                     kept_bytes: 0,
+                    held_bytes: 0,
                 };
                 unmet.map_or(new, |&it| Demand {
                     kept_bytes: 0,
@@ -449,7 +467,7 @@ impl Engine {
             && !self.storage.state.is_disk_full
             && self
                 .storage
-                .has_spare_room(self.compaction.kept_bytes(key.group));
+                .has_spare_room(self.compaction.charged_bytes(key.group, self.ticks));
         let Some(save) = self.compaction.saves.get_mut(&key.group) else {
             return;
         };

@@ -104,21 +104,28 @@ pub(super) struct Lane {
 }
 
 impl Lane {
+    /// Returns the number of bytes that wait in the lane and in its link.
+    fn queued_bytes(&self, connections: &Connections) -> u64 {
+        self.backlog(connections) + self.pending.len() as u64
+    }
+
+    fn backlog(&self, connections: &Connections) -> u64 {
+        self.link.map_or(0, |link| connections.backlog(link))
+    }
+
     /// Returns the number of bytes from which on further frames with users' data are dropped.
     pub(super) fn room(&self, connections: &Connections) -> u64 {
-        let backlog = self.link.map_or(0, |link| connections.backlog(link));
         connections
             .limits
             .queued_bytes
-            .saturating_sub(backlog + self.pending.len() as u64)
+            .saturating_sub(self.queued_bytes(connections))
     }
 
     /// Adds a frame. Returns false if the frame is dropped, because too many bytes wait.
     pub(super) fn push(&mut self, frame: &Frame, connections: &Connections) -> bool {
-        let backlog = self.link.map_or(0, |link| connections.backlog(link));
         // Repeated commands could otherwise displace the acknowledgements without which they are never committed.
         let reserve = if is_bulk(frame) { 0 } else { MAX_FRAME_BYTES };
-        if backlog + self.pending.len() as u64 > connections.limits.queued_bytes + reserve as u64 {
+        if self.queued_bytes(connections) > connections.limits.queued_bytes + reserve as u64 {
             return false;
         }
         if let Frame::Message(
@@ -130,7 +137,7 @@ impl Lane {
         ) = frame
         {
             let id = Some((*group, append.prev_log, append.entries.last_id()));
-            if backlog > 0 && self.large == id {
+            if self.large == id && self.backlog(connections) > 0 {
                 return true;
             }
             if append.entries.size_bytes() > connections.limits.large_bytes {

@@ -2,7 +2,7 @@
 //!
 //! Decides which entries can be removed from the log, because a snapshot or the state machine itself has stored their effects.
 
-use almadia::{LogId, LogIndex, Snapshot, Storage, StorageError};
+use almadia::{LogId, LogIndex, NodeId, Purpose, Snapshot, Storage, StorageError};
 
 use super::Group;
 use crate::log::{Batch, Files};
@@ -119,5 +119,18 @@ impl<F: Files> Group<F> {
     /// Keeps the entries after `index` in the log, because another replica needs them after its snapshot. `None` ends this.
     pub(crate) const fn hold_after(&mut self, index: Option<LogIndex>) {
         self.held_after = index;
+    }
+
+    /// Until the next call, reads only the entries before the given index from the disk for each of these replicas. Returns whether
+    /// an earlier limit has ended.
+    pub(crate) fn send_only_before(&mut self, ends: Box<[(NodeId, LogIndex)]>) -> bool {
+        if ends == self.node.storage().ends {
+            return false;
+        }
+        let earlier = std::mem::replace(&mut self.node.storage_mut().ends, ends);
+        for &(to, _) in &earlier {
+            self.node.on_entries_fetched(Purpose::Send(to));
+        }
+        !earlier.is_empty()
     }
 }

@@ -86,9 +86,12 @@ impl<const DISK: bool> World<'_, DISK> {
     }
 
     pub(super) fn a_transfer_keeps_its_rate(&mut self) {
-        self.climate.snapshot_padding = 400 << 10;
+        self.climate.snapshot_padding = 1200 << 10;
+        self.climate.max_log_bytes = Some(16 * SMALL_LOG_BYTES);
+        self.climate.limits.gain_bytes = 1;
         self.calm();
-        self.fill_log(0, FIRST);
+        (0..10).for_each(|_| self.fill_log(0, FIRST));
+        self.pass(SECOND);
         self.begin_change(Some(1), None);
         self.wait_until("no transfer is reported", 5 * SECOND, |world| {
             assert_eq!(
@@ -102,6 +105,31 @@ impl<const DISK: bool> World<'_, DISK> {
             self.totals.snapshots, 0,
             "a transfer was faster than its limit"
         );
+    }
+
+    /// Writes for this number of ticks, five times in each. Returns the number of entries that the machine 1 then lacks.
+    fn lag_after(&mut self, ticks: u64) -> u64 {
+        for _ in 0..5 * ticks {
+            self.write(0, FIRST, 600);
+            self.pass(SECOND / 100);
+        }
+        self.status(0, FIRST)
+            .last_entry
+            .saturating_sub(self.status(1, FIRST).last_entry)
+    }
+
+    /// A transfer to the machine 1 runs. Afterwards, that machine may gain four or five entries in a tick.
+    pub(super) fn a_replica_catches_up_beside_the_writers(&mut self) {
+        let limit = self.now + 10 * SECOND;
+        while self.totals.snapshots == 0 {
+            assert!(self.now < limit, "a transfer does not end");
+            self.lag_after(1);
+        }
+        let [before, after] = [4, 20].map(|ticks| self.lag_after(ticks));
+        assert!(after > 200, "a replica catches up at full speed");
+        assert!(after + 40 < before, "the writers outrun a replica");
+        self.pass(SECOND);
+        assert_eq!(self.lag_after(0), 0, "a replica is paced without writers");
     }
 
     pub(super) fn a_transfer_outlives_its_connection(&mut self) {

@@ -74,6 +74,30 @@ impl<const DISK: bool> World<'_, DISK> {
         );
     }
 
+    /// The entries that a new host has needed stay in kept files until the next snapshot is complete.
+    pub(super) fn held_entries_stop_no_writer(&mut self) {
+        if DISK {
+            return;
+        }
+        self.network.slow_until[1] = (20 << 10, FOREVER);
+        self.begin_change(Some(1), None);
+        self.wait_until("no transfer is reported", 30 * SECOND, |it| {
+            !it.status(0, FIRST).transfers.is_empty()
+        });
+        self.fill_log(0, FIRST);
+        self.network.slow_until[1].1 = 0;
+        self.wait_until("the held entries stay", 90 * SECOND, |it| {
+            it.is_writing_snapshot()
+        });
+        self.pass(3 * SECOND);
+        assert!(self.has_kept_files() && self.is_writing_snapshot());
+        let before = self.status(0, FIRST).last_entry;
+        self.write(0, FIRST, 0);
+        self.wait_until("held entries stop the writers", SECOND, |it| {
+            it.status(0, FIRST).last_entry > before
+        });
+    }
+
     pub(super) fn a_large_snapshot_stops_no_other_group(&mut self) {
         self.use_steps(0);
         self.calm();

@@ -1,0 +1,111 @@
+//! The entries that a leader keeps for replicas that catch up from a snapshot, and the pace at which it sends them.
+//!
+//! At full speed, these entries would occupy the engine, and the writers would get a fifth of their usual results. So while the group
+//! commits without such a replica, it gets only a little more than the new entries. It gains in each tick, however fast the writes are.
+
+use almadia::{LogIndex, NodeId};
+
+use super::Hosted;
+use crate::host_engine::settings::{ELECTION_TICKS, Settings};
+
+/// The leader stops keeping entries for a replica that makes no progress for this number of ticks.
+const HOLD_TICKS: u64 = 30 * ELECTION_TICKS;
+
+pub(super) struct Hold {
+    /// The replica needs all entries after this index.
+    after: LogIndex,
+    /// The size of the snapshot, and the transferred part, in bytes.
+    size_bytes: u64,
+    done_bytes: u64,
+    /// The tick of the last progress.
+    progressed: u64,
+    /// The commit index at the last tick.
+    committed: LogIndex,
+}
+
+impl Hold {
+    /// Beyond this size of the kept entries, the writes are almost as fast as the link, and another snapshot is cheaper.
+    const fn affordable_bytes(&self, max_log_bytes: u64) -> u64 {
+        max_log_bytes
+            .saturating_mul(2)
+            .saturating_add(4 * self.size_bytes)
+    }
+}
+
+impl Hosted {
+    /// Keeps the entries after a snapshot until the replica `to` has received the snapshot and these entries.
+    pub(in crate::host_engine) fn hold(&mut self, to: NodeId, after: LogIndex) {
+        let new = Hold {
+            after,
+            size_bytes: 0,
+            done_bytes: 0,
+            progressed: self.group.now(),
+            committed: self.group.node().commit_index(),
+        };
+        let hold = self.holds.entry(to).or_insert(new);
+        hold.after = after;
+        self.group
+            .hold_after(self.holds.values().map(|it| it.after).min());
+    }
+
+    pub(in crate::host_engine) fn transfer_progressed(
+        &mut self,
+        to: NodeId,
+        done_bytes: u64,
+        size_bytes: u64,
+    ) {
+        if let Some(hold) = self
+            .holds
+            .get_mut(&to)
+            .filter(|it| done_bytes > it.done_bytes)
+        {
+            (hold.done_bytes, hold.size_bytes, hold.progressed) =
+                (done_bytes, size_bytes, self.group.now());
+        }
+    }
+
+    /// Ends the holds that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
+    pub(in crate::host_engine) fn review_holds(&mut self, kept_bytes: u64, max_log_bytes: u64) {
+        let (node, now) = (self.group.node(), self.group.now());
+        self.holds.retain(|&to, hold| {
+            let Some(stored) = node.progress(to).map(almadia::Progress::match_index) else {
+                return false;
+            };
+            if stored > hold.after {
+                (hold.after, hold.progressed) = (stored, now);
+            }
+            let is_affordable = kept_bytes <= hold.affordable_bytes(max_log_bytes);
+            !self.group.has_caught_up(stored) && now - hold.progressed < HOLD_TICKS && is_affordable
+        });
+        self.group
+            .hold_after(self.holds.values().map(|it| it.after).min());
+    }
+
+    /// Decides which entries the replicas get until the next tick. Returns whether the group may have further ones to send.
+    ///
+    /// A replica is not paced if the kept entries grow large, because it would then need another snapshot.
+    pub(in crate::host_engine) fn pace_holds(
+        &mut self,
+        kept_bytes: u64,
+        max_log_bytes: u64,
+        settings: &Settings,
+    ) -> bool {
+        let node = self.group.node();
+        let ends = self.holds.iter_mut().filter_map(|(&to, hold)| {
+            let earlier = std::mem::replace(&mut hold.committed, node.commit_index());
+            let new = hold.committed.0 - earlier.0;
+            let first = node.progress(to)?.next_index().max(hold.after.next());
+            let is_paced = new > 0 && kept_bytes <= hold.affordable_bytes(max_log_bytes) / 2;
+            let end = node
+                .storage()
+                .index_after(LogIndex(first.0 + new), settings.gain_bytes())?;
+            is_paced.then_some((to, end))
+        });
+        let ends = ends.collect();
+        self.group.send_only_before(ends)
+    }
+
+    pub(in crate::host_engine) fn is_held(&self) -> bool {
+        !self.holds.is_empty()
+    }
+}
