@@ -30,7 +30,7 @@ pub(super) const IN_SERVICES: &[Fault] = &[
     ("service-late-clock", "a leader with a late clock stops the time", "host_engine/checks/stamps.rs", "«agreed.saturating_sub(self.max_offset)»", Use("0")),
     ("service-one-clock", "one clock counts as a majority", "host_engine/checks/stamps.rs", "«members.has_quorum(|id| clock(id) >= Some(time))»", Always),
     ("service-early-version", "the version rises before all members have it", "host_engine/checks/stamps.rs", "version = «lowest.min(self.version()).max(version)»,", Use("self.version()")),
-    ("service-idle-version", "the version of an idle group does not rise", "host_engine/checks/stamps.rs", "filter(|_| «stamp.version > self.agenda.version»)", Never),
+    ("service-idle-version", "the version of an idle group does not rise", "host_engine/checks/stamps.rs", "filter(|_| «stamp.version > self.agenda().version»)", Never),
     ("service-tick-lost", "the loss of a host ends the standings of idle services", "host_engine/host/ticks.rs", "«self.timetable.turns.tick(self.ticks);»", First("self.watch_hosts();")),
     ("service-removed-clock", "a removed host reports a wrong clock", "host_engine/hosted/services.rs", "filter(|_| «!self.group.is_removed()») else", Always),
     ("service-no-timer", "the leader proposes no timers", "host_engine/checks/stamps.rs", "if «*time <= now» =>", Never),

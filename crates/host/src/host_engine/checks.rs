@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
 use super::settings::{Divergence, ELECTION_TICKS, Settings};
-use crate::machine::{Agenda, Evidence, IsSame, Rules};
+use crate::machine::{Evidence, IsSame, Rules};
 use crate::parts::items::Items;
 use crate::small::grow_map;
 
@@ -166,9 +166,7 @@ pub(super) struct Checks {
     start: u32,
     /// `None` for a state machine that is not a service.
     rules: Option<Box<Rules>>,
-    pub(super) agenda: Agenda,
-    /// The time of a timer that is still due after a command, and the first and the last tick of such commands.
-    overdue: Option<(u64, u64, u64)>,
+    schedule: Option<Box<stamps::Schedule>>,
     pub(super) divergence: Divergence,
     max_offset: u64,
     max_note_bytes: usize,
@@ -201,8 +199,7 @@ impl Checks {
             me,
             start,
             rules: rules.map(Box::new),
-            agenda: Agenda::default(),
-            overdue: None,
+            schedule: None,
             divergence,
             max_offset: settings
                 .max_clock_offset
@@ -211,7 +208,7 @@ impl Checks {
                 .unwrap_or(u64::MAX),
             max_note_bytes: settings.max_message_bytes() as usize,
             peers: LiteMap::new(),
-            streams: [RESULT_LIMITS, STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
+            streams: [&RESULT_LIMITS, &STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
             clock_agreed: 0,
             sent: None,
             period: BUSY_TICKS,
@@ -343,7 +340,7 @@ impl Checks {
     /// Returns whether the group needs every tick, because a timer can become due, or because there is a problem to report.
     pub(super) fn is_alert(&self, is_leader: bool, tick: u64) -> bool {
         let has_timer = self
-            .agenda
+            .agenda()
             .timer
             .as_ref()
             .is_some_and(|it| is_leader || it.1.is_err());

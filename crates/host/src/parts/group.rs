@@ -79,7 +79,7 @@ pub struct Group<F: Files = Directory> {
     /// A leader does not sleep before this tick.
     awake_until: u64,
     writes: Writes,
-    forwarded: Forwarded,
+    forwarded: Option<Box<Forwarded>>,
     reads: Reads,
     pipeline: Pipeline,
     node: RawNode<GroupStorage<F>>,
@@ -180,7 +180,7 @@ impl<F: Files> Group<F> {
             is_leaving: false,
             has_first_state: false,
             stores_commits: false,
-            forwarded: Forwarded::default(),
+            forwarded: None,
             stamping: Stamping::default(),
             is_unfit: false,
             unfit_until: BTreeMap::new(),

@@ -10,23 +10,43 @@ use crate::machine::{Agenda, Stamp};
 /// A timer is reported if commands leave it due for this number of ticks.
 const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
 
+/// The last agenda of a service. Other state machines need no memory for it.
+#[derive(Default)]
+pub(super) struct Schedule {
+    agenda: Agenda,
+    /// The time of a timer that is still due after commands, and the ticks of the first and the last of them.
+    overdue: Option<(u64, u64, u64)>,
+}
+
 impl Checks {
+    pub(in crate::host_engine) fn agenda(&self) -> &Agenda {
+        static EMPTY: Agenda = Agenda {
+            time: 0,
+            version: 0,
+            passed: 0,
+            timer: None,
+        };
+        self.schedule.as_ref().map_or(&EMPTY, |it| &it.agenda)
+    }
+
     pub(in crate::host_engine) fn set_agenda(&mut self, agenda: Agenda, tick: u64) {
         let due = agenda
             .timer
             .as_ref()
             .map(|it| it.0)
             .filter(|&it| it <= agenda.time);
-        let since = self
+        let schedule = self.schedule.get_or_insert_default();
+        let since = schedule
             .overdue
             .filter(|it| Some(it.0) == due)
             .map_or(tick, |it| it.1);
-        (self.overdue, self.agenda) = (due.map(|time| (time, since, tick)), agenda);
+        (schedule.overdue, schedule.agenda) = (due.map(|time| (time, since, tick)), agenda);
     }
 
     /// Returns what is wrong with the next timer.
     pub(in crate::host_engine) fn timer_fault(&self) -> Option<String> {
-        match (&self.agenda.timer, self.overdue) {
+        let schedule = self.schedule.as_ref()?;
+        match (&schedule.agenda.timer, schedule.overdue) {
             (Some((_, Err(error))), _) => Some(format!("the command of its timer is {error}")),
             (_, Some((_, first, last))) if last - first > OVERDUE_TICKS => {
                 Some("its timer stays due, although the command was applied. That command must remove or postpone the timer".to_owned())
@@ -65,7 +85,7 @@ impl Checks {
             agreed.saturating_sub(self.max_offset),
             agreed.saturating_add(self.max_offset),
         );
-        let mut version = self.agenda.version;
+        let mut version = self.agenda().version;
         if version < self.version() {
             let of = |id: NodeId| match id == self.me {
                 true => Some(self.version()),
@@ -87,13 +107,13 @@ impl Checks {
 
     /// Returns the command that a leader with this stamp has to append: a timer that is due, or the rise of the version.
     pub(in crate::host_engine) fn duty(&self, stamp: Stamp) -> Option<&Bytes> {
-        let now = stamp.time.max(self.agenda.time);
-        match &self.agenda.timer {
+        let now = stamp.time.max(self.agenda().time);
+        match &self.agenda().timer {
             Some((time, Ok(command))) if *time <= now => Some(command),
             Some(_) | None => self
                 .rules
                 .as_ref()
-                .filter(|_| stamp.version > self.agenda.version)
+                .filter(|_| stamp.version > self.agenda().version)
                 .map(|it| &it.stamp_command),
         }
     }

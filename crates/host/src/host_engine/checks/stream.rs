@@ -103,12 +103,12 @@ pub(super) struct Stream {
     /// The sum before the first item.
     base: u64,
     /// The oldest items are dropped beyond this size in bytes, except for the last one, and after this number of ticks.
-    limits: (usize, u64),
+    limits: &'static (usize, u64),
     peers: LiteMap<NodeId, Peer>,
 }
 
 impl Stream {
-    pub(super) fn new(start: u64, limits: (usize, u64)) -> Self {
+    pub(super) fn new(start: u64, limits: &'static (usize, u64)) -> Self {
         Self {
             items: VecDeque::new(),
             contents: None,

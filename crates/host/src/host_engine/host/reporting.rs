@@ -108,7 +108,7 @@ impl Engine {
             Some(reason) => Leader::Unknown(Box::new(reason)),
             None => Leader::Known(leader.unwrap_or_default()),
         };
-        status.version = hosted.service().map(|it| it.agenda.version);
+        status.version = hosted.service().map(|it| it.agenda().version);
         status.is_leader = hosted.is_leader();
         status.term = node.current_term().0;
         status.last_applied = hosted.applied.0;

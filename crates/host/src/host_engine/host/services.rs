@@ -157,7 +157,7 @@ impl Engine {
         };
         let agenda = agenda.map(|it| *it).unwrap_or_default();
         let version = agenda.version;
-        if version > checks.agenda.version
+        if version > checks.agenda().version
             && read_version(&self.log.other(key.group)) < Some(version)
         {
             tracing::info!(group = %key.group, version, "the group has a new version");

@@ -33,11 +33,8 @@ pub(super) struct Forwarded {
 }
 
 impl Forwarded {
-    pub(super) fn shrink_to_fit(&mut self) {
-        self.commands.shrink_to_fit();
-        if self.ids.is_empty() {
-            self.ids = BTreeSet::new();
-        }
+    pub(super) fn is_empty(&self) -> bool {
+        self.commands.is_empty()
     }
 
     fn push(&mut self, id: RequestId, command: Bytes) {
@@ -214,19 +211,22 @@ impl<F: Files> Group<F> {
             if !is_write(&command) {
                 drop(self.node.propose("", command));
             } else if !self.is_disk_full {
-                self.forwarded.push(id, command);
+                self.forwarded.get_or_insert_default().push(id, command);
             }
         }
     }
 
     fn append_forwarded(&mut self, room: &mut u64) {
-        while let Some((_, command)) = self.forwarded.commands.front().filter(|_| *room > 0) {
+        while let Some(forwarded) = self.forwarded.as_mut().filter(|_| *room > 0) {
+            let Some((_, command)) = forwarded.commands.front() else {
+                return;
+            };
             let (bytes, is_routed) = (command.len(), is_routed(command));
             if !self.stamping.append(&mut self.node, command) {
                 return;
             }
             *room = room.saturating_sub(bytes as u64);
-            self.forwarded.pop();
+            forwarded.pop();
             if !is_routed {
                 self.requested();
             }
@@ -252,9 +252,9 @@ impl<F: Files> Group<F> {
     /// bytes that the log or the connection to the leader still accepts. The last command can exceed it.
     pub(super) fn send_writes(&mut self, work: &mut Work, room: &mut u64) {
         let leadership = self.node.leader().map(|it| (it, self.node.current_term()));
-        if self.node.role() != RoleKind::Leader && !self.forwarded.commands.is_empty() {
+        if self.node.role() != RoleKind::Leader {
             // The other hosts send their writes to the next leader.
-            self.forwarded = Forwarded::default();
+            self.forwarded = None;
         }
         let Some((leader, _)) = leadership else {
             return;
@@ -273,12 +273,14 @@ impl<F: Files> Group<F> {
                 room
             };
             let had_room = *room > 0;
-            if self.forwarded.goes_first {
+            if self.forwarded.as_ref().is_some_and(|it| it.goes_first) {
                 self.append_forwarded(room);
             }
             self.append_own(room);
             self.append_forwarded(room);
-            self.forwarded.goes_first ^= had_room && *room == 0;
+            if let Some(forwarded) = &mut self.forwarded {
+                forwarded.goes_first ^= had_room && *room == 0;
+            }
             return;
         }
         let mut commands = Vec::new();
@@ -295,6 +297,6 @@ impl<F: Files> Group<F> {
 
     /// Returns whether writes of this host or of other hosts have no result yet.
     pub(crate) fn has_writes(&self) -> bool {
-        !self.writes.is_empty() || !self.forwarded.commands.is_empty()
+        !self.writes.is_empty() || self.forwarded.as_ref().is_some_and(|it| !it.is_empty())
     }
 }

@@ -126,7 +126,7 @@ impl<F: Files> Group<F> {
         self.writes.shrink_to_fit();
         self.reads.shrink_to_fit();
         self.pipeline.shrink_to_fit();
-        self.forwarded.shrink_to_fit();
+        self.forwarded.take_if(|it| it.is_empty());
     }
 
     fn has_quorum(&self, supporters: &[NodeId]) -> bool {
