@@ -127,8 +127,8 @@ impl HostBuilder {
     /// Limits the speed at which this host sends snapshots to all other hosts together, in bytes per second. A new host catches up
     /// only if this is clearly faster than the writes. Default: 128 MiB. Minimum: 1 KiB.
     ///
-    /// The entries after a snapshot are paced too, while the group has writers and does not need the receiver. That replica then
-    /// gains on the leader at about a quarter of this speed, but at least by 20 MiB in an election timeout.
+    /// The entries after a snapshot are paced too, while the group has writers and does not need the receiver. In each group, it then
+    /// gains on the leader at about a quarter of this speed, but at least by 20 MiB in an election timeout. Its reads wait meanwhile.
     pub fn snapshot_bytes_per_second(mut self, bytes: u64) -> Self {
         self.settings.snapshot_bytes_per_second = bytes.max(1 << 10);
         self

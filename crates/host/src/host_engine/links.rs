@@ -25,7 +25,7 @@ mod survey;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use almadia::{Message, NodeId};
+use almadia::{LogId, Message, NodeId};
 use bytes::{Bytes, BytesMut};
 
 use self::admission::Inbound;
@@ -518,6 +518,15 @@ impl Links {
                 error: error.clone(),
             });
         self.connections.problems().cloned().chain(transfers)
+    }
+
+    /// See [`Sending::withdraw`].
+    pub(super) fn withdraw_snapshots(
+        &mut self,
+        group: GroupId,
+        before: LogId,
+    ) -> Vec<(ReplicaKey, NodeId)> {
+        self.sending.withdraw(group, before, &mut self.connections)
     }
 
     pub(super) fn transfers(&self) -> impl Iterator<Item = SnapshotTransfer> {

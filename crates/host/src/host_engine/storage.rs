@@ -87,6 +87,10 @@ pub(super) struct Storage {
     is_checking: bool,
     /// Whether cleaning may achieve something, even if the log is small.
     is_untidy: bool,
+    /// Whether the last cleaning has reached the limit. The next one then begins as soon as the log is above it again.
+    has_cleaned: bool,
+    /// Whether a log with kept files is cleaned only every [`CLEAN_TICKS`]. That slows down writers that outrun a snapshot transfer.
+    pub(super) brakes: bool,
     /// The ticks from which the next cleaning and the next check are due.
     next_clean: u64,
     next_check: u64,
@@ -114,6 +118,8 @@ impl Storage {
             is_cleaning: false,
             is_checking: false,
             is_untidy: true,
+            has_cleaned: false,
+            brakes: false,
             next_clean: 0,
             next_check: CHECK_TICKS,
             write_time: Duration::ZERO,
@@ -177,10 +183,10 @@ impl Storage {
                 self.jobs.push(LogJob::Write);
             }
         }
-        let needs_cleaning = self.is_untidy
-            || self.state.is_disk_full
-            || self.state.size_bytes > self.state.max_bytes;
-        if needs_cleaning && !self.is_cleaning && self.now >= self.next_clean {
+        let is_large = self.state.size_bytes > self.state.max_bytes;
+        let needs_cleaning = self.is_untidy || self.state.is_disk_full || is_large;
+        let is_due = self.now >= self.next_clean || is_large && self.has_cleaned && !self.brakes;
+        if needs_cleaning && !self.is_cleaning && is_due {
             (self.is_cleaning, self.is_untidy) = (true, false);
             self.next_clean = self.now + CLEAN_TICKS;
             self.jobs.push(LogJob::Clean(stuck()));
@@ -273,11 +279,10 @@ impl Storage {
         self.is_untidy |= blocking.is_err() || !kept.is_empty();
         let (blocking, failure) =
             blocking.map_or_else(|error| (Vec::new(), Some(error)), |it| (it, None));
-        if self.state.size_bytes <= self.state.max_bytes
+        self.has_cleaned = self.state.size_bytes <= self.state.max_bytes
             && !self.state.is_disk_full
-            && !self.is_untidy
-        {
-            // Cleaning begins as soon as the log reaches its limit again.
+            && failure.is_none();
+        if self.has_cleaned && !self.is_untidy {
             self.next_clean = 0;
         }
         self.clean_failure = failure;

@@ -55,7 +55,10 @@ impl<const DISK: bool> World<'_, DISK> {
             world.a_transfer_keeps_its_rate();
             world.a_replica_catches_up_beside_the_writers();
         }),
-        (1, Self::a_transfer_outlives_its_connection),
+        (1, |world| {
+            world.a_transfer_outlives_its_connection();
+            world.only_writers_that_outrun_a_transfer_wait();
+        }),
         (3, Self::a_write_waits_for_a_majority_of_disks),
         (3, |world| {
             world.waiting_writes_are_not_multiplied();
@@ -101,7 +104,10 @@ impl<const DISK: bool> World<'_, DISK> {
         (3, Self::an_outdated_list_refuses_no_replacement),
         (4, Self::a_recovery_needs_the_logs_of_all_remaining_hosts),
         (5, Self::waiting_for_results_delays_no_election),
-        (1, Self::a_large_snapshot_delays_no_shutdown),
+        (1, |world| {
+            world.a_large_snapshot_delays_no_shutdown();
+            world.a_long_transfer_is_not_repeated();
+        }),
     ];
 
     pub(in crate::service) fn check_promise(&mut self, number: usize) {

@@ -8,15 +8,15 @@
 //! A large snapshot would take the whole disk, and the writes of the log would wait behind it. So it pauses after each fsync, as long as
 //! the log is in use and has room.
 //!
-//! A leader also holds the entries after a snapshot while another replica catches up. These are kept too, but delay no writes,
-//! also while the next snapshot replaces them.
+//! A leader also holds the entries after a snapshot while another replica catches up. These are kept too, but do not count against
+//! its room.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use almadia::{LogId, LogIndex, NodeId};
+use almadia::{LogId, LogIndex, NodeId, SnapshotStatus};
 use metrics::counter;
 
 use super::{Engine, job};
@@ -126,18 +126,11 @@ impl Compaction {
         self.saves.contains_key(&id)
     }
 
-    fn kept_bytes(&self, id: GroupId) -> u64 {
-        self.demands.get(&id).map_or(0, |it| it.kept_bytes)
-    }
-
     /// Returns the size of the kept entries that count against the room of a group.
-    fn charged_bytes(&self, id: GroupId, now: u64) -> u64 {
-        let excused = self
-            .demands
+    fn charged_bytes(&self, id: GroupId) -> u64 {
+        self.demands
             .get(&id)
-            .filter(|_| self.is_worth_waiting(id, now));
-        self.kept_bytes(id)
-            .saturating_sub(excused.map_or(0, |it| it.held_bytes))
+            .map_or(0, |it| it.kept_bytes.saturating_sub(it.held_bytes))
     }
 
     /// Returns whether a group writes a large snapshot that makes progress. Moving its entries instead would delay all writers.
@@ -188,7 +181,7 @@ impl Engine {
             .filter(|it| self.ticks - it.since >= STUCK_TICKS);
         self.storage
             .room()
-            .saturating_sub(stuck.map_or(0, |_| self.compaction.charged_bytes(id, self.ticks)))
+            .saturating_sub(stuck.map_or(0, |_| self.compaction.charged_bytes(id)))
     }
 
     /// Returns whether a leader may append one write although it has no room. Each failed attempt to save its state allows one,
@@ -196,7 +189,7 @@ impl Engine {
     pub(super) fn may_probe(&self, id: GroupId) -> bool {
         self.compaction.probes.contains(&id)
             && self.storage.used_bytes()
-                + self.compaction.kept_bytes(id)
+                + self.compaction.charged_bytes(id)
                 + self.groups.len() as u64 * GROUP_BYTES
                 < self.storage.state.max_bytes.saturating_mul(15) / 8
     }
@@ -314,13 +307,7 @@ impl Engine {
             self.release_snapshots();
         }
         self.allow_kept_files();
-        let Compaction {
-            demands,
-            held,
-            waits,
-            queued,
-            ..
-        } = &mut self.compaction;
+        let Compaction { waits, queued, .. } = &mut self.compaction;
         waits.take_if(|it| self.ticks - it.1 > ELECTION_TICKS / 2);
         queued.retain(|id| {
             let hosted = self.groups.get_mut(id);
@@ -329,18 +316,21 @@ impl Engine {
                 hosted.is_queued
             })
         });
-        if held.is_empty() {
-            return;
+        self.storage.brakes = false;
+        if !self.compaction.held.is_empty() {
+            self.tick_holds();
         }
+    }
+
+    fn tick_holds(&mut self) {
+        let mut has_progress = false;
+        // The waiting transfers come last.
         for transfer in self.links.transfers().filter(|it| it.is_sending) {
-            if let Some((hosted, to)) = self
-                .groups
-                .get_mut(&GroupId(transfer.group))
-                .zip(NodeId::new(transfer.replica))
-            {
-                hosted.transfer_progressed(to, transfer.done_bytes, transfer.size_bytes);
+            if let Some(hosted) = self.groups.get_mut(&GroupId(transfer.group)) {
+                has_progress |= hosted.note_transfer(&transfer, has_progress);
             }
         }
+        let Compaction { demands, held, .. } = &mut self.compaction;
         let max_bytes = self.storage.state.max_bytes;
         held.retain(|id| {
             let Some(hosted) = self.groups.get_mut(id) else {
@@ -348,6 +338,7 @@ impl Engine {
             };
             let kept_bytes = demands.get(id).map_or(0, |it| it.kept_bytes);
             hosted.review_holds(kept_bytes, max_bytes);
+            self.storage.brakes |= hosted.has_costly_hold(kept_bytes, max_bytes);
             if hosted.pace_holds(kept_bytes, max_bytes, &self.settings) {
                 self.touched.insert(*id);
             }
@@ -467,7 +458,7 @@ impl Engine {
             && !self.storage.state.is_disk_full
             && self
                 .storage
-                .has_spare_room(self.compaction.charged_bytes(key.group, self.ticks));
+                .has_spare_room(self.compaction.charged_bytes(key.group));
         let Some(save) = self.compaction.saves.get_mut(&key.group) else {
             return;
         };
@@ -541,6 +532,12 @@ impl Engine {
         // Cleaning looks at all groups, so it waits for the saves that follow.
         self.storage.was_cut(self.compaction.wanted.is_empty());
         if let Some(last) = snapshot {
+            for (key, to) in self.links.withdraw_snapshots(group, last) {
+                // The Raft node then offers the new one.
+                if let Some(hosted) = self.touch_run(key) {
+                    hosted.group.snapshot_sent(to, SnapshotStatus::Failed);
+                }
+            }
             let snapshots = self.snapshots.clone();
             // A late job would remove the files of the next stay.
             let is_placed = self.placement.owns(group);

@@ -7,6 +7,7 @@ use almadia::{LogIndex, NodeId};
 
 use super::Hosted;
 use crate::host_engine::settings::{ELECTION_TICKS, Settings};
+use crate::status::SnapshotTransfer;
 
 /// The leader stops keeping entries for a replica that makes no progress for this number of ticks.
 const HOLD_TICKS: u64 = 30 * ELECTION_TICKS;
@@ -30,6 +31,10 @@ impl Hold {
             .saturating_mul(2)
             .saturating_add(4 * self.size_bytes)
     }
+
+    const fn is_cheap(&self, kept_bytes: u64, max_log_bytes: u64) -> bool {
+        kept_bytes <= self.affordable_bytes(max_log_bytes) / 2
+    }
 }
 
 impl Hosted {
@@ -48,20 +53,26 @@ impl Hosted {
             .hold_after(self.holds.values().map(|it| it.after).min());
     }
 
-    pub(in crate::host_engine) fn transfer_progressed(
+    /// Records the state of a transfer. Returns whether it has made progress. A transfer that waits behind such a one does so too.
+    pub(in crate::host_engine) fn note_transfer(
         &mut self,
-        to: NodeId,
-        done_bytes: u64,
-        size_bytes: u64,
-    ) {
-        if let Some(hold) = self
-            .holds
-            .get_mut(&to)
-            .filter(|it| done_bytes > it.done_bytes)
-        {
-            (hold.done_bytes, hold.size_bytes, hold.progressed) =
-                (done_bytes, size_bytes, self.group.now());
+        transfer: &SnapshotTransfer,
+        do_others_progress: bool,
+    ) -> bool {
+        let Some(hold) = NodeId::new(transfer.replica).and_then(|to| self.holds.get_mut(&to))
+        else {
+            return false;
+        };
+        // A receiver that has restarted begins at zero again.
+        let has_progressed = match transfer.done_bytes {
+            0 => do_others_progress,
+            done => done != std::mem::replace(&mut hold.done_bytes, done),
+        };
+        if has_progressed {
+            (hold.size_bytes, hold.progressed) =
+                (hold.size_bytes.max(transfer.size_bytes), self.group.now());
         }
+        has_progressed
     }
 
     /// Ends the holds that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
@@ -95,7 +106,7 @@ impl Hosted {
             let earlier = std::mem::replace(&mut hold.committed, node.commit_index());
             let new = hold.committed.0 - earlier.0;
             let first = node.progress(to)?.next_index().max(hold.after.next());
-            let is_paced = new > 0 && kept_bytes <= hold.affordable_bytes(max_log_bytes) / 2;
+            let is_paced = new > 0 && hold.is_cheap(kept_bytes, max_log_bytes);
             let end = node
                 .storage()
                 .index_after(LogIndex(first.0 + new), settings.gain_bytes())?;
@@ -103,6 +114,17 @@ impl Hosted {
         });
         let ends = ends.collect();
         self.group.send_only_before(ends)
+    }
+
+    /// Returns whether the writers may soon make another snapshot necessary.
+    pub(in crate::host_engine) fn has_costly_hold(
+        &self,
+        kept_bytes: u64,
+        max_log_bytes: u64,
+    ) -> bool {
+        self.holds
+            .values()
+            .any(|it| !it.is_cheap(kept_bytes, max_log_bytes))
     }
 
     pub(in crate::host_engine) fn is_held(&self) -> bool {

@@ -16,6 +16,7 @@ use crate::files::{AnyFile, AnyFiles, File};
 use crate::host_engine::key::ReplicaKey;
 use crate::host_engine::net::Link;
 use crate::host_engine::wire::{Features, Frame};
+use crate::log::GroupId;
 use crate::snapshots::{Snapshots, damaged};
 use crate::status::SnapshotTransfer;
 
@@ -180,6 +181,25 @@ impl Sending {
             }
             stays
         });
+    }
+
+    /// Cancels the offers of older snapshots whose files are not open yet, because these files will be removed. Returns their receivers.
+    pub(super) fn withdraw(
+        &mut self,
+        group: GroupId,
+        before: LogId,
+        connections: &mut Connections,
+    ) -> Vec<(ReplicaKey, NodeId)> {
+        let connecting = self
+            .transfers
+            .values()
+            .filter(|it| it.stage == Stage::Connecting);
+        let offers = connecting.map(|it| &it.offer).chain(&self.waiting);
+        let is_old = |body: &Body| matches!(body, Body::InstallSnapshot(it) if it.last_included.index < before.index);
+        let old = offers.filter(|it| it.key.group == group && is_old(&it.message.body));
+        let old: Vec<_> = old.map(|it| (it.key, it.message.to)).collect();
+        self.cancel(|it| old.contains(&(it.key, it.message.to)), connections);
+        old
     }
 
     /// Removes and returns a waiting snapshot, if another transfer may begin.

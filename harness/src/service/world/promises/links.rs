@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use almadia_host::Problem;
 use almadia_host::host_engine::{ConnectionId, NetEvent};
+use almadia_host::log::Files;
 
 use super::FOREVER;
 use crate::service::network::{ProcessId, SECOND, Time};
@@ -147,6 +149,74 @@ impl<const DISK: bool> World<'_, DISK> {
         for direction in [0, 1].map(|at| self.network.directions_to(at)).concat() {
             self.network.stall(direction, Time::MAX);
             self.totals.dead_connections += 1;
+        }
+    }
+
+    /// A transfer of 400 KiB runs. The leader can afford four times as many bytes of entries.
+    pub(super) fn only_writers_that_outrun_a_transfer_wait(&mut self) {
+        self.network.slow_until[1] = (10 << 10, FOREVER);
+        let times: [_; 20] = std::array::from_fn(|_| {
+            let start = self.now;
+            self.fill_log(0, FIRST);
+            self.now - start
+        });
+        let [early, late] = [&times[..3], &times[17..]].map(|it| it.iter().sum::<Time>());
+        assert!(early < 4 * SECOND, "writers wait for a transfer: {times:?}");
+        assert!(late > 4 * SECOND, "writers outrun a transfer: {times:?}");
+    }
+
+    /// The last of five transfers of 75 KiB waits for its turn, and begins again shortly before its end. Both take over 30 seconds.
+    pub(super) fn a_long_transfer_is_not_repeated(&mut self) {
+        self.stop_for_long(0);
+        self.climate.limits.step_bytes = 1 << 20;
+
+        (0..5).for_each(|_| self.create_group());
+        self.calm();
+        let groups = self.group_ids();
+        groups.iter().for_each(|&it| self.fill_log(0, it));
+        self.pass(3 * SECOND);
+        self.network.slow_until[1] = (2 << 10, FOREVER);
+        self.begin_change(Some(1), None);
+        let transfers = |world: &Self| world.status(0, FIRST).transfers;
+        self.wait_until("no transfer waits", 60 * SECOND, |it| {
+            transfers(it).len() == 5
+        });
+        let group = transfers(self)[4].group;
+        if !DISK {
+            self.replace_snapshot(group);
+        }
+        for done_bytes in [1, 72 << 10] {
+            self.wait_until("a transfer makes no progress", 60 * SECOND, |world| {
+                assert!(
+                    !world.has_problem(0, |it| matches!(it, Problem::Transfer { .. })),
+                    "a transfer fails without a fault"
+                );
+                transfers(world)
+                    .iter()
+                    .any(|it| it.group == group && it.done_bytes >= done_bytes)
+            });
+            self.fill_log(0, group);
+        }
+        self.end_process(1, false);
+        self.pass(33 * SECOND);
+        self.fill_log(0, group);
+        assert!(
+            self.status(0, group).log_entries >= 3 * 32,
+            "a leader drops the entries after a running transfer"
+        );
+    }
+
+    /// Makes the machine 0 write a newer snapshot of a group.
+    fn replace_snapshot(&mut self, group: u64) {
+        self.write(0, group, 0);
+        let disk = &self.machines[0].disk;
+        let names = Files::names(disk).expect("reads do not fail");
+        for name in names
+            .iter()
+            .filter(|it| it.starts_with(&format!("{group:016x}-")))
+        {
+            disk.remove(name).expect("the file exists");
+            self.totals.missing_files += 1;
         }
     }
 
