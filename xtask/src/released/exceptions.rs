@@ -49,6 +49,11 @@ const LOG_TEXT: &str = "waits for the text of a log message";
 /// The exceptions among the tests of commit 2f2ccf8.
 pub(super) const OF_2F2CCF8: &[Exception] = &[
     Exception {
+        part: Part::Core,
+        scope: Scope::Test("the_features_are_those_of_the_manifests"),
+        reason: DOCUMENTATION,
+    },
+    Exception {
         part: Part::Raft,
         scope: Scope::Test("behaviour::a_removed_term_and_the_applied_index_are_unknown"),
         reason: "expects an error at a start that works with raft 0.7",
