@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher as _, RandomState};
 use std::io::{self, BufReader, Read};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -44,7 +45,7 @@ pub struct Snapshots<F: Files = Directory> {
     /// The number of snapshots that are being written.
     writing: Arc<AtomicUsize>,
     /// The names of the complete files. Listing the directory for each new snapshot would take too long with many groups.
-    complete: Arc<Mutex<BTreeSet<String>>>,
+    complete: Arc<AssertUnwindSafe<Mutex<BTreeSet<String>>>>,
 }
 
 impl<F: Files> Snapshots<F> {
@@ -74,7 +75,7 @@ impl<F: Files> Snapshots<F> {
             next,
             sync_bytes,
             writing: Arc::default(),
-            complete: Arc::new(Mutex::new(complete)),
+            complete: Arc::new(AssertUnwindSafe(Mutex::new(complete))),
         })
     }
 

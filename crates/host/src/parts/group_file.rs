@@ -37,6 +37,9 @@ pub(crate) struct GroupFile {
     max_listed: AtomicUsize,
 }
 
+/// The public type `Replica` contains this one, and was released with this trait.
+impl std::panic::RefUnwindSafe for GroupFile {}
+
 impl GroupFile {
     pub(crate) const fn new(files: AnyFiles) -> Self {
         Self {

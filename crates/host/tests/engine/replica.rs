@@ -96,3 +96,10 @@ fn a_damaged_snapshot_is_refused() {
     let error = new().restore(&snapshot, &*bytes).unwrap_err();
     assert!(matches!(error, ReplicaError::UnknownSnapshot));
 }
+
+/// Programs for commit 2f2ccf8 can use these types inside `catch_unwind`.
+const _: () = {
+    const fn is_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    is_unwind_safe::<Replica<()>>();
+    is_unwind_safe::<almadia_host::snapshots::Snapshots>();
+};
