@@ -26,9 +26,10 @@ use crate::snapshots::Snapshots;
 /// A state machine in memory gets as many entries at once as it applies in about this time. Readers and callers then do not wait
 /// for a whole backlog. A state machine on a disk gets all entries, because each transaction has a fixed cost.
 const SLICE_TIME: Duration = Duration::from_millis(20);
-/// A job is expected to be brief if none of this number of tasks has taken longer than this time.
-const BRIEF_TASKS: u8 = 64;
+/// For each such time that a task has taken, one more task has to be faster before a job is expected to be brief. A single late task
+/// is often no fault of the state machine: a caller that it has woken can take its processor.
 const BRIEF_TIME: Duration = Duration::from_micros(200);
+const MAX_DOUBTS: u8 = 64;
 
 /// The result of a job of a state machine.
 pub(crate) enum MachineReport {
@@ -184,10 +185,12 @@ impl Applier {
             if let Some(Task::Apply(runs)) = task.filter(|_| !self.replica.has_disk()) {
                 let count: usize = runs.iter().map(Entries::len).sum();
                 let took = clock() - start;
-                let doubts = match took > BRIEF_TIME {
-                    true => BRIEF_TASKS,
-                    false => self.doubts.load(Ordering::Relaxed).saturating_sub(1),
-                };
+                let new = (took.div_duration_f64(BRIEF_TIME) as u8).min(MAX_DOUBTS);
+                let doubts = self
+                    .doubts
+                    .load(Ordering::Relaxed)
+                    .saturating_sub(1)
+                    .max(new);
                 self.doubts.store(doubts, Ordering::Relaxed);
                 let fitting = count as f64 * SLICE_TIME.div_duration_f64(took);
                 progress.slice = (fitting as usize).clamp(1, progress.slice.max(2 * count));

@@ -387,7 +387,7 @@ impl Engine {
 
     /// Collects the output of all parts, and orders the effects by their urgency.
     fn round(&mut self) {
-        self.gathering.round_begins();
+        self.gathering.round_begins(self.now);
         if self.placement.is_enabled {
             self.placement_round();
         }
@@ -404,7 +404,7 @@ impl Engine {
             && self
                 .groups
                 .values()
-                .all(|it| it.has_time() || it.has_single_write())
+                .all(|it| it.has_time() || it.has_single_batch())
             && !self.snapshots.is_writing();
         let is_brief = has_time && self.storage.has_brief_write();
         let can_wait = self.groups.len() == 1 || self.storage.has_spare_room(0);

@@ -165,10 +165,11 @@ impl Hosted {
         self.group.node().leader().filter(|_| !self.is_leader())
     }
 
-    /// Returns whether at most one entry waits for its commit, and no read waits.
-    pub(super) fn has_single_write(&self) -> bool {
+    /// Returns whether no read waits, and only the entries of the next write wait for their commit.
+    pub(super) fn has_single_batch(&self) -> bool {
         let node = self.group.node();
-        node.last_log().index <= node.commit_index().next() && self.readers.is_empty()
+        let is_alone = self.is_leader() && node.persisted_index() <= node.commit_index();
+        (is_alone || node.last_log().index <= node.commit_index().next()) && self.readers.is_empty()
     }
 
     /// Returns whether another host leads the group, and no caller of this host waits.

@@ -94,10 +94,26 @@ impl<'a> Driver<'a> {
             let more = std::iter::from_fn(|| self.events.try_recv().ok());
             more.take(MAX_EVENTS)
                 .for_each(|event| self.process.handle(now, event));
-            // The pause is too short for a timer of Tokio.
-            let paused = self.process.pause().map(thread::sleep);
-            next = paused.and_then(|()| self.events.try_recv().ok());
+            next = self
+                .process
+                .pause()
+                .and_then(|pause| match self.process.awake_until() {
+                    Some(end) => self.stay_awake(end),
+                    None => {
+                        // The pause is too short for a timer of Tokio.
+                        thread::sleep(pause);
+                        self.events.try_recv().ok()
+                    }
+                });
         }
+    }
+
+    /// Returns the next event that arrives until `end`. Other threads can use the processor meanwhile.
+    fn stay_awake(&mut self, end: Instant) -> Option<Event> {
+        while self.events.is_empty() && Instant::now() < end {
+            thread::yield_now();
+        }
+        self.events.try_recv().ok()
     }
 
     /// Returns the next event, or `None` at the deadline of the process.
@@ -108,11 +124,8 @@ impl<'a> Driver<'a> {
             .filter(|_| self.omissions < MAX_OMISSIONS)
         {
             self.omissions += 1;
-            while Instant::now() < end {
-                match self.events.try_recv() {
-                    Ok(event) => return Some(event),
-                    Err(_) => thread::yield_now(),
-                }
+            if let Some(event) = self.stay_awake(end) {
+                return Some(event);
             }
         }
         self.omissions = 0;

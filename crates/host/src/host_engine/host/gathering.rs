@@ -13,6 +13,8 @@ const PAUSE: Duration = Duration::from_micros(1);
 const LINGER: Duration = Duration::from_micros(40);
 /// A late caller can mean that other programs need the processor. For each [`WINDOW`] of the delay, one more caller has to be prompt.
 const MAX_DOUBTS: u8 = 64;
+/// After a pause of this length, another program has had the processor. The engine gets it back sooner if it sleeps in its pauses.
+const LONG_PAUSE: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 pub(super) struct Gathering {
@@ -22,6 +24,10 @@ pub(super) struct Gathering {
     has_write: bool,
     /// The number of callers that have to be prompt before the engine stays awake again.
     doubts: u8,
+    /// The beginning of the pause before the next round.
+    paused: Option<Instant>,
+    /// The number of further pauses in which the engine sleeps.
+    sleeps: u8,
 }
 
 impl Gathering {
@@ -41,10 +47,17 @@ impl Gathering {
             self.doubts = self.doubts.saturating_sub(1).max(doubts as u8);
         }
         (self.expected, self.has_write) = (self.expected.saturating_sub(1), true);
+        self.paused = self.paused.or(self.pause(now).map(|_| now));
     }
 
-    pub(super) const fn round_begins(&mut self) {
+    pub(super) fn round_begins(&mut self, now: Instant) {
         self.has_write = false;
+        if let Some(start) = self.paused.take() {
+            self.sleeps = match now - start >= LONG_PAUSE {
+                true => MAX_DOUBTS,
+                false => self.sleeps.saturating_sub(1),
+            };
+        }
     }
 
     fn end_of_linger(&self) -> Option<Instant> {
@@ -54,6 +67,9 @@ impl Gathering {
     }
 
     pub(super) fn awake_until(&self, now: Instant) -> Option<Instant> {
+        if self.pause(now).is_some() {
+            return (self.sleeps == 0).then(|| now + 2 * LINGER);
+        }
         self.end_of_linger()
             .filter(|&it| self.doubts == 0 && now < it)
     }
@@ -80,6 +96,23 @@ mod tests {
         gathering.answered(1, later);
         gathering.write_arrived(later);
         assert_eq!(gathering.pause(later), None);
+    }
+
+    #[test]
+    fn the_engine_sleeps_in_its_pauses_after_a_long_one() {
+        let (mut gathering, mut now) = (Gathering::default(), Instant::now());
+        let mut is_awake = |length| {
+            gathering.answered(2, now);
+            gathering.write_arrived(now);
+            let until = gathering.awake_until(now);
+            now += length;
+            gathering.write_arrived(now);
+            gathering.round_begins(now);
+            until.is_some()
+        };
+        assert!(is_awake(LINGER) && is_awake(LONG_PAUSE));
+        assert!((0..MAX_DOUBTS).all(|_| !is_awake(LINGER)));
+        assert!(is_awake(LINGER));
     }
 
     #[test]
