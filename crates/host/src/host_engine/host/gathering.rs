@@ -123,6 +123,7 @@ mod tests {
             let until = gathering.awake_until(now);
             now += delay;
             gathering.write_arrived(now);
+            gathering.round_begins(now);
             until.is_some()
         });
         assert_eq!(is_awake, [true, true, false, false, true]);
