@@ -122,7 +122,13 @@ impl<const DISK: bool> World<'_, DISK> {
 
     /// A transfer to the machine 1 runs. Afterwards, that machine may gain four or five entries in a tick.
     pub(super) fn a_replica_catches_up_beside_the_writers(&mut self) {
-        let limit = self.now + 10 * SECOND;
+        // The transfer has then had half of the six seconds that its rate requires.
+        self.lag_after(40);
+        assert_eq!(
+            self.totals.snapshots, 0,
+            "a transfer was faster than its limit"
+        );
+        let limit = self.now + 8 * SECOND;
         while self.totals.snapshots == 0 {
             assert!(self.now < limit, "a transfer does not end");
             self.lag_after(1);
