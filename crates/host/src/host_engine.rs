@@ -42,7 +42,7 @@ mod storage;
 mod wire;
 mod writer;
 
-pub(crate) use self::callers::{Caller, QUEUE_BYTES, WRITE_BYTES};
+pub(crate) use self::callers::{Caller, Delivery, QUEUE_BYTES, WRITE_BYTES};
 pub use self::event::{Call, Done, Effect, Event, Job, JobContext, Process, Queue};
 pub(crate) use self::event::{OpenRequest, Opened, Request, Target};
 pub use self::host::Engine;

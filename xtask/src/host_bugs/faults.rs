@@ -24,6 +24,8 @@ pub(super) const IN_PARTS: &[Fault] = &[
     ("list-unnamed", "a position refers to a file whose name is not durable", "parts/group_file.rs", "«self.files.sync_names()?;»", Skip),
     ("list-early", "positions get a format that other hosts do not know", "host_engine/host/compaction.rs", "if «self.compaction.may_keep» { self.group_file", Always),
     ("unused-forever", "an idle log keeps its unused files", "host_engine/writer.rs", "«log.review_reuse();»", Skip),
+    ("polling-idle", "an idle host polls", "host_engine/host/polling.rs", "«self.credit >= NEEDED_CREDIT» &&", Always),
+    ("polling-groups", "a host with several groups polls", "host_engine/host.rs", "self.effects.is_empty() && «self.groups.len() == 1» {", Always),
     ("write-lost", "a write that was lost is not sent again", "parts/writes.rs", "«now - self.since >= self.patience» {", Never),
     ("other-origin", "the result of another host's write counts for a write of this one", "host_engine/shared.rs", "if «write.id.origin == origin» ||", Always),
     ("oldest-write", "a write says that all before it are finished", "parts/writes.rs", "encode(id, «self.oldest»);", Use("number")),

@@ -148,6 +148,18 @@ impl HostBuilder {
         self
     }
 
+    /// Sets whether a busy host may poll: it then looks for its next event for up to half a millisecond, before its thread sleeps.
+    /// Default: true. A process with only one processor never polls.
+    ///
+    /// With a fast disk and network, polling lowers the latency by about a fifth. But from about 2,000 events a second, it can keep one
+    /// processor busy. It gives way to other threads. Turn it off if you pay for processor time, or have a tight quota.
+    ///
+    /// A host with several groups polls only for the next writes of callers that it has just answered.
+    pub const fn polling(mut self, is_allowed: bool) -> Self {
+        self.settings.may_poll = is_allowed;
+        self
+    }
+
     /// Sets what this host does if the results of its replicas differ from those of other hosts. Use the same value on all hosts. Default:
     /// [`Divergence::Stop`] for a [`Service`](crate::Service), and [`Divergence::Report`] for other state machines.
     ///
@@ -367,7 +379,8 @@ impl HostBuilder {
 
     /// Checks all settings, and only then creates and locks the directory.
     pub(super) fn prepare(&self) -> Result<(Settings, AnyFiles, Blocking, Lock), OpenError> {
-        let (settings, environment) = (self.settings()?, self.environment()?);
+        let (mut settings, environment) = (self.settings()?, self.environment()?);
+        settings.may_poll &= std::thread::available_parallelism().is_ok_and(|it| it.get() > 1);
         let path = &settings.directory;
         let failed = |error| OpenError::Directory {
             path: path.clone(),

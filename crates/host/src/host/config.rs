@@ -59,6 +59,8 @@ pub struct Config {
     /// See [`HostBuilder::lease_reads`].
     #[serde(default)]
     pub lease_reads: bool,
+    /// See [`HostBuilder::polling`].
+    pub polling: Option<bool>,
     /// See [`HostBuilder::max_clock_offset`].
     #[serde(default, deserialize_with = "duration")]
     pub max_clock_offset: Option<Duration>,
@@ -162,6 +164,7 @@ impl Host {
             .with(config.keep_keys, HostBuilder::keep_keys)
             .with(config.max_key_bytes, HostBuilder::max_key_bytes)
             .with(config.on_divergence, HostBuilder::on_divergence)
+            .with(config.polling, HostBuilder::polling)
             .with(config.zone, HostBuilder::zone)
             .with(config.repair_after, HostBuilder::repair_after)
             .with(config.max_moves, HostBuilder::max_moves)

@@ -16,7 +16,7 @@ use super::Host;
 use super::replicated::Replicated;
 use super::stopwatch::Stopwatch;
 use crate::error::{MAX_WRITE_BYTES, WriteError};
-use crate::host_engine::{Caller, Request, Target, WRITE_BYTES};
+use crate::host_engine::{Caller, Delivery, Request, Target, WRITE_BYTES};
 use crate::machine::{Machine, Output};
 
 type Written = Result<Option<Bytes>, WriteError>;
@@ -24,7 +24,7 @@ type Written = Result<Option<Bytes>, WriteError>;
 enum Stage<'a> {
     Refused(WriteError),
     WaitsForMemory(Pin<Box<dyn Future<Output = Self> + Send + Sync + 'a>>),
-    Sent(Receiver<Written>),
+    Sent(Receiver<Result<Delivery, WriteError>>),
 }
 
 impl Stage<'_> {
@@ -43,7 +43,8 @@ impl Stage<'_> {
                 Self::WaitsForMemory(next) => ready!(next.as_mut().poll(context)),
                 Self::Sent(result) => {
                     let result = Pin::new(result).poll(context);
-                    return result.map(|it| it.unwrap_or(Err(WriteError::Stopped)));
+                    return result
+                        .map(|it| it.unwrap_or(Err(WriteError::Stopped)).map(Delivery::accept));
                 }
             };
         }

@@ -4,6 +4,7 @@
 //! result does not have to pass through another thread.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -23,8 +24,7 @@ pub(crate) const QUEUE_BYTES: usize = MAX_UNFINISHED as usize * WRITE_BYTES;
 /// A caller that waits for the result of a request.
 #[derive(Debug)]
 pub(crate) struct Caller {
-    /// Sends the result to the caller, or `Ok(None)` if the result is lost.
-    pub(crate) result: oneshot::Sender<Result<Option<Bytes>, WriteError>>,
+    pub(crate) result: oneshot::Sender<Result<Delivery, WriteError>>,
     /// The memory that is reserved for this request. When the permit is dropped, other writes can use that memory.
     pub(crate) _permit: OwnedSemaphorePermit,
 }
@@ -100,14 +100,121 @@ impl Callers {
     }
 }
 
+/// The result of a write on its way to the caller.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    result: Option<Bytes>,
+    others: Option<Arc<Unanswered>>,
+}
+
+type Unanswered = Mutex<std::vec::IntoIter<(Caller, Option<Bytes>)>>;
+
+impl Delivery {
+    /// Returns the result, or `None` if it is lost. First helps to [`answer`] the other callers.
+    pub(crate) fn accept(self) -> Option<Bytes> {
+        self.others.as_deref().into_iter().for_each(answer_all);
+        self.result
+    }
+}
+
 /// Sends each result to its caller.
+///
+/// A woken thread often takes the processor from the one that has woken it. With many callers on one thread, the two would take turns
+/// for each result. So the first caller sends the other results if it runs first. Nothing depends on that, because it may never be polled.
 pub(super) fn answer(taken: Vec<(Caller, Option<Bytes>)>) {
-    for (caller, result) in taken {
-        reply(caller.result, Ok(result));
+    let mut taken = taken.into_iter();
+    let Some((first, result)) = taken.next() else {
+        return;
+    };
+    let others = (taken.len() > 0).then(|| Arc::new(Mutex::new(taken)));
+    reply(
+        first.result,
+        Ok(Delivery {
+            result,
+            others: others.clone(),
+        }),
+    );
+    others.as_deref().into_iter().for_each(answer_all);
+}
+
+fn answer_all(callers: &Unanswered) {
+    let callers = std::mem::take(&mut *callers.lock());
+    for (caller, result) in callers {
+        reply(
+            caller.result,
+            Ok(Delivery {
+                result,
+                others: None,
+            }),
+        );
     }
 }
 
 /// Sends a result to a caller, unless the caller has stopped waiting.
 pub(super) fn reply<T>(caller: oneshot::Sender<T>, result: T) {
     drop(caller.send(result));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+    use std::task::{Context, Wake, Waker};
+
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    type Receiver = oneshot::Receiver<Result<Delivery, WriteError>>;
+
+    fn callers() -> (Vec<(Caller, Option<Bytes>)>, Vec<Receiver>) {
+        let caller = |number| {
+            let (result, receiver) = oneshot::channel();
+            let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+            (
+                (
+                    Caller {
+                        result,
+                        _permit: permit,
+                    },
+                    Some(vec![number].into()),
+                ),
+                receiver,
+            )
+        };
+        (0..3).map(caller).unzip()
+    }
+
+    fn results(receivers: Vec<Receiver>) -> Vec<u8> {
+        let result = |mut it: Receiver| it.try_recv().unwrap().unwrap().accept().unwrap()[0];
+        receivers.into_iter().map(result).collect()
+    }
+
+    #[test]
+    fn no_result_depends_on_the_first_caller() {
+        for has_left in [false, true] {
+            let (taken, mut receivers) = callers();
+            let _first = Some(receivers.remove(0)).filter(|_| !has_left);
+            answer(taken);
+            assert_eq!(results(receivers), [1, 2]);
+        }
+    }
+
+    #[test]
+    fn a_thread_that_takes_the_processor_gets_all_results_at_once() {
+        struct Thread(Mutex<Vec<Receiver>>);
+
+        impl Wake for Thread {
+            fn wake(self: Arc<Self>) {
+                assert_eq!(results(std::mem::take(&mut self.0.lock())), [0, 1, 2]);
+            }
+        }
+
+        let (taken, receivers) = callers();
+        let thread = Arc::new(Thread(Mutex::new(receivers)));
+        let waker = Waker::from(Arc::clone(&thread));
+        let polled = Pin::new(&mut thread.0.lock()[0]).poll(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending());
+        answer(taken);
+        assert!(thread.0.lock().is_empty());
+    }
 }

@@ -41,7 +41,7 @@ pub trait Process: Send {
     fn pause(&self) -> Option<Duration> {
         None
     }
-    /// Returns the moment before which a call will probably arrive, if that is too soon for the thread to sleep.
+    /// Returns the moment until which the thread should look for events instead of sleeping. Call `poll` then.
     fn awake_until(&self) -> Option<Instant> {
         None
     }

@@ -8,7 +8,7 @@
 //! * `members` serves the calls that change the members.
 //! * `life_cycle` opens, closes and deletes groups.
 //! * `routing` passes messages, tasks and results between a group and the other parts. `applying` starts the tasks.
-//! * `gathering` lets writes that arrive at almost the same time share a round.
+//! * `gathering` lets writes that arrive at almost the same time share a round. `polling` keeps a busy engine awake.
 //! * `ticks` passes the ticks to the groups that need them. `sleep` wakes groups after failures, and `turns` limits how many wake at once.
 //! * `compaction` decides which groups save their state, and which writes wait.
 //! * `services` stamps the time, fires timers, and compares the replicas.
@@ -22,6 +22,7 @@ mod gathering;
 mod life_cycle;
 mod members;
 mod placement;
+mod polling;
 mod reporting;
 mod routing;
 mod services;
@@ -44,6 +45,7 @@ use self::gathering::Gathering;
 use self::life_cycle::LifeCycle;
 use self::members::Changes;
 use self::placement::Placement;
+use self::polling::Polling;
 use self::ticks::Timetable;
 use super::callers::reply;
 use super::clock::Clock;
@@ -105,6 +107,7 @@ pub struct Engine {
     touched: BTreeSet<GroupId>,
     timetable: Timetable,
     gathering: Gathering,
+    polling: Polling,
     collected: Collected,
     first_replica: Arc<dyn AnyReplica>,
     cluster: Cluster,
@@ -153,6 +156,7 @@ impl Engine {
             random,
             now,
             ticks: 0,
+            polling: Polling::new(settings.may_poll),
             log: log.group(FIRST_GROUP),
             group_file: Arc::new(GroupFile::new(snapshots.files().clone())),
             storage: Storage::new(log, snapshots.clone(), settings.limits.kept_bytes),
@@ -231,7 +235,7 @@ impl Engine {
         };
         match request {
             Request::Write(target, command, caller) => {
-                self.gathering.write_arrived(self.now);
+                self.gathering.write_arrived();
                 if let Some(hosted) = self.touch_target(target) {
                     hosted.write(command, caller);
                 }
@@ -387,7 +391,7 @@ impl Engine {
 
     /// Collects the output of all parts, and orders the effects by their urgency.
     fn round(&mut self) {
-        self.gathering.round_begins(self.now);
+        self.gathering.round_begins();
         if self.placement.is_enabled {
             self.placement_round();
         }
@@ -399,12 +403,15 @@ impl Engine {
         self.needs_round |= self.timetable.turns.is_due(self.settings.limits.turns);
         self.needs_round |= self.placement.has_work();
         self.start_saves();
+        // A leader that polls during its write notices at once if its followers are faster.
+        let stays_free =
+            |it: &Hosted| self.polling.is_worthwhile(self.now) && it.commits_without_own_disk();
         // With several groups, the others would have to wait for the disk.
         let has_time = self.groups.len() == 1
             && self
                 .groups
                 .values()
-                .all(|it| it.has_time() || it.has_single_batch())
+                .all(|it| it.has_time() || it.has_single_batch() && !stays_free(it))
             && !self.snapshots.is_writing();
         let is_brief = has_time && self.storage.has_brief_write();
         let can_wait = self.groups.len() == 1 || self.storage.has_spare_room(0);
@@ -459,6 +466,7 @@ fn job(queue: Queue, run: impl FnOnce(&dyn JobContext) + Send + 'static) -> Job 
 
 impl Process for Engine {
     fn handle(&mut self, now: Instant, event: Event) {
+        self.polling.event_arrived(now);
         if !self.is_stopped {
             self.advance(now);
         }
@@ -467,14 +475,23 @@ impl Process for Engine {
         }
         self.needs_round = true;
         match event {
-            Event::Call(Call(request)) => return self.call(request),
-            Event::Net(event) => self.links.handle(event),
-            Event::Done(Done(outcome)) => self.done(outcome),
+            Event::Call(Call(request)) => self.call(request),
+            Event::Net(event) => {
+                self.links.handle(event);
+                self.take_link_reports();
+            }
+            Event::Done(Done(outcome)) => {
+                self.done(outcome);
+                self.take_link_reports();
+            }
         }
-        self.take_link_reports();
+        if self.pause().is_some() {
+            self.polling.expects(now, gathering::GAP);
+        }
     }
 
     fn poll(&mut self, now: Instant) -> Option<Effect> {
+        self.polling.end(now);
         if self.effects.is_empty() && !self.is_stopped {
             self.advance(now);
             self.needs_round |= self.collected.is_due(now);
@@ -484,6 +501,10 @@ impl Process for Engine {
             {
                 self.round();
             }
+        }
+        // With several groups, other threads of the host need the processor.
+        if self.effects.is_empty() && self.groups.len() == 1 {
+            self.polling.waits(now);
         }
         self.effects.pop_front()
     }
@@ -502,7 +523,7 @@ impl Process for Engine {
     }
 
     fn awake_until(&self) -> Option<Instant> {
-        self.gathering.awake_until(self.now)
+        self.polling.until
     }
 
     fn is_finished(&self) -> bool {

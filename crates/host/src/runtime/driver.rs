@@ -116,21 +116,18 @@ impl<'a> Driver<'a> {
         self.events.try_recv().ok()
     }
 
-    /// Returns the next event, or `None` at the deadline of the process.
+    /// Returns the next event, or `None` at the deadline of the process or at the end of its polling.
     async fn wait(&mut self) -> Option<Event> {
-        if let Some(end) = self
-            .process
-            .awake_until()
-            .filter(|_| self.omissions < MAX_OMISSIONS)
-        {
-            self.omissions += 1;
-            if let Some(event) = self.stay_awake(end) {
-                return Some(event);
-            }
-        }
         self.omissions = 0;
         if !self.events.is_empty() {
             serve_connections().await;
+        }
+        if let Some(end) = self.process.awake_until() {
+            while self.events.is_empty() && Instant::now() < end {
+                thread::yield_now();
+                serve_connections().await;
+            }
+            return self.events.try_recv().ok();
         }
         let deadline = self.process.next_deadline().into();
         if self.timer.deadline() != deadline {

@@ -41,6 +41,8 @@ pub(super) struct Running<const DISK: bool> {
     wakes_at: Time,
     /// The queue of the job for which the engine waits, and the latest end of this wait.
     brief_job: Option<(JobQueue, Time)>,
+    /// The number of waits in which the engine has polled.
+    pub(super) polls: u64,
     pub(super) started: Time,
     /// Whether the host was asked to shut down.
     pub(super) is_leaving: bool,
@@ -212,6 +214,7 @@ impl<const DISK: bool> World<'_, DISK> {
             placed: BTreeMap::new(),
             wakes_at: Time::MAX,
             brief_job: None,
+            polls: 0,
             started: self.now,
             is_leaving: false,
             has_kept_files: false,
@@ -276,7 +279,9 @@ impl<const DISK: bool> World<'_, DISK> {
             // A call has taken its next step.
             self.wake_at(id, now + 1);
         } else if !running.engine.is_finished() {
-            let deadline = running.engine.next_deadline();
+            let awake_until = running.engine.awake_until();
+            running.polls += u64::from(awake_until.is_some());
+            let deadline = awake_until.unwrap_or_else(|| running.engine.next_deadline());
             self.wake_at(id, self.time_of(id.machine, deadline));
         } else if running.jobs.is_empty() {
             self.note(format_args!("{} has stopped", name(id.machine)));

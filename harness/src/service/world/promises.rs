@@ -75,7 +75,10 @@ impl<const DISK: bool> World<'_, DISK> {
         (1, Self::hanging_snapshots_stop_no_other_group),
         (3, Self::a_status_is_as_recent_as_a_result),
         (3, Self::an_unknown_member_does_not_lift_the_limit),
-        (3, Self::sleeping_groups_send_nothing),
+        (3, |world| {
+            world.only_a_busy_host_with_one_group_polls();
+            world.sleeping_groups_send_nothing();
+        }),
         (3, Self::sleeping_groups_miss_no_failure),
         (3, Self::a_returning_host_wakes_its_groups),
         (3, Self::new_groups_wait_for_no_timeout),

@@ -1,0 +1,130 @@
+//! When the engine looks for its next event again and again, instead of sleeping.
+//!
+//! A write wakes several threads one after the other. With a fast disk and network, that is a large part of its latency. Polling avoids
+//! this, but takes processor time. So the engine polls only while most of its waits are brief, and no other thread needs the processor.
+
+use std::time::{Duration, Instant};
+
+/// A wait is brief if it is shorter than this.
+const BRIEF_TIME: Duration = Duration::from_micros(500);
+/// A brief wait adds one to the credit, and a long one takes one for each [`BRIEF_TIME`]. So a burst of events starts no polling.
+const NEEDED_CREDIT: u8 = 8;
+const MAX_CREDIT: u8 = 2 * NEEDED_CREDIT;
+/// If polling ends this much too late, another thread has had the processor. A sleeping engine would have got it back sooner.
+const LATE: Duration = Duration::from_millis(1);
+/// After such a delay, polling has a break. The breaks grow while each one is followed by another delay within this time.
+const PROBATION: Duration = Duration::from_millis(10);
+const MAX_BREAK: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(super) struct Polling {
+    is_allowed: bool,
+    waits_since: Option<Instant>,
+    /// The end of the current polling.
+    pub(super) until: Option<Instant>,
+    credit: u8,
+    /// The end and the length of the last break.
+    not_before: Option<Instant>,
+    last_break: Duration,
+}
+
+impl Polling {
+    pub(super) fn new(is_allowed: bool) -> Self {
+        Self {
+            is_allowed,
+            ..Self::default()
+        }
+    }
+
+    fn is_possible(&self, now: Instant) -> bool {
+        self.is_allowed && self.not_before <= Some(now)
+    }
+
+    /// Returns whether the engine would poll in its next wait.
+    pub(super) fn is_worthwhile(&self, now: Instant) -> bool {
+        self.credit >= NEEDED_CREDIT && self.is_possible(now)
+    }
+
+    /// Records that the engine has nothing to do.
+    pub(super) fn waits(&mut self, now: Instant) {
+        let end = *self.waits_since.get_or_insert(now) + BRIEF_TIME;
+        self.until = (now < end && self.is_worthwhile(now)).then_some(end);
+    }
+
+    /// Records that an event is expected within this time, whatever the last waits were.
+    pub(super) fn expects(&mut self, now: Instant, time: Duration) {
+        self.until = self.is_possible(now).then(|| now + time);
+    }
+
+    /// Records that the engine runs again.
+    pub(super) fn end(&mut self, now: Instant) {
+        if let Some(end) = self.until.take().filter(|&it| it < now && now - it >= LATE) {
+            self.last_break = match self.not_before.is_some_and(|it| end < it + PROBATION) {
+                true => MAX_BREAK.min(4 * self.last_break),
+                false => LATE,
+            };
+            self.not_before = Some(now + self.last_break);
+        }
+    }
+
+    pub(super) fn event_arrived(&mut self, now: Instant) {
+        self.end(now);
+        if let Some(since) = self.waits_since.take() {
+            self.credit = match (now - since).div_duration_f32(BRIEF_TIME) as u8 {
+                0 => MAX_CREDIT.min(self.credit + 1),
+                cost => self.credit.saturating_sub(cost),
+            };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Repeats waits of these microseconds, and returns the share of the time in which the engine polls. If it has a rival, it loses
+    /// the processor for 4 ms whenever it does.
+    fn share(polling: &mut Polling, now: &mut Instant, waits: &[u64], has_rival: bool) -> f64 {
+        let (start, mut polled) = (*now, Duration::ZERO);
+        for &wait in waits.iter().cycle().take(100_000) {
+            let mut event = *now + Duration::from_micros(wait);
+            polling.waits(*now);
+            if let Some(until) = polling.until {
+                let end = if has_rival {
+                    *now + 4 * LATE
+                } else {
+                    until.min(event)
+                };
+                (polled, event) = (polled + (end - *now), event.max(end));
+                polling.end(end);
+            }
+            *now = event;
+            polling.event_arrived(event);
+        }
+        polled.div_duration_f64(*now - start)
+    }
+
+    #[test]
+    fn only_a_busy_engine_polls() {
+        let (mut polling, mut now) = (Polling::new(true), Instant::now());
+        assert!(share(&mut polling, &mut now, &[20, 400], false) > 0.99);
+        for waits in [&[600][..], &[20, 20, 20, 20, 5000]] {
+            assert!(share(&mut polling, &mut now, waits, false) < 0.001);
+        }
+    }
+
+    #[test]
+    fn polling_can_be_forbidden() {
+        let (mut polling, mut now) = (Polling::new(false), Instant::now());
+        assert!(share(&mut polling, &mut now, &[20], false) <= 0.0);
+        polling.expects(now, BRIEF_TIME);
+        assert_eq!(polling.until, None);
+    }
+
+    #[test]
+    fn a_rival_for_the_processor_costs_little_time() {
+        let (mut polling, mut now) = (Polling::new(true), Instant::now());
+        assert!(share(&mut polling, &mut now, &[100], true) < 0.02);
+        assert!(share(&mut polling, &mut now, &[100], false) > 0.95);
+    }
+}
