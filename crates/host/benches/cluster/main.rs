@@ -182,7 +182,8 @@ fn measure_idle_groups(directory: &Path) -> Result<(), Box<dyn Error>> {
     many.measure(load(100_100))?;
     sleep(CALM);
     let mut ratios = Vec::new();
-    for _ in 0..ROUNDS {
+    // The difference is smaller than the spread of single rounds.
+    for _ in 0..3 * ROUNDS {
         let without = few.measure(load(100))?.cpu_per_call();
         ratios.push(many.measure(load(100_100))?.cpu_per_call() / without);
     }

@@ -91,8 +91,11 @@ fn writers_for(
     groups: &mut Vec<Replicated<Values>>,
     load: Load,
 ) -> Result<Vec<impl AsyncFn() + use<>>, Box<dyn Error>> {
+    let known = groups.len();
     open(groups, load.groups)?;
-    for group in &*groups {
+    // A look at the idle groups in each round would count as a cost of the writes.
+    let (new, groups) = (&groups[known..], &groups[..load.groups.min(load.writers)]);
+    for group in new.iter().chain(groups) {
         while !group.has_leader() {
             sleep(Duration::from_millis(10));
         }
@@ -101,7 +104,7 @@ fn writers_for(
     // Each host gets a share of the writers that matches its share of the groups.
     let writers = (load.writers * led.len()).div_ceil(groups.len());
     let command = Bytes::from(vec![7; load.bytes]);
-    let groups: Rc<[Replicated<Values>]> = led.into_iter().take(writers).cloned().collect();
+    let groups: Rc<[Replicated<Values>]> = led.into_iter().cloned().collect();
     let writer = |number: usize| {
         let (groups, command) = (Rc::clone(&groups), command.clone());
         async move || {
