@@ -7,7 +7,7 @@ use std::io;
 
 use almadia::{EntriesRequest, Purpose};
 
-use super::record::Batch;
+use super::record::{Batch, RUN_BYTES};
 use super::{GroupId, KEPT, Log, LogError, NEW, Need, io_error, name_of};
 use crate::files::{Files, remove_if_exists};
 
@@ -137,17 +137,34 @@ impl<F: Files> Log<F> {
     }
 
     /// Reads the entries that these groups have in the file `from`, and passes them to `write` as batches of moved entries.
+    ///
+    /// Joins small runs. Each moved run shifts the earlier ones in the index, so the time would grow with the square of their number.
     pub(super) fn copy_entries(
         &mut self,
         from: u64,
         groups: &[GroupId],
         mut write: impl FnMut(&mut Self, &Batch) -> Result<(), LogError>,
     ) -> Result<(), LogError> {
+        let max_bytes = (self.options.segment_bytes / 64).min(RUN_BYTES as u64);
         let mut batch = Batch::default();
         for &id in groups {
             let reader = self.group(id);
-            let mut runs = self.shared.group(id).read().runs.clone();
-            runs.retain(|run| run.place.segment == from);
+            let index = self.shared.group(id);
+            let mut runs: Vec<_> = index
+                .read()
+                .runs
+                .iter()
+                .filter(|run| run.place.segment == from)
+                .copied()
+                .collect();
+            runs.dedup_by(|next, run| {
+                let bytes = u64::from(run.length) + u64::from(next.length);
+                let joins = run.last().next() == next.first && bytes <= max_bytes;
+                if joins {
+                    (run.count, run.length) = (run.count + next.count, bytes as u32);
+                }
+                joins
+            });
             for run in runs {
                 let request = EntriesRequest::new(run.first, run.last(), u64::MAX, Purpose::Scan);
                 batch.move_entries(id, &reader.read(&request)?);
@@ -166,11 +183,47 @@ impl<F: Files> Log<F> {
 
 #[cfg(test)]
 mod tests {
-    use almadia::{Entry, LogId, Payload};
+    use almadia::{Entry, LogId, LogIndex, Payload};
     use bytes::Bytes;
 
     use super::*;
     use crate::log::{Directory, Options};
+
+    #[test]
+    fn moved_entries_form_few_runs() {
+        const GROUP: GroupId = GroupId(2);
+        let entry = |index: u64| Entry {
+            id: LogId::new(1 + index / 700, index),
+            payload: Payload::Data(index.to_string().into()),
+            context: Bytes::new(),
+        };
+        for is_kept in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            let open = || {
+                Log::open(
+                    Directory::open(directory.path()).unwrap(),
+                    Options::default(),
+                )
+                .unwrap()
+            };
+            let (mut log, mut batch) = (open(), Batch::default());
+            (1..=1000).for_each(|it| batch.append(GROUP, &[entry(it)].into()));
+            log.write(&batch).unwrap();
+            log.roll().unwrap();
+            if is_kept {
+                log.keep(1, &[GROUP]).unwrap();
+            }
+            log.clean_to(0, &|_| false, 0).unwrap();
+            drop(log);
+            let log = open();
+            assert_eq!(log.shared.group(GROUP).read().runs.len(), 2);
+            let all = EntriesRequest::new(LogIndex(1), LogIndex(1000), u64::MAX, Purpose::Scan);
+            assert_eq!(
+                log.group(GROUP).entries(&all).unwrap(),
+                (1..=1000).map(entry).collect()
+            );
+        }
+    }
 
     #[test]
     fn one_cleaning_keeps_a_limited_number_of_bytes() {

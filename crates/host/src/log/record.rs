@@ -11,7 +11,7 @@ use super::GroupId;
 
 /// The maximum size of a run of entries, in bytes. A run is always read as a whole, so longer runs are split. This makes it
 /// cheaper to read only a few entries.
-const RUN_BYTES: usize = 64 * 1024;
+pub(super) const RUN_BYTES: usize = 64 * 1024;
 
 const ENTRIES: u8 = 1;
 const MOVED: u8 = 2;
