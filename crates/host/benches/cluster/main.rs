@@ -33,8 +33,9 @@ use std::time::{Duration, Instant};
 use self::etcd::Etcd;
 use self::processes::{Hosts, Load, Report};
 
-/// Hosts and etcd take turns, because a shared machine is faster at some times than at others.
 const ROUNDS: usize = 5;
+/// The hosts and their peers take turns, because a shared machine is faster at some times than at others.
+const PEER_ROUNDS: usize = 9;
 /// After this time, new groups have elected their leaders, and those without writes are idle.
 const CALM: Duration = Duration::from_secs(20);
 
@@ -116,7 +117,7 @@ fn compare(directory: &Path, has_openraft: bool) -> Result<(), Box<dyn Error>> {
         let mut openraft = openraft.transpose()?;
         let (mut reports, mut syncs) = (Vec::new(), Vec::new());
         let mut peers = [("etcd", Vec::new()), ("openraft", Vec::new())];
-        for _ in 0..ROUNDS {
+        for _ in 0..PEER_ROUNDS {
             reports.push(hosts.measure(load)?);
             if let Some(etcd) = &mut etcd {
                 peers[0].1.push(etcd.measure(load)?);
