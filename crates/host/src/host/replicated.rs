@@ -102,6 +102,8 @@ impl<M: Machine> Replicated<M> {
     /// The command is applied only once, even if a host or a connection fails meanwhile. If you drop
     /// the future, the command may still be applied.
     ///
+    /// Polling the future can wake the tasks of other writes. As with a channel, do not hold a lock meanwhile that their wakers need.
+    ///
     /// # Errors
     ///
     /// If the command is too large, the disk of this host is full, the result is lost, or this host stops.

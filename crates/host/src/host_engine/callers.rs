@@ -110,7 +110,7 @@ pub(crate) struct Delivery {
 type Unanswered = Mutex<std::vec::IntoIter<(Caller, Option<Bytes>)>>;
 
 impl Delivery {
-    /// Returns the result, or `None` if it is lost. First helps to [`answer`] the other callers.
+    /// Returns the result, or `None` if it is lost. First sends the results that [`answer`] has not taken yet.
     pub(crate) fn accept(self) -> Option<Bytes> {
         self.others.as_deref().into_iter().for_each(answer_all);
         self.result
