@@ -26,6 +26,7 @@
 
 mod cleaning;
 mod end;
+mod extract;
 mod group;
 mod index;
 mod kept;
@@ -51,6 +52,7 @@ pub use self::record::Batch;
 pub use crate::directory::{Directory, sync_name};
 pub use crate::files::{File, Files};
 
+pub(crate) use self::cleaning::Cleaning;
 use self::end::{End, Extent};
 use self::index::{GroupIndex, Place};
 use self::kept::Kept;
@@ -180,6 +182,8 @@ fn io_error(number: u64) -> impl FnOnce(io::Error) -> LogError {
 
 /// The name of a log file that is being created. When it is complete, it gets its final name.
 const NEW: &str = "new";
+/// The same for a kept file.
+const NEW_KEPT: &str = "new-kept";
 /// The usual size of a page in the cache of the system.
 const PAGE_BYTES: u64 = 4096;
 

@@ -120,6 +120,9 @@ struct Machine<const DISK: bool> {
     breakdown: Arc<Breakdown>,
     /// The numbers of the background jobs that do not end.
     hanging_jobs: Range<u64>,
+    has_hanging_copies: bool,
+    /// Whether another thread takes the processor whenever the engine polls.
+    has_rival: bool,
     /// Whether the world has damaged the directory, so that the host may refuse it.
     is_damaged: bool,
     /// Whether the directory is an old copy.
@@ -523,6 +526,8 @@ impl<const DISK: bool> Machine<DISK> {
                 ..Breakdown::default()
             }),
             hanging_jobs: 0..0,
+            has_hanging_copies: false,
+            has_rival: false,
             is_damaged: false,
             is_old_copy: false,
         }

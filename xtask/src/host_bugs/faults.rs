@@ -25,6 +25,12 @@ pub(super) const IN_PARTS: &[Fault] = &[
     ("list-early", "positions get a format that other hosts do not know", "host_engine/host/compaction.rs", "if «self.compaction.may_keep» { self.group_file", Always),
     ("unused-forever", "an idle log keeps its unused files", "host_engine/writer.rs", "«log.review_reuse();»", Skip),
     ("polling-idle", "an idle host polls", "host_engine/host/polling.rs", "«self.credit >= NEEDED_CREDIT» &&", Always),
+    ("polling-forbidden", "a host polls against its settings", "host_engine/host/polling.rs", "«self.is_allowed» &&", Always),
+    ("polling-rival", "the breaks of polling do not grow", "host_engine/host/polling.rs", "«MAX_BREAK.min(4 * self.last_break)»", Use("LATE")),
+    ("polling-ended", "polling never begins again after a break", "host_engine/host/polling.rs", "«self.not_before <= Some(now)»", Use("self.not_before.is_none()")),
+    ("gathering-never", "the first of several callers gets a round of its own", "host_engine/host/gathering.rs", "(«self.has_write» &&", Never),
+    ("gathering-alone", "a single caller waits for others", "host_engine/host/gathering.rs", "&& «self.expected > 0» &&", Always),
+    ("gathering-late", "a write waits for callers that have left", "host_engine/host/gathering.rs", "«Some(now) < self.until»", Always),
     ("polling-groups", "a host with several groups polls", "host_engine/host.rs", "self.effects.is_empty() && «self.groups.len() == 1» {", Always),
     ("write-lost", "a write that was lost is not sent again", "parts/writes.rs", "«now - self.since >= self.patience» {", Never),
     ("other-origin", "the result of another host's write counts for a write of this one", "host_engine/shared.rs", "if «write.id.origin == origin» ||", Always),
@@ -60,7 +66,9 @@ pub(super) const IN_PARTS: &[Fault] = &[
     ("silent-damage", "a log ends where it is damaged", "log/recovery.rs", "Found::Damage => «true»,", Use("if next.is_none() { self.end.extent = None; break } else { true }")),
     ("damaged-end", "damage of the last write goes unnoticed after a normal stop", "log/recovery.rs", "if «is_short» ||", Never),
     ("kept-unread", "kept files are not read at the start", "log/recovery.rs", "true => «self.load_kept(number)?»,", Use("()")),
-    ("kept-unsynced", "a kept file has its name before it is durable", "log/kept.rs", "«file.sync()» .and_then", Use("Ok(())")),
+    ("kept-unsynced", "a kept file has its name before it is durable", "log/kept.rs", "Batch::default())?; «file.sync()»", Use("Ok(())")),
+    ("copy-blocks", "writers wait while a kept file is written", "host_engine/host.rs", "if «is_copy» {", Never),
+    ("copy-outdated", "a kept file restores entries that were replaced during the copy", "log/kept.rs", "«draft = self.draft(from, draft.entries.groups().map(|it| it.0));»", Skip),
     ("end-outdated", "an old log file is removed although the record still needs it", "log/cleaning.rs", "if «self.record_end().is_err()» {", Use("false")),
 ];
 

@@ -90,6 +90,8 @@ type Work = Box<dyn FnOnce(&dyn JobContext) + Send>;
 pub enum Queue {
     /// Run the job after all earlier jobs of the log.
     Log,
+    /// Run the job beside those of the log. It copies entries, and calls no code of the user.
+    Copy,
     /// Run the job after all earlier jobs of the group with this id.
     Apply(u64),
     /// Run the job at any time.

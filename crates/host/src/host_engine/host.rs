@@ -221,7 +221,9 @@ impl Engine {
 
     fn log_job(&self, log_job: LogJob) -> Job {
         let writer = Arc::clone(&self.storage.writer);
-        job(Queue::Log, move |context| {
+        let is_copy = matches!(log_job, LogJob::Copy(_));
+        let queue = if is_copy { Queue::Copy } else { Queue::Log };
+        job(queue, move |context| {
             let start = context.now();
             if let Some(report) = writer.run(log_job) {
                 context.send(Outcome::Log(Box::new(report), context.now() - start).into());

@@ -27,7 +27,7 @@ pub struct Limits {
     pub listed_groups: usize,
     /// The log grows in steps of this size. All writers wait while the zeros of a step are written.
     pub allocation_bytes: u64,
-    /// One cleaning begins no further kept file after it has kept this number of bytes. All writers wait meanwhile.
+    /// One cleaning begins no further kept file after it has kept this number of bytes.
     pub kept_bytes: u64,
     /// The size of the steps in which a snapshot is made durable.
     pub step_bytes: u64,

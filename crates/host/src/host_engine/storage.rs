@@ -16,7 +16,7 @@ use super::key::ReplicaKey;
 use super::settings::ELECTION_TICKS;
 use super::writer::{LogJob, LogOutcome, LogReport, LogState, Writer};
 use crate::files::AnyFiles;
-use crate::log::{Batch, GroupId, Log, LogError, Need};
+use crate::log::{Batch, Cleaning, GroupId, Log, LogError, Need};
 use crate::problem::Problem;
 use crate::snapshots::Snapshots;
 
@@ -83,6 +83,8 @@ pub(super) struct Storage {
     progressed: u64,
     /// The tick at which the last batch has become durable.
     written_at: u64,
+    /// See [`Limits::kept_bytes`](super::Limits::kept_bytes).
+    kept_bytes: u64,
     is_cleaning: bool,
     is_checking: bool,
     /// Whether cleaning may achieve something, even if the log is small.
@@ -102,7 +104,8 @@ impl Storage {
     pub(super) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>, kept_bytes: u64) -> Self {
         Self {
             state: LogState::of(&log),
-            writer: Arc::new(Writer::new(log, snapshots, kept_bytes)),
+            writer: Arc::new(Writer::new(log, snapshots)),
+            kept_bytes,
             batch: Batch::default(),
             reports: Vec::new(),
             unwritten: VecDeque::new(),
@@ -189,7 +192,8 @@ impl Storage {
         if needs_cleaning && !self.is_cleaning && is_due {
             (self.is_cleaning, self.is_untidy) = (true, false);
             self.next_clean = self.now + CLEAN_TICKS;
-            self.jobs.push(LogJob::Clean(stuck()));
+            let cleaning = Cleaning::new(stuck(), self.kept_bytes);
+            self.jobs.push(LogJob::Clean(Box::new(cleaning)));
         }
         self.jobs.drain(..)
     }
@@ -231,15 +235,28 @@ impl Storage {
 
     /// Processes the result of a job that has taken the time `took`.
     pub(super) fn finished(&mut self, report: LogReport, took: Duration) -> Consequence {
-        self.progressed = self.now;
-        self.state = report.state;
+        if let Some(state) = report.state {
+            (self.state, self.progressed) = (state, self.now);
+        }
         let consequence = match report.outcome {
             LogOutcome::Written(count) => self.written(count, took),
             LogOutcome::WriteFailed(error) => {
                 self.write_failure = Some((error, self.now + RETRY_TICKS));
                 Consequence::Nothing
             }
-            LogOutcome::Cleaned { blocking, kept } => self.cleaned(blocking, kept),
+            LogOutcome::Copied(cleaning) => {
+                self.jobs.push(LogJob::Clean(cleaning));
+                Consequence::Nothing
+            }
+            LogOutcome::Cleaned {
+                blocking,
+                kept,
+                rest,
+            } => {
+                self.is_cleaning = rest.is_some();
+                self.jobs.extend(rest.map(LogJob::Copy));
+                self.cleaned(blocking, kept)
+            }
             LogOutcome::Checked(checked) => {
                 self.is_checking = false;
                 checked.map_or_else(Consequence::Lost, |()| Consequence::Nothing)
@@ -275,7 +292,6 @@ impl Storage {
     }
 
     fn cleaned(&mut self, blocking: Result<Vec<Need>, LogError>, kept: Vec<Need>) -> Consequence {
-        self.is_cleaning = false;
         self.is_untidy |= blocking.is_err() || !kept.is_empty();
         let (blocking, failure) =
             blocking.map_or_else(|error| (Vec::new(), Some(error)), |it| (it, None));

@@ -2,12 +2,12 @@
 //!
 //! A write combines all waiting batches, so that they share one fsync. `storage.rs` decides when these jobs run.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 
 use crate::files::AnyFiles;
-use crate::log::{Batch, GroupId, Log, LogError, Need};
+use crate::log::{Batch, Cleaning, Log, LogError, Need};
 use crate::snapshots::Snapshots;
 
 /// A write takes the next waiting batch only while it is smaller than this, in bytes.
@@ -16,8 +16,10 @@ const MAX_WRITE_BYTES: u64 = 16 << 20;
 pub(super) enum LogJob {
     /// Write the waiting batches.
     Write,
-    /// Remove old files. The entries of these groups are moved out of the way.
-    Clean(BTreeSet<GroupId>),
+    /// Remove old files.
+    Clean(Box<Cleaning<AnyFiles>>),
+    /// Write a kept file. Only this job runs beside the others.
+    Copy(Box<Cleaning<AnyFiles>>),
     /// Check that the files of the log still exist, and record where it ends.
     Check,
     /// Write the remaining batches, and record where the log ends.
@@ -27,18 +29,22 @@ pub(super) enum LogJob {
 /// The result of a [`LogJob`].
 pub(crate) struct LogReport {
     pub(super) outcome: LogOutcome,
-    pub(super) state: LogState,
+    /// `None` if the job has not used the log.
+    pub(super) state: Option<LogState>,
 }
 
 pub(super) enum LogOutcome {
     /// This number of batches is durable.
     Written(usize),
     WriteFailed(LogError),
+    Copied(Box<Cleaning<AnyFiles>>),
     Cleaned {
         /// The groups that keep the oldest file in the log.
         blocking: Result<Vec<Need>, LogError>,
         /// The groups with entries in kept files.
         kept: Vec<Need>,
+        /// The cleaning, if it continues after a copy.
+        rest: Option<Box<Cleaning<AnyFiles>>>,
     },
     Checked(Result<(), LogError>),
 }
@@ -65,16 +71,14 @@ pub(super) struct Writer {
     log: Mutex<Log<AnyFiles>>,
     waiting: Mutex<VecDeque<Batch>>,
     snapshots: Snapshots<AnyFiles>,
-    kept_bytes: u64,
 }
 
 impl Writer {
-    pub(super) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>, kept_bytes: u64) -> Self {
+    pub(super) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>) -> Self {
         Self {
             log: Mutex::new(log),
             waiting: Mutex::default(),
             snapshots,
-            kept_bytes,
         }
     }
 
@@ -88,26 +92,39 @@ impl Writer {
     }
 
     pub(super) fn run(&self, job: LogJob) -> Option<LogReport> {
-        let mut log = self.log.lock();
-        let outcome = match job {
-            LogJob::Write => self.write(&mut log)?,
-            LogJob::Clean(stuck) => self.clean(&mut log, &stuck),
-            LogJob::Check => {
+        match job {
+            LogJob::Write => self.with_log(|log| self.write(log)),
+            LogJob::Clean(cleaning) => self.with_log(|log| Some(self.clean(log, cleaning))),
+            LogJob::Copy(mut cleaning) => {
+                cleaning.copy();
+                Some(LogReport {
+                    outcome: LogOutcome::Copied(cleaning),
+                    state: None,
+                })
+            }
+            LogJob::Check => self.with_log(|log| {
                 // The old record stays true.
                 drop(log.record_end());
                 log.review_reuse();
-                LogOutcome::Checked(log.check_files())
-            }
-            LogJob::Close => {
-                while let Some(LogOutcome::Written(_)) = self.write(&mut log) {}
+                Some(LogOutcome::Checked(log.check_files()))
+            }),
+            LogJob::Close => self.with_log(|log| {
+                while let Some(LogOutcome::Written(_)) = self.write(log) {}
                 drop(log.record_end());
                 log.remove_unused();
-                return None;
-            }
-        };
+                None
+            }),
+        }
+    }
+
+    fn with_log(
+        &self,
+        work: impl FnOnce(&mut Log<AnyFiles>) -> Option<LogOutcome>,
+    ) -> Option<LogReport> {
+        let mut log = self.log.lock();
         Some(LogReport {
-            outcome,
-            state: LogState::of(&log),
+            outcome: work(&mut log)?,
+            state: Some(LogState::of(&log)),
         })
     }
 
@@ -145,17 +162,16 @@ impl Writer {
         Some(LogOutcome::WriteFailed(error))
     }
 
-    fn clean(&self, log: &mut Log<AnyFiles>, stuck: &BTreeSet<GroupId>) -> LogOutcome {
+    fn clean(&self, log: &mut Log<AnyFiles>, mut cleaning: Box<Cleaning<AnyFiles>>) -> LogOutcome {
         log.plan_reuse();
-        let blocking = match log.is_disk_full() {
+        let max_bytes = if log.is_disk_full() {
             // Every file that can go helps. Moving entries into kept files would free nothing.
-            true => log.clean_to(2 * log.reserve_bytes(), &|_| false, 0),
-            false => log.clean_to(
-                log.max_bytes(),
-                &|group| stuck.contains(&group),
-                self.kept_bytes,
-            ),
+            cleaning.stuck.clear();
+            2 * log.reserve_bytes()
+        } else {
+            log.max_bytes()
         };
+        let blocking = log.clean_to(max_bytes, &mut cleaning);
         // A snapshot frees more space than it takes, but only when it is complete.
         if !self.snapshots.is_writing() {
             log.reserve();
@@ -163,6 +179,7 @@ impl Writer {
         LogOutcome::Cleaned {
             blocking,
             kept: log.kept_needs(),
+            rest: Some(cleaning).filter(|it| it.is_interrupted()),
         }
     }
 }

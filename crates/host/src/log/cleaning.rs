@@ -3,16 +3,43 @@
 //! Decides which files are still needed, and which groups must be compacted before the oldest file can go.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::io;
 
-use almadia::{EntriesRequest, Purpose};
-
-use super::record::{Batch, RUN_BYTES};
+use super::kept::Draft;
 use super::{GroupId, KEPT, Log, LogError, NEW, Need, io_error, name_of};
 use crate::files::{Files, remove_if_exists};
 
-/// Entries that are copied out of an old file are written whenever they reach this size, in bytes.
-const MOVED_BYTES: usize = 1024 * 1024;
+/// One cleaning of the log. It is interrupted for each kept file, so that the writers need not wait for the copy.
+pub(crate) struct Cleaning<F: Files> {
+    /// Cleaning does not wait for these groups, but moves their entries into kept files.
+    pub(crate) stuck: BTreeSet<GroupId>,
+    /// No further kept file begins after this number of bytes.
+    remaining_bytes: u64,
+    /// The first log file that has begun during this cleaning.
+    first_new: Option<u64>,
+    draft: Option<Draft<F>>,
+}
+
+impl<F: Files> Cleaning<F> {
+    pub(crate) const fn new(stuck: BTreeSet<GroupId>, max_kept_bytes: u64) -> Self {
+        Self {
+            stuck,
+            remaining_bytes: max_kept_bytes,
+            first_new: None,
+            draft: None,
+        }
+    }
+
+    pub(crate) const fn is_interrupted(&self) -> bool {
+        self.draft.is_some()
+    }
+
+    /// Writes the kept file for which the cleaning was interrupted.
+    pub(crate) fn copy(&mut self) {
+        self.draft.iter_mut().for_each(Draft::prepare);
+    }
+}
 
 impl<F: Files> Log<F> {
     /// Removes the log files that no group needs.
@@ -27,21 +54,26 @@ impl<F: Files> Log<F> {
     ///
     /// If the disk fails. The log still contains all entries.
     pub fn clean(&mut self) -> Result<Vec<GroupId>, LogError> {
-        let needs = self.clean_to(self.options.max_bytes, &|_| false, 0)?;
+        let needs = self.clean_to(
+            self.options.max_bytes,
+            &mut Cleaning::new(BTreeSet::new(), 0),
+        )?;
         Ok(needs.into_iter().map(|need| need.group).collect())
     }
 
-    /// Like [`clean`](Self::clean), with another limit. Does not wait for the groups for which `is_stuck` returns true, but moves
-    /// their entries into kept files. Begins no further kept file after `max_kept_bytes`.
+    /// Like [`clean`](Self::clean), with another limit. If the cleaning is interrupted, call [`Cleaning::copy`], and then this
+    /// method again.
     pub(crate) fn clean_to(
         &mut self,
         max_bytes: u64,
-        is_stuck: &dyn Fn(GroupId) -> bool,
-        max_kept_bytes: u64,
+        cleaning: &mut Cleaning<F>,
     ) -> Result<Vec<Need>, LogError> {
-        self.tidy_kept()?;
+        match cleaning.draft.take() {
+            Some(draft) => self.keep(draft)?,
+            None => self.tidy_kept()?,
+        }
         // Each entry moves at most once. If that is not enough, the groups need too much space.
-        let (first_new, mut kept_bytes) = (self.next_number, 0);
+        let first_new = *cleaning.first_new.get_or_insert(self.next_number);
         while let Some((&oldest, _)) = self.sizes.first_key_value() {
             let is_small = self.size_bytes() <= max_bytes;
             if self.sizes.len() == 1 {
@@ -59,24 +91,25 @@ impl<F: Files> Log<F> {
             if is_small {
                 break;
             }
-            let (stuck, others): (Vec<Need>, _) = users.iter().partition(|it| is_stuck(it.group));
+            let (stuck, others): (Vec<Need>, _) = users
+                .iter()
+                .partition(|it| cleaning.stuck.contains(&it.group));
             let bytes = |needs: &[Need]| needs.iter().map(|it| it.bytes).sum::<u64>();
-            let groups = |needs: &[Need]| needs.iter().map(|it| it.group).collect::<Vec<_>>();
+
             let few_bytes = self.options.segment_bytes / 4;
             if bytes(&others) > few_bytes || oldest >= first_new {
                 return Ok(users);
             }
-            let moved = if bytes(&users) > few_bytes {
-                if kept_bytes >= max_kept_bytes {
-                    return Ok(users);
+            if bytes(&users) > few_bytes {
+                if cleaning.remaining_bytes > 0 {
+                    cleaning.remaining_bytes =
+                        cleaning.remaining_bytes.saturating_sub(bytes(&stuck));
+                    cleaning.draft = Some(self.draft(oldest, stuck.iter().map(|it| it.group)));
                 }
-                kept_bytes += bytes(&stuck);
-                self.keep(oldest, &groups(&stuck))?;
-                others
-            } else {
-                users
-            };
-            self.copy_entries(oldest, &groups(&moved), Self::write)?;
+                return Ok(users);
+            }
+            let entries = self.extract(oldest, users.iter().map(|it| it.group));
+            entries.copy(|batch| self.write(batch))?;
         }
         Ok(Vec::new())
     }
@@ -135,63 +168,81 @@ impl<F: Files> Log<F> {
         self.sizes.remove(&number);
         Ok(())
     }
-
-    /// Reads the entries that these groups have in the file `from`, and passes them to `write` as batches of moved entries.
-    ///
-    /// Joins small runs. Each moved run shifts the earlier ones in the index, so the time would grow with the square of their number.
-    pub(super) fn copy_entries(
-        &mut self,
-        from: u64,
-        groups: &[GroupId],
-        mut write: impl FnMut(&mut Self, &Batch) -> Result<(), LogError>,
-    ) -> Result<(), LogError> {
-        let max_bytes = (self.options.segment_bytes / 64).min(RUN_BYTES as u64);
-        let mut batch = Batch::default();
-        for &id in groups {
-            let reader = self.group(id);
-            let index = self.shared.group(id);
-            let mut runs: Vec<_> = index
-                .read()
-                .runs
-                .iter()
-                .filter(|run| run.place.segment == from)
-                .copied()
-                .collect();
-            runs.dedup_by(|next, run| {
-                let bytes = u64::from(run.length) + u64::from(next.length);
-                let joins = run.last().next() == next.first && bytes <= max_bytes;
-                if joins {
-                    (run.count, run.length) = (run.count + next.count, bytes as u32);
-                }
-                joins
-            });
-            for run in runs {
-                let request = EntriesRequest::new(run.first, run.last(), u64::MAX, Purpose::Scan);
-                batch.move_entries(id, &reader.read(&request)?);
-                if batch.size_bytes() >= MOVED_BYTES {
-                    write(self, &batch)?;
-                    batch.clear();
-                }
-            }
-        }
-        match batch.is_empty() {
-            true => Ok(()),
-            false => write(self, &batch),
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use almadia::{Entry, LogId, LogIndex, Payload};
+    use almadia::{EntriesRequest, Entry, LogId, LogIndex, Payload, Purpose};
     use bytes::Bytes;
 
     use super::*;
-    use crate::log::{Directory, Options};
+    use crate::log::{Batch, Directory, Options};
+
+    const GROUP: GroupId = GroupId(2);
+
+    /// Cleans the log with a stuck group, and writes a batch before each copy.
+    fn clean(log: &mut Log, max_bytes: u64, max_kept_bytes: u64, meanwhile: &Batch) {
+        let mut cleaning = Cleaning::new([GROUP].into(), max_kept_bytes);
+        log.clean_to(max_bytes, &mut cleaning).unwrap();
+        while cleaning.is_interrupted() {
+            log.write(meanwhile).unwrap();
+            cleaning.copy();
+            log.clean_to(max_bytes, &mut cleaning).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_kept_file_undoes_no_change_that_was_written_during_the_copy() {
+        let entry = |term, index| Entry {
+            id: LogId::new(term, index),
+            payload: Payload::Data(vec![7; 1000].into()),
+            context: Bytes::new(),
+        };
+        let mut changes: [Batch; 6] = Default::default();
+        changes[0].append(GROUP, &[entry(1, 31)].into());
+        changes[1].append(GROUP, &[entry(2, 20)].into());
+        changes[2].cut(GROUP, LogId::new(1, 20));
+        changes[3].cut(GROUP, LogId::new(1, 30));
+        changes[4].begin_after(GROUP, LogId::new(2, 20));
+        changes[5].remove(GROUP);
+        let content = |log: &Log| {
+            let group = log.group(GROUP);
+            group
+                .read(&EntriesRequest::new(
+                    group.first_index(),
+                    LogIndex(99),
+                    u64::MAX,
+                    Purpose::Scan,
+                ))
+                .unwrap()
+        };
+        let open = |path: &std::path::Path| {
+            let options = Options {
+                segment_bytes: 64 << 10,
+                allocation_bytes: 1,
+                ..Options::default()
+            };
+            Log::open(Directory::open(path).unwrap(), options).unwrap()
+        };
+        for change in changes {
+            let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let [mut log, mut uncleaned] = directories.each_ref().map(|it| {
+                let (mut log, mut batch) = (open(it.path()), Batch::default());
+                batch.append(GROUP, &(1..=30).map(|it| entry(1, it)).collect());
+                log.write(&batch).unwrap();
+                log
+            });
+            uncleaned.write(&change).unwrap();
+            clean(&mut log, 0, 1, &change);
+            assert!(log.first_number > 1);
+            assert_eq!(content(&log), content(&uncleaned));
+            drop(log);
+            assert_eq!(content(&open(directories[0].path())), content(&uncleaned));
+        }
+    }
 
     #[test]
     fn moved_entries_form_few_runs() {
-        const GROUP: GroupId = GroupId(2);
         let entry = |index: u64| Entry {
             id: LogId::new(1 + index / 700, index),
             payload: Payload::Data(index.to_string().into()),
@@ -211,9 +262,9 @@ mod tests {
             log.write(&batch).unwrap();
             log.roll().unwrap();
             if is_kept {
-                log.keep(1, &[GROUP]).unwrap();
+                log.keep(log.draft(1, [GROUP])).unwrap();
             }
-            log.clean_to(0, &|_| false, 0).unwrap();
+            clean(&mut log, 0, 0, &Batch::default());
             drop(log);
             let log = open();
             assert_eq!(log.shared.group(GROUP).read().runs.len(), 2);
@@ -241,11 +292,11 @@ mod tests {
                 context: Bytes::new(),
             };
             let mut batch = Batch::default();
-            batch.append(GroupId(2), &[entry].into_iter().collect());
+            batch.append(GROUP, &[entry].into_iter().collect());
             log.write(&batch).unwrap();
         }
         for kept in [2, 3] {
-            log.clean_to(1 << 10, &|_| true, 2 * ENTRY_BYTES).unwrap();
+            clean(&mut log, 1 << 10, 2 * ENTRY_BYTES, &Batch::default());
             assert_eq!(log.kept.len(), kept);
         }
     }

@@ -144,6 +144,12 @@ impl GroupIndex {
         }
     }
 
+    /// Returns whether entries in the file `segment` were replaced. `last` was its last entry, and entries are replaced from the end.
+    pub(super) fn is_replaced(&self, last: LogIndex, segment: u64) -> bool {
+        let run = self.position(last).and_then(|at| self.runs.get(at));
+        last > self.begins_after.index && run.is_none_or(|run| run.place.segment != segment)
+    }
+
     /// Returns the index of the first missing entry, if there is a gap in the log.
     pub(super) fn gap(&self) -> Option<LogIndex> {
         let mut next = self.begins_after.index.0 + 1;

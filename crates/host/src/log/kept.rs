@@ -17,14 +17,18 @@ use std::sync::Arc;
 
 use almadia::LogIndex;
 
+use super::extract::Extract;
 use super::index::Place;
 use super::record::{Batch, Record, read_batch};
 use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION_WITH_KEPT};
-use super::{GroupId, KEPT, Log, LogError, NEW, NUMBER_BITS, Need, io_error, name_of};
+use super::{GroupId, KEPT, Log, LogError, NEW_KEPT, NUMBER_BITS, Need, io_error, name_of};
 use crate::files::{File, Files, remove_if_exists};
 
 /// The group and the key of the value that lists the numbers of the kept files.
 const LIST: (GroupId, u8) = (GroupId(0), 255);
+
+/// A kept file is synced after this number of frames. The writes of the log would wait behind one large fsync.
+const SYNC_FRAMES: u64 = 4;
 
 /// A kept file.
 pub(super) struct Kept {
@@ -34,27 +38,24 @@ pub(super) struct Kept {
     groups: BTreeMap<GroupId, (LogIndex, u64)>,
 }
 
-impl<F: Files> Log<F> {
-    /// Moves the entries of these groups from the file `from` into the kept file with the same number.
-    pub(super) fn keep(&mut self, from: u64, groups: &[GroupId]) -> Result<(), LogError> {
-        let number = from % (1 << NUMBER_BITS);
-        let written = self.write_kept(from, number, groups);
-        if written.is_err() {
-            // The incomplete file takes space. The next start also removes it.
-            drop(self.files.remove(NEW));
-        }
-        written.and_then(|()| self.load_kept(number))
+/// A kept file that does not have its name yet. The log can be written meanwhile, but not cleaned.
+pub(super) struct Draft<F: Files> {
+    files: F,
+    header: Header,
+    entries: Extract<F>,
+    written: Option<Result<(), LogError>>,
+}
+
+impl<F: Files> Draft<F> {
+    /// Does the slow part of [`Log::keep`], which needs no access to the log.
+    pub(super) fn prepare(&mut self) {
+        self.written = Some(self.write());
     }
 
-    fn write_kept(&mut self, from: u64, number: u64, groups: &[GroupId]) -> Result<(), LogError> {
-        let error = || io_error(KEPT | number);
-        let header = Header {
-            version: VERSION_WITH_KEPT,
-            number,
-            first_sequence: 1,
-            salt: self.options.salt,
-        };
-        let file = self.files.create(NEW).map_err(error())?;
+    fn write(&self) -> Result<(), LogError> {
+        let header = self.header;
+        let error = || io_error(KEPT | header.number);
+        let file = self.files.create(NEW_KEPT).map_err(error())?;
         file.write_at(&header.to_bytes(), 0).map_err(error())?;
         let (mut sequence, mut end) = (1, HEADER_BYTES as u64);
         let mut write = |batch: &Batch| {
@@ -63,16 +64,58 @@ impl<F: Files> Log<F> {
             framed
                 .and_then(|()| file.write_at(&frame, end))
                 .map_err(error())?;
+            if sequence % SYNC_FRAMES == 0 {
+                file.sync().map_err(error())?;
+            }
             sequence += 1;
             end += frame.len() as u64;
             Ok(())
         };
-        self.copy_entries(from, groups, |_, batch| write(batch))?;
+        self.entries.copy(&mut write)?;
         write(&Batch::default())?;
-        file.sync()
-            .and_then(|()| self.files.rename(NEW, &name_of(KEPT | number)))
-            .and_then(|()| self.files.sync_names())
-            .map_err(error())
+        file.sync().map_err(error())
+    }
+}
+
+impl<F: Files> Log<F> {
+    /// Begins to move the entries of these groups from the file `from` into the kept file with the same number.
+    pub(super) fn draft(&self, from: u64, groups: impl IntoIterator<Item = GroupId>) -> Draft<F> {
+        Draft {
+            files: self.files.clone(),
+            header: Header {
+                version: VERSION_WITH_KEPT,
+                number: from % (1 << NUMBER_BITS),
+                first_sequence: 1,
+                salt: self.options.salt,
+            },
+            entries: self.extract(from, groups),
+            written: None,
+        }
+    }
+
+    /// Completes a kept file.
+    pub(super) fn keep(&mut self, mut draft: Draft<F>) -> Result<(), LogError> {
+        let (from, number) = (draft.entries.from, draft.header.number);
+        if draft
+            .entries
+            .groups()
+            .any(|(group, last)| self.shared.group(group).read().is_replaced(last, from))
+        {
+            // The index must not refer to these entries again.
+            draft = self.draft(from, draft.entries.groups().map(|it| it.0));
+        }
+        let written = draft.written.take().unwrap_or_else(|| draft.write());
+        let named = written.and_then(|()| {
+            self.files
+                .rename(NEW_KEPT, &name_of(KEPT | number))
+                .and_then(|()| self.files.sync_names())
+                .map_err(io_error(KEPT | number))
+        });
+        if named.is_err() {
+            // The incomplete file takes space. The next start also removes it.
+            drop(self.files.remove(NEW_KEPT));
+        }
+        named.and_then(|()| self.load_kept(number))
     }
 
     /// Reads a kept file, and makes the index refer to it.
@@ -126,9 +169,7 @@ impl<F: Files> Log<F> {
             if last <= index.begins_after.index {
                 continue;
             }
-            let run = index.position(last).and_then(|at| index.runs.get(at));
-            // Entries are replaced from the end.
-            let is_whole = run.is_some_and(|run| run.place.segment == kept.id);
+            let is_whole = !index.is_replaced(last, kept.id);
             has_replaced |= !is_whole;
             if is_whole || index.runs.iter().any(|run| run.place.segment == kept.id) {
                 users.push(Need { group, last, bytes });
@@ -152,8 +193,7 @@ impl<F: Files> Log<F> {
             if users.is_empty() {
                 unneeded.push(number);
             } else if has_replaced {
-                let groups: Vec<GroupId> = users.iter().map(|it| it.group).collect();
-                self.keep(kept.id, &groups)?;
+                self.keep(self.draft(kept.id, users.iter().map(|it| it.group)))?;
             }
         }
         let needed = self.kept.keys().filter(|it| !unneeded.contains(it));

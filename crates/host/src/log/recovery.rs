@@ -13,7 +13,8 @@ use super::end::End;
 use super::reuse::{Reuse, is_unused};
 use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION};
 use super::{
-    KEPT, Log, LogError, NEW, NUMBER_BITS, Open, Options, Place, Shared, io_error, name_of,
+    KEPT, Log, LogError, NEW, NEW_KEPT, NUMBER_BITS, Open, Options, Place, Shared, io_error,
+    name_of,
 };
 use crate::files::{File, Files};
 
@@ -87,11 +88,11 @@ impl<F: Files> Log<F> {
     /// Opens all log files and reads their headers. Returns the headers in the order of the file numbers.
     fn find_segments(&mut self) -> Result<Vec<Header>, LogError> {
         let names = self.files.names().map_err(io_error(0))?;
-        if names.iter().any(|name| name == NEW) {
-            // The process was stopped while it created this file.
-            self.files.remove(NEW).map_err(io_error(0))?;
-        }
-        for name in names.iter().filter(|it| is_unused(it)) {
+        // The process may have stopped while it created a file.
+        for name in names
+            .iter()
+            .filter(|&it| it == NEW || it == NEW_KEPT || is_unused(it))
+        {
             self.files.remove(name).map_err(io_error(0))?;
         }
         let numbers_of = |kind: u64| {

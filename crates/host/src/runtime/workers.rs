@@ -79,7 +79,7 @@ impl Workers {
         let queue = match job.queue {
             Queue::Log => Ok(&self.queues[0]),
             Queue::Apply(group) => Ok(&self.queues[1 + group as usize % (self.queues.len() - 1)]),
-            Queue::Background => Err(Duration::ZERO),
+            Queue::Copy | Queue::Background => Err(Duration::ZERO),
             Queue::After(pause) => Err(pause),
         };
         if let Some(claim) = queue

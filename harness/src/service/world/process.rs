@@ -23,6 +23,27 @@ use crate::storage::{Place, SimDisk};
 /// Jobs that run in their order. Each background job has a queue of its own, with a number.
 pub(super) type JobQueue = (Queue, u64);
 
+/// The system adds this time to each sleep.
+const SLEEP_DELAY: Time = 50;
+/// The time for which a rival keeps the processor.
+const TIME_SLICE: Time = 4 * MILLISECOND;
+
+/// What an engine has done.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Activity {
+    /// The number of waits in which it has polled.
+    pub(super) polls: u64,
+    /// The number of pauses for further events.
+    pub(super) pauses: u64,
+    pub(super) log_jobs: u64,
+}
+
+impl<const DISK: bool> Running<DISK> {
+    pub(super) fn is_copying(&self) -> bool {
+        self.jobs.contains_key(&(Queue::Copy, 0))
+    }
+}
+
 /// A running host. The fields are dropped in this order, so that the state machines go last.
 pub(super) struct Running<const DISK: bool> {
     pub(super) id: ProcessId,
@@ -41,8 +62,9 @@ pub(super) struct Running<const DISK: bool> {
     wakes_at: Time,
     /// The queue of the job for which the engine waits, and the latest end of this wait.
     brief_job: Option<(JobQueue, Time)>,
-    /// The number of waits in which the engine has polled.
-    pub(super) polls: u64,
+    /// The end of the pause in which the engine waits for further events before its next round.
+    gathers_until: Time,
+    pub(super) activity: Activity,
     pub(super) started: Time,
     /// Whether the host was asked to shut down.
     pub(super) is_leaving: bool,
@@ -214,7 +236,8 @@ impl<const DISK: bool> World<'_, DISK> {
             placed: BTreeMap::new(),
             wakes_at: Time::MAX,
             brief_job: None,
-            polls: 0,
+            gathers_until: 0,
+            activity: Activity::default(),
             started: self.now,
             is_leaving: false,
             has_kept_files: false,
@@ -261,8 +284,9 @@ impl<const DISK: bool> World<'_, DISK> {
         if now < blocked_until {
             return self.wake_at(id, blocked_until);
         }
-        while let Ok(event) = running.mailbox.events.try_recv() {
-            running.engine.handle(clock, event);
+        if let Some(end) = self.pass_events(id) {
+            self.poll_calls(id);
+            return self.wake_at(id, end);
         }
         while let Some(effect) = self.process(id).and_then(|it| it.engine.poll(clock)) {
             match effect {
@@ -280,13 +304,37 @@ impl<const DISK: bool> World<'_, DISK> {
             self.wake_at(id, now + 1);
         } else if !running.engine.is_finished() {
             let awake_until = running.engine.awake_until();
-            running.polls += u64::from(awake_until.is_some());
+            running.activity.polls += u64::from(awake_until.is_some());
             let deadline = awake_until.unwrap_or_else(|| running.engine.next_deadline());
             self.wake_at(id, self.time_of(id.machine, deadline));
+            let machine = &mut self.machines[id.machine];
+            if machine.has_rival && awake_until.is_some() {
+                machine.paused_until = now + TIME_SLICE;
+            }
         } else if running.jobs.is_empty() {
             self.note(format_args!("{} has stopped", name(id.machine)));
             self.end_process(id.machine, false);
         }
+    }
+
+    /// Returns the end of the pause that the engine makes after its events, if it makes one.
+    fn pass_events(&mut self, id: ProcessId) -> Option<Time> {
+        let (now, clock) = (self.now, self.clock(id.machine));
+        let running = self.process(id)?;
+        let pause = Some(running.gathers_until).filter(|&it| now < it);
+        let is_asleep = pause.is_some() && running.engine.awake_until().is_none();
+        if is_asleep || running.mailbox.events.is_empty() {
+            return pause;
+        }
+        while let Ok(event) = running.mailbox.events.try_recv() {
+            running.engine.handle(clock, event);
+        }
+        running.gathers_until = 0;
+        let sleep = running.engine.pause()?.as_micros() as Time + SLEEP_DELAY;
+        let polling = running.engine.awake_until().map(|it| it - clock);
+        running.gathers_until = now + polling.map_or(sleep, |it| it.as_micros() as Time);
+        running.activity.pauses += 1;
+        Some(running.gathers_until)
     }
 
     fn add_job(&mut self, id: ProcessId, job: Job) {
@@ -294,7 +342,7 @@ impl<const DISK: bool> World<'_, DISK> {
             self.check_replica_on(id.machine, group);
         }
         let (queue, pause) = match job.queue {
-            Queue::Log | Queue::Apply(_) => ((job.queue, 0), 0),
+            Queue::Log | Queue::Copy | Queue::Apply(_) => ((job.queue, 0), 0),
             Queue::Background => ((Queue::Background, self.next_number()), 0),
             Queue::After(pause) => {
                 self.totals.snapshot_pauses += 1;
@@ -308,6 +356,7 @@ impl<const DISK: bool> World<'_, DISK> {
         let Some(running) = self.process(id) else {
             return;
         };
+        running.activity.log_jobs += u64::from(queue.0 == Queue::Log);
         let jobs = running.jobs.entry(queue).or_default();
         if job.is_brief && jobs.is_empty() {
             running.brief_job.get_or_insert((queue, latest));
@@ -325,7 +374,9 @@ impl<const DISK: bool> World<'_, DISK> {
             _ if is_slow => SECOND,
             // Further commands are applied while a snapshot is written.
             Queue::Background if self.dice.chance(100) => 200 * MILLISECOND,
-            Queue::Log | Queue::Apply(_) | Queue::Background | Queue::After(_) => {
+            // The log changes while its entries are copied.
+            Queue::Copy if self.is_stormy && self.dice.chance(300) => SECOND,
+            Queue::Log | Queue::Copy | Queue::Apply(_) | Queue::Background | Queue::After(_) => {
                 self.climate.job_time
             }
         };
@@ -342,7 +393,8 @@ impl<const DISK: bool> World<'_, DISK> {
             machine
                 .paused_until
                 .max(if is_apply { 0 } else { machine.hangs_until });
-        let hangs = queue.0 == Queue::Background && machine.hanging_jobs.contains(&queue.1);
+        let hangs = queue.0 == Queue::Background && machine.hanging_jobs.contains(&queue.1)
+            || queue.0 == Queue::Copy && machine.has_hanging_copies;
         let blocked_until = if hangs { Time::MAX } else { blocked_until };
         if self.now < blocked_until {
             // The fault may end earlier.
@@ -351,7 +403,11 @@ impl<const DISK: bool> World<'_, DISK> {
                 Happening::Job(id, queue),
             );
         }
-        let chance = if queue.0 == Queue::Background { 4 } else { 1 };
+        let chance = if matches!(queue.0, Queue::Background | Queue::Copy) {
+            4
+        } else {
+            1
+        };
         let crashes =
             self.is_stormy && !is_apply && !machine.is_old_copy && self.dice.chance(chance);
         let crashing = crashes.then(|| (Arc::clone(&machine.breakdown), machine.disk.clone()));

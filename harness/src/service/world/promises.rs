@@ -7,6 +7,7 @@ mod sleep;
 mod snapshots;
 mod starts;
 mod storage;
+mod waiting;
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -33,7 +34,10 @@ impl<const DISK: bool> World<'_, DISK> {
         (3, Self::broken_leaders_hand_over),
         (5, Self::leaving_hosts_are_not_chosen),
         (1, Self::one_transfer_is_enough),
-        (3, Self::a_closed_group_stops_no_other),
+        (3, |world| {
+            world.entries_are_replaced_during_their_copy();
+            world.a_closed_group_stops_no_other();
+        }),
         (3, |world| {
             world.the_list_of_groups_survives_crashes();
             world.only_a_busy_log_has_unused_files();
@@ -76,11 +80,16 @@ impl<const DISK: bool> World<'_, DISK> {
         (3, Self::a_status_is_as_recent_as_a_result),
         (3, Self::an_unknown_member_does_not_lift_the_limit),
         (3, |world| {
+            world.callers_that_were_answered_together_share_a_write();
+            world.polling_gives_way_to_a_rival();
             world.only_a_busy_host_with_one_group_polls();
             world.sleeping_groups_send_nothing();
         }),
         (3, Self::sleeping_groups_miss_no_failure),
-        (3, Self::a_returning_host_wakes_its_groups),
+        (3, |world| {
+            world.polling_can_be_forbidden();
+            world.a_returning_host_wakes_its_groups();
+        }),
         (3, Self::new_groups_wait_for_no_timeout),
         (3, Self::a_sleeping_leader_has_no_lease),
         (3, Self::sleeping_groups_fail_over_at_once),

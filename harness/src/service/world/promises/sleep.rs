@@ -43,47 +43,6 @@ impl<const DISK: bool> World<'_, DISK> {
         self.network.delivered_bytes - before
     }
 
-    /// Writes 100 times with this pause, and returns how often each host has polled meanwhile.
-    fn polls_with_pause(&mut self, pause: Time) -> [u64; 3] {
-        let leader = self.calm();
-        let usual = (self.climate.job_time, self.network.latency);
-        (self.climate.job_time, self.network.latency) = (50, 50);
-        self.pass(SECOND);
-        let polls = |world: &mut Self| {
-            [0, 1, 2].map(|at| {
-                let running = world.machines[at].running.as_mut();
-                std::mem::take(&mut running.expect("the host runs").polls)
-            })
-        };
-        polls(self);
-        for _ in 0..100 {
-            self.write(leader, FIRST, 0);
-            self.pass(pause);
-        }
-        (self.climate.job_time, self.network.latency) = usual;
-        polls(self)
-    }
-
-    pub(super) fn only_a_busy_host_with_one_group_polls(&mut self) {
-        let polls = self.polls_with_pause(300);
-        assert!(
-            polls.iter().all(|&it| it > 50),
-            "busy hosts poll only {polls:?} times"
-        );
-        // The messages of a tick can follow those of a write.
-        let polls = self.polls_with_pause(SECOND / 37);
-        assert!(
-            polls.iter().all(|&it| it < 50),
-            "almost idle hosts poll {polls:?} times"
-        );
-        self.second_group();
-        assert_eq!(
-            self.polls_with_pause(300),
-            [0; 3],
-            "hosts with several groups poll"
-        );
-    }
-
     pub(super) fn sleeping_groups_send_nothing(&mut self) {
         let group = self.second_group();
         let with_one = self.bytes_while_idle();

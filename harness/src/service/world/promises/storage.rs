@@ -10,7 +10,7 @@ use super::FOREVER;
 use crate::service::network::{SECOND, Time};
 use crate::service::world::disasters::reader;
 use crate::service::world::losses::copy_of;
-use crate::service::world::process::Tool;
+use crate::service::world::process::{Running, Tool};
 use crate::service::world::{FIRST, SMALL_LOG_BYTES, World};
 
 impl<const DISK: bool> World<'_, DISK> {
@@ -59,6 +59,41 @@ impl<const DISK: bool> World<'_, DISK> {
             Some(vec![group]),
             "a host does not list its groups"
         );
+    }
+
+    /// A leader without a majority cannot remove its entries, so it copies them into a kept file.
+    pub(super) fn entries_are_replaced_during_their_copy(&mut self) {
+        let at = self.calm();
+        let other = (at + 1) % 3;
+        let isolate = |world: &mut Self, until| {
+            for other in 0..3 {
+                (
+                    world.network.cut_until[at][other],
+                    world.network.cut_until[other][at],
+                ) = (until, until);
+            }
+        };
+        isolate(self, FOREVER);
+        self.machines[at].has_hanging_copies = true;
+        for _ in 0..16 {
+            self.write(at, FIRST, SMALL_LOG_BYTES / 16);
+            self.pass(SECOND / 100);
+        }
+        self.write(other, FIRST, 0);
+        self.wait_until("no kept file begins", 10 * SECOND, |world| {
+            world.machines[at]
+                .running
+                .as_ref()
+                .is_some_and(Running::is_copying)
+        });
+        let applied = self.status(at, FIRST).last_applied;
+        isolate(self, 0);
+        self.wait_until("the log waits for a copy", 20 * SECOND, |world| {
+            world.status(at, FIRST).last_applied > applied
+        });
+        self.machines[at].has_hanging_copies = false;
+        self.pass(SECOND / 4);
+        self.crash(at);
     }
 
     /// A host learns of a new member from its log, but cannot learn the features of this member.
