@@ -301,7 +301,9 @@ impl Storage {
         if self.has_cleaned && !self.is_untidy {
             self.next_clean = 0;
         }
-        self.clean_failure = failure;
+        if !self.is_cleaning {
+            self.clean_failure = failure;
+        }
         Consequence::Cleaned(blocking, kept)
     }
 
