@@ -29,6 +29,7 @@ const IDLE_TICKS: u64 = ELECTION_TICKS;
 /// The number of ticks until the next standing, after this many in a row have had no answer. Thousands of groups can wait for a host
 /// that is still opening them. Such a replica asks by itself as soon as it has results.
 const UNANSWERED_TICKS: [u64; 4] = [0, 0, 8 * IDLE_TICKS, 24 * IDLE_TICKS];
+const MAX_UNANSWERED: u8 = UNANSWERED_TICKS.len() as u8 - 1;
 /// A standing is valid for this number of ticks.
 const FRESH_TICKS: u64 = 3 * IDLE_TICKS;
 /// The limits of the items that wait for their comparison: bytes and ticks.
@@ -250,7 +251,18 @@ impl Checks {
     /// Ends the long waits for replicas that have not answered. Returns whether the next standings are now due earlier.
     pub(super) fn ask_soon(&mut self) -> bool {
         self.unanswered = 0;
-        std::mem::replace(&mut self.period, BUSY_TICKS) > BUSY_TICKS
+        let period = self.period.min(IDLE_TICKS);
+        std::mem::replace(&mut self.period, period) > period
+    }
+
+    /// Plans one standing for a host that has come back, and that probably still opens its groups. Returns false if one is planned
+    /// soon enough. `is_checking` is the last result of [`Self::tick`].
+    pub(super) const fn ask_once(&mut self, is_checking: bool) -> bool {
+        let asks = !is_checking || self.unanswered == MAX_UNANSWERED;
+        if asks {
+            self.unanswered = 1;
+        }
+        asks
     }
 
     /// Sends the standings that are due. Returns false if there is nothing to do before the next item, note or call of `verify`,
@@ -268,14 +280,16 @@ impl Checks {
         if asks_all {
             self.unanswered = 0;
         }
-        self.period = usual.max(UNANSWERED_TICKS[usize::from(self.unanswered)]);
+        let period = |unanswered| usual.max(UNANSWERED_TICKS[usize::from(unanswered)]);
+        self.period = period(self.unanswered);
         // Writes wait for the first standings, and these are lost if another host opens the group later.
         let is_new = self.is_service() && now.tick < ELECTION_TICKS;
         if self.sent.is_some_and(|it| now.tick - it < self.period) && !is_new {
             return true;
         }
         self.sent = Some(now.tick);
-        self.unanswered = (self.unanswered + 1).min(UNANSWERED_TICKS.len() as u8 - 1);
+        self.unanswered = (self.unanswered + 1).min(MAX_UNANSWERED);
+        self.period = period(self.unanswered);
         let mut others = members.members();
         others.retain(|&id| id != self.me);
         self.peers
@@ -545,5 +559,33 @@ mod tests {
             trial = deliver(&mut second, &mut asking, at);
         }
         assert_eq!(trial.unwrap().judge().difference, None);
+    }
+
+    #[test]
+    fn a_returning_host_is_asked_once_and_then_rarely() {
+        let mut checks = with_state(0, 1, 7);
+        checks.rules = None;
+        let members = Membership::try_from(&ConfState::of_voters(NODES)).unwrap();
+        let own = Condition {
+            is_idle: true,
+            is_paused: false,
+            is_verifying: false,
+        };
+        let instant = Instant::now();
+        let at = |tick| Moment {
+            instant,
+            clock: 0,
+            tick,
+        };
+        assert!(!checks.tick(&members, at(0), own, &|_| true));
+        assert!(checks.ask_once(false));
+        let mut tick = IDLE_TICKS;
+        for (wait, can_be_cut) in [(8, false), (24, true)] {
+            assert!(checks.tick(&members, at(tick), own, &|_| false));
+            assert_eq!(checks.outbox.drain(..).count(), 1);
+            assert_eq!(checks.until_due(tick), wait * IDLE_TICKS);
+            assert_eq!(checks.ask_once(true), can_be_cut);
+            tick += wait * IDLE_TICKS;
+        }
     }
 }

@@ -70,7 +70,7 @@ impl Engine {
                 .checks
                 .as_mut()
                 .filter(|it| !is_lost && it.is_open(host));
-            let compares = open.map(|it| it.ask_soon()).is_some();
+            let compares = open.is_some_and(|it| it.ask_once(hosted.is_checking));
             hosted.is_checking |= compares;
             if hosted.group.doubt(host) || compares {
                 self.timetable.line_up(id, hosted, Line::Host);
