@@ -48,7 +48,7 @@ impl<F: Files> Log<F> {
     /// oldest file. If only a few entries in this file are still needed, it copies them to the end of the log.
     ///
     /// Returns the groups that must be compacted, because they need too many old entries. The group with the most data comes
-    /// first. Create a snapshot of each of these groups, and then [cut](Batch::cut) its log.
+    /// first. Create a snapshot of each of these groups, and then [cut](super::Batch::cut) its log.
     ///
     /// # Errors
     ///
