@@ -88,6 +88,12 @@ impl Network {
         self.cut_until.iter_mut().for_each(|it| it.fill(until));
     }
 
+    /// Cuts a machine off from all others, in both directions.
+    pub(super) fn isolate(&mut self, at: usize, until: Time) {
+        self.cut_until[at].fill(until);
+        self.cut_until.iter_mut().for_each(|it| it[at] = until);
+    }
+
     pub(super) fn connect(&mut self, now: Time, from: ProcessId, id: ConnectionId, to: usize) {
         self.opened += 1;
         let end = |machine, owner| End {

@@ -119,8 +119,7 @@ impl<F: Files> Log<F> {
         let mut users = Vec::new();
         for (&group, index) in &*self.shared.groups.read() {
             let index = index.read();
-            let runs = index.runs.iter().filter(|run| run.place.segment == number);
-            let need = runs.fold(None, |need: Option<Need>, run| {
+            let need = index.runs_in(number).fold(None, |need: Option<Need>, run| {
                 let bytes = need.map_or(0, |it| it.bytes) + u64::from(run.length);
                 let last = run.last();
                 Some(Need { group, last, bytes })

@@ -36,9 +36,7 @@ impl<F: Files> Log<F> {
         });
         for id in groups {
             let index = self.shared.group(id);
-            let index = index.read();
-            let runs = index.runs.iter().filter(|run| run.place.segment == from);
-            shared.group(id).write().runs = runs.copied().collect();
+            shared.group(id).write().runs = index.read().runs_in(from).copied().collect();
         }
         let max_run_bytes = (self.options.segment_bytes / 64).min(RUN_BYTES as u64);
         Extract {

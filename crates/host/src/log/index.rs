@@ -144,6 +144,12 @@ impl GroupIndex {
         }
     }
 
+    pub(super) fn runs_in(&self, segment: u64) -> impl Iterator<Item = &Run> {
+        self.runs
+            .iter()
+            .filter(move |run| run.place.segment == segment)
+    }
+
     /// Returns whether entries in the file `segment` were replaced. `last` was its last entry, and entries are replaced from the end.
     pub(super) fn is_replaced(&self, last: LogIndex, segment: u64) -> bool {
         let run = self.position(last).and_then(|at| self.runs.get(at));

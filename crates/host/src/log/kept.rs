@@ -171,7 +171,7 @@ impl<F: Files> Log<F> {
             }
             let is_whole = !index.is_replaced(last, kept.id);
             has_replaced |= !is_whole;
-            if is_whole || index.runs.iter().any(|run| run.place.segment == kept.id) {
+            if is_whole || index.runs_in(kept.id).next().is_some() {
                 users.push(Need { group, last, bytes });
             }
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia_host::{Obstacle, Problem, State, WriteError};
 
 use super::FOREVER;
-use crate::service::network::{MACHINES, SECOND};
+use crate::service::network::SECOND;
 use crate::service::world::clients::Outcome;
 use crate::service::world::operator::Presence;
 use crate::service::world::{FIRST, SMALL_LOG_BYTES, World, name};
@@ -134,10 +134,7 @@ impl<const DISK: bool> World<'_, DISK> {
         self.wait_until("a member is not wanted", 5 * SECOND, |it| {
             is_wanted(it, 0) && is_wanted(it, 1)
         });
-        for other in 0..MACHINES {
-            self.network.cut_until[other][0] = FOREVER;
-            self.network.cut_until[0][other] = FOREVER;
-        }
+        self.network.isolate(0, FOREVER);
         self.call(1, ("cancel", FIRST), async move {
             let _any = second.remove_member(name(4)).await;
             Outcome::Nothing

@@ -147,10 +147,7 @@ impl<const DISK: bool> World<'_, DISK> {
     pub(super) fn a_returning_host_wakes_its_groups(&mut self) {
         let group = self.second_group();
         let [leader, away, _] = self.asleep(group);
-        for other in 0..3 {
-            self.network.cut_until[other][away] = FOREVER;
-            self.network.cut_until[away][other] = FOREVER;
-        }
+        self.network.isolate(away, FOREVER);
         self.pass(3 * SECOND);
         self.write(leader, group, 0);
         self.pass(2 * SECOND);

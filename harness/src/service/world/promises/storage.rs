@@ -65,15 +65,7 @@ impl<const DISK: bool> World<'_, DISK> {
     pub(super) fn entries_are_replaced_during_their_copy(&mut self) {
         let at = self.calm();
         let other = (at + 1) % 3;
-        let isolate = |world: &mut Self, until| {
-            for other in 0..3 {
-                (
-                    world.network.cut_until[at][other],
-                    world.network.cut_until[other][at],
-                ) = (until, until);
-            }
-        };
-        isolate(self, FOREVER);
+        self.network.isolate(at, FOREVER);
         self.machines[at].has_hanging_copies = true;
         for _ in 0..16 {
             self.write(at, FIRST, SMALL_LOG_BYTES / 16);
@@ -87,7 +79,7 @@ impl<const DISK: bool> World<'_, DISK> {
                 .is_some_and(Running::is_copying)
         });
         let applied = self.status(at, FIRST).last_applied;
-        isolate(self, 0);
+        self.network.isolate(at, 0);
         self.wait_until("the log waits for a copy", 20 * SECOND, |world| {
             world.status(at, FIRST).last_applied > applied
         });
