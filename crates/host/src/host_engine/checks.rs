@@ -561,6 +561,16 @@ mod tests {
         assert_eq!(trial.unwrap().judge().difference, None);
     }
 
+        #[test]
+    fn only_a_service_needs_memory_for_its_agenda() {
+        for is_service in [false, true] {
+            let mut checks = with_state(0, 1, 7);
+            checks.rules.take_if(|_| !is_service);
+            checks.set_agenda(crate::machine::Agenda::default(), 0);
+            assert_eq!(checks.schedule.is_some(), is_service);
+        }
+    }
+
     #[test]
     fn a_returning_host_is_asked_once_and_then_rarely() {
         let mut checks = with_state(0, 1, 7);

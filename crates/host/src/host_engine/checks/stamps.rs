@@ -30,6 +30,9 @@ impl Checks {
     }
 
     pub(in crate::host_engine) fn set_agenda(&mut self, agenda: Agenda, tick: u64) {
+        if !self.is_service() {
+            return;
+        }
         let due = agenda
             .timer
             .as_ref()
