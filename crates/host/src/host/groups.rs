@@ -21,7 +21,7 @@ struct Awaited<'a>(&'a Host, Receiver<Result<Opened, OpenError>>);
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
         self.1.close();
-        if let Ok(Ok((key, _))) = self.1.try_recv() {
+        if let Ok(Ok((key, ..))) = self.1.try_recv() {
             self.0.ask(|caller| Request::Abandon(key, caller));
         }
     }
@@ -132,11 +132,12 @@ impl<M: Machine> Replicated<M> {
             }))
         };
         let mut awaited = Awaited(&self.host, self.host.ask(open));
-        let (key, status) = (&mut awaited.1).await.unwrap_or(Err(OpenError::Stopped))?;
+        let (key, status, room) = (&mut awaited.1).await.unwrap_or(Err(OpenError::Stopped))?;
         Ok(Replicated::new(
             Arc::clone(&self.host),
             Some(key),
             status,
+            room,
             replica,
         ))
     }

@@ -63,12 +63,13 @@ impl<M: Machine> Replicated<M> {
         host: Arc<Host>,
         target: Target,
         status: Arc<Mutex<GroupStatus>>,
+        room: Arc<Semaphore>,
         replica: Arc<SharedReplica<M>>,
     ) -> Self {
         Self {
             host,
             target,
-            room: Arc::new(Semaphore::new(QUEUE_BYTES)),
+            room,
             status,
             replica,
             timeout: None,
@@ -81,6 +82,7 @@ impl<M: Machine> Replicated<M> {
     pub fn of_engine((engine, replica): Started<M>) -> (Self, Engine, Mailbox) {
         let (mailbox, published) = (Mailbox::new(), engine.published());
         let status = Arc::clone(&published.first);
+        let room = Arc::new(Semaphore::new(QUEUE_BYTES));
         let host = Host {
             engine: mailbox.address(),
             published,
@@ -88,7 +90,7 @@ impl<M: Machine> Replicated<M> {
             thread: Mutex::default(),
         };
         (
-            Self::new(Arc::new(host), None, status, replica),
+            Self::new(Arc::new(host), None, status, room, replica),
             engine,
             mailbox,
         )

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::error::WriteError;
 use crate::parts::replica::Applied;
@@ -33,6 +33,9 @@ pub(crate) struct Caller {
 #[derive(Debug)]
 pub(super) struct Callers {
     pub(super) origin: Origin,
+    /// The memory that is left for unfinished writes. If the thread of a caller allocated it, it would lie between the short tasks of
+    /// that thread, and keep their memory from being used again.
+    pub(super) room: Arc<Semaphore>,
     waiting: Mutex<Waiting>,
 }
 
@@ -48,6 +51,7 @@ impl Callers {
     pub(super) fn new(origin: Origin) -> Self {
         Self {
             origin,
+            room: Arc::new(Semaphore::new(QUEUE_BYTES)),
             waiting: Mutex::default(),
         }
     }

@@ -561,7 +561,7 @@ mod tests {
         assert_eq!(trial.unwrap().judge().difference, None);
     }
 
-        #[test]
+    #[test]
     fn only_a_service_needs_memory_for_its_agenda() {
         for is_service in [false, true] {
             let mut checks = with_state(0, 1, 7);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::sync::oneshot::Sender;
 
 use super::apply::MachineReport;
@@ -155,8 +156,8 @@ pub struct Call(pub(crate) Request);
 /// The run of a group to which a handle belongs. The first group has only one run.
 pub(crate) type Target = Option<ReplicaKey>;
 
-/// The key and the status of a group that was opened.
-pub(crate) type Opened = (ReplicaKey, Arc<Mutex<GroupStatus>>);
+/// The key, the status and the room for writes of a group that was opened.
+pub(crate) type Opened = (ReplicaKey, Arc<Mutex<GroupStatus>>, Arc<Semaphore>);
 
 pub(crate) enum Request {
     Write(Target, Bytes, Caller),

@@ -477,8 +477,9 @@ impl Engine {
             self.published.groups.lock().insert(id.0);
         }
         let status = Arc::clone(&hosted.status);
+        let room = Arc::clone(&hosted.applier.callers.room);
         self.start(hosted, &mut summary);
-        if caller.send(Ok((key, status))).is_err() {
+        if caller.send(Ok((key, status, room))).is_err() {
             // No handle exists, and the next call must be able to open the group.
             self.life_cycle
                 .closing
