@@ -8,6 +8,7 @@ use std::net::TcpListener;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
@@ -180,10 +181,15 @@ impl Hosts {
         directory: &Path,
         count: usize,
     ) -> Result<Self, Box<dyn Error>> {
+        // A port can be chosen again, so each cluster needs its own directory.
+        static CLUSTERS: AtomicUsize = AtomicUsize::new(0);
+        let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
+        let directory = directory.join(format!("cluster-{number}"));
+        std::fs::create_dir_all(&directory)?;
         let mut hosts = Self {
             program,
             kind,
-            directory: directory.to_owned(),
+            directory,
             addresses: addresses(count)?,
             running: Vec::new(),
         };
