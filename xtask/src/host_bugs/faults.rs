@@ -158,7 +158,7 @@ pub(super) const IN_ENGINE: &[Fault] = &[
     ("close-early", "closing a group does not wait for the state machines of refused openings", "host_engine/host/life_cycle.rs", "match «self.refusing.get_mut(&id)» {", Use("self.refusing.get_mut(&GroupId(0))")),
     ("abandon-ignored", "a group stays open although its caller has given up", "host_engine/host/life_cycle.rs", "«self.begin_closing(key.group, caller);»", Skip),
     ("abandon-later", "a caller that gives up closes a later opening", "host_engine/host/life_cycle.rs", "if «running.or(ended.map(|it| it.applier.key)) == Some(key)» {", Always),
-    ("given-up-open", "a group opens although its caller has given up", "host_engine/host/life_cycle/attempts.rs", "if «caller.send(Ok((key, status, room))).is_err()» {", Use("caller.send(Ok((key, status))).is_err() && false")),
+    ("given-up-open", "a group opens although its caller has given up", "host_engine/host/life_cycle/attempts.rs", "if «caller.send(Ok((key, status, room))).is_err()» {", Use("caller.send(Ok((key, status, room))).is_err() && false")),
     ("restore-shared", "a backup is restored into a group that has other members", "host_engine/host/life_cycle/attempts.rs", "if «is_backup» && !(is_alone", Never),
     ("panic-ignored", "a replica continues after a panic of its state machine", "host_engine/host/routing.rs", "«self.check(key.group, failed);»", Use("drop(failed);")),
     ("snapshot-greedy", "a large snapshot never pauses", "host_engine/host/compaction.rs", "if «yields» {", Never),
