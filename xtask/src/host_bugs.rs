@@ -1,146 +1,193 @@
-//! `cargo xtask host-bugs`: whether random runs of services find faults in the engine of `almadia-host`.
+//! `cargo xtask host-bugs`: whether the simulator and the tests find the faults that are planted in `almadia-host`.
 //!
-//! Each fault is behind a switch in a copy of the workspace, below `target/host-bugs`.
+//! Owns the build below `target/host-bugs`, in which the faults can be switched on, and the search for each fault. The faults are
+//! listed in `host_bugs/faults.rs`.
 
 mod faults;
-mod placement;
-mod plant;
-mod services;
 
 use std::error::Error;
-use std::fs;
-use std::path::Path;
-use std::process::Command;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
 
-use self::faults::{IN_ENGINE, IN_PARTS};
-use self::placement::IN_PLACEMENT;
-use self::services::IN_SERVICES;
-use crate::hunt::{RUNS, SWITCH, run_for};
-use crate::tree;
+use self::faults::{FAULTS, Finder};
+use crate::{program, step};
 
-/// The runs after which a fault counts as not found.
-const SEEDS: &str = "20000";
-/// The runs of a first attempt. Failing runs are slow, so a whole block of them would take long.
-const FIRST_SEEDS: &str = "6";
-/// The runs without any fault, which show that the switches themselves change nothing.
-const CONTROL_SEEDS: &str = "200";
-
-/// The faults that the simulator does not find in a few hundred runs. Each would take minutes, so they run only if they are named.
-const MISSED: [&str; 9] = [
-    "batches-forgotten",
-    "broken-chosen",
-    "conditions-stale",
-    "dead-transfer",
-    "groups-unlisted",
-    "placed-commit-raised",
-    "removal-unconfirmed",
-    "service-tick-lost",
-    "two-clusters",
-];
-
-/// The faults that the runs from seed 0 would find only after minutes, with the seeds at which their search begins.
-const RARE: [(&str, &str); 7] = [
-    ("damaged-end", "1468"),
-    ("unused-forever", "2308"),
-    ("list-unsynced", "313"),
-    ("list-unnamed", "313"),
-    ("full-start-kept", "1113"),
-    ("full-start-unflushed", "1113"),
-    ("full-start-commit", "1113"),
-];
+/// The time after which a fault counts as not found.
+const LIMIT: Duration = Duration::from_secs(120);
+/// The most seeds of one call of the simulator. It completes all of them, also after a run has failed.
+const MAX_SEEDS: u64 = 32;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Finds the faults whose ids contain this text.
+/// Finds the faults whose ids contain one of these texts, which commas separate.
 pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
-    let folder = root.join("target/host-bugs");
-    let tree = folder.join("tree");
-    tree::copy(root, &tree)?;
-    put_all_in(&tree)?;
-    tree::allow_lints(&tree, "")?;
-    let library = tree.join("crates/host/src/lib.rs");
-    let switch = SWITCH.replace("extern crate std;\n", "");
-    let text = fs::read_to_string(&library)?;
-    fs::write(&library, text + &switch)?;
-    let built = Command::new("cargo")
-        .args(["build", "--release", "-p", "almadia-harness"])
-        .args(["--no-default-features", "--features", "cli"])
-        .env("CARGO_TARGET_DIR", folder.join("build"))
-        .env("RUSTFLAGS", "--cap-lints allow")
-        .current_dir(&tree)
-        .status()?;
-    if !built.success() {
-        return Err("the workspace with the faults does not build".into());
+    let is_chosen = |id: &str| only.split(',').any(|text| id.contains(text));
+    let faults: Vec<_> = FAULTS.iter().filter(|it| is_chosen(it.0)).collect();
+    if faults.is_empty() {
+        return Err(format!("no fault has {only:?} in its id").into());
     }
-    let program = folder.join("build/release/almadia-harness");
-    for id in ["none", "service-none", "placed-none"] {
-        if let Some(failure) = hunt(id, &program, CONTROL_SEEDS)? {
-            return Err(format!("a run fails without any fault: {failure}").into());
-        }
-    }
-    println!("| fault | what it does | after how many seeds, and what |\n|---|---|---|");
-    let (mut found, mut all, mut in_engine) = (0, 0, 0);
-    for (id, what, file, ..) in IN_PARTS
-        .iter()
-        .chain(IN_ENGINE)
-        .chain(IN_SERVICES)
-        .chain(IN_PLACEMENT)
-        .filter(|(id, ..)| id.contains(only))
-    {
-        if only.is_empty() && MISSED.contains(id) {
-            println!("| {id} | {what} | a known gap of the simulator; `--only {id}` tries it |");
-            continue;
-        }
-        all += 1;
-        let by = match hunt(id, &program, FIRST_SEEDS)? {
-            None => hunt(id, &program, SEEDS)?,
-            by => by,
+    let hunt = Hunt::build(root, faults.iter().map(|it| it.2))?;
+    println!("| fault | what it does | seconds | found by |\n|---|---|---|---|");
+    let mut missed = Vec::new();
+    for &&(id, what, finder) in &faults {
+        let (name, started) = (name_of(id), Instant::now());
+        let by = match finder {
+            Finder::Runs(flags, from) => hunt.by_runs(&name, flags, from)?,
+            Finder::Test(test) => hunt.by_test(&name, test)?,
         };
-        found += u32::from(by.is_some());
-        in_engine += u32::from(by.is_some() && file.starts_with("host_engine"));
-        println!("| {id} | {what} | {} |", by.as_deref().unwrap_or("-"));
+        missed.extend(by.is_err().then_some(id));
+        let by = by.unwrap_or_else(|reason| format!("NOT FOUND: {reason}"));
+        let seconds = started.elapsed().as_secs_f64();
+        println!("| {id} | {what} | {seconds:.1} | {by} |");
     }
-    println!("\n{in_engine} of the found faults are in `host_engine`");
-    println!("{found} of {all} faults found");
-    match found == all && all > 0 {
+    let all = faults.len();
+    println!("\n{} of {all} faults found", all - missed.len());
+    match missed.is_empty() {
         true => Ok(()),
-        false => Err("not every fault is found".into()),
+        false => Err(format!("not found: {}", missed.join(",")).into()),
     }
 }
 
-fn put_all_in(tree: &Path) -> Outcome<()> {
-    plant::put_in(
-        IN_PARTS
-            .iter()
-            .chain(IN_ENGINE)
-            .chain(IN_SERVICES)
-            .chain(IN_PLACEMENT),
-        &tree.join("crates/host/src"),
-    )
+/// Returns the name that a fault has in the code.
+fn name_of(id: &str) -> String {
+    let words = id.split('-');
+    words
+        .map(|word| word[..1].to_uppercase() + &word[1..])
+        .collect()
 }
 
-fn hunt(id: &str, program: &Path, seeds: &str) -> Outcome<Option<String>> {
-    let mut arguments = vec!["host", "--quick", "--seeds", seeds];
-    arguments.extend(id.starts_with("service-").then_some("--services"));
-    arguments.extend(id.starts_with("placed-").then_some("--placement"));
-    arguments.extend(
-        RARE.iter()
-            .filter(|it| it.0 == id)
-            .flat_map(|it| ["--from", it.1]),
-    );
-    let said = program.with_extension("txt");
-    let Some((text, seconds)) = run_for(id, program, &arguments, RUNS, &said)? else {
-        return Ok(None);
-    };
-    let Some((_, failure)) = text.split_once("seed ") else {
-        return Ok(None);
-    };
-    let (seed, message) = failure.split_once(": ").unwrap_or((failure, ""));
-    // The first line says where the message was created.
-    let message = message.lines().nth(1).unwrap_or_default();
-    let message: String = message.chars().take(90).collect();
-    let seeds = seed.parse::<u64>()? + 1;
-    Ok(Some(format!("{seeds} seeds, {seconds:.1} s: {message}")))
+/// What has found a fault, or why nothing has.
+type Finding = Result<String, String>;
+
+/// The programs in which the faults can be switched on.
+struct Hunt {
+    simulator: PathBuf,
+    /// The program and the full name of each test.
+    tests: Vec<(PathBuf, String)>,
+    /// The folder in which the programs run.
+    package: PathBuf,
+    /// The output of the last program.
+    output: PathBuf,
+}
+
+impl Hunt {
+    /// Builds the programs that these finders need.
+    fn build(root: &Path, mut finders: impl Iterator<Item = Finder> + Clone) -> Outcome<Self> {
+        let folder = root.join("target/host-bugs");
+        let cargo = |arguments: &[&str]| {
+            let mut cargo = Command::new("cargo");
+            cargo
+                .args(arguments)
+                .env("CARGO_TARGET_DIR", &folder)
+                .env("RUSTFLAGS", "--cfg almadia_planted -C debuginfo=0")
+                .current_dir(root);
+            cargo
+        };
+        let mut hunt = Self {
+            simulator: PathBuf::new(),
+            tests: Vec::new(),
+            package: root.join("crates/host"),
+            output: folder.join("output.txt"),
+        };
+        if finders.clone().any(|it| matches!(it, Finder::Runs(..))) {
+            let mut build = cargo(&["build", "--release", "-p", "almadia-harness"]);
+            build.args(["--no-default-features", "--features", "cli"]);
+            hunt.simulator = program::build("almadia-harness", &mut build)?;
+        }
+        if finders.any(|it| matches!(it, Finder::Test(_))) {
+            let mut build = cargo(&["test", "--no-run", "-p", "almadia-host", "--test", "all"]);
+            let program = program::build("all", &mut build)?;
+            let list = step::quietly(Command::new(&program).arg("--list"))?;
+            let names = list.lines().filter_map(|it| it.strip_suffix(": test"));
+            hunt.tests = names.map(|it| (program.clone(), it.to_owned())).collect();
+        }
+        Ok(hunt)
+    }
+
+    /// Makes random runs until one fails. It must pass without the fault.
+    fn by_runs(&self, fault: &str, flags: &[&str], first: u64) -> Outcome<Finding> {
+        let simulate = |fault, from: u64, seeds: u64, deadline| {
+            let mut command = Command::new(&self.simulator);
+            command.arg("host").args(flags);
+            command.args(["--from", &from.to_string(), "--seeds", &seeds.to_string()]);
+            self.execute(&mut command, fault, deadline)
+        };
+        let (mut from, deadline) = (first, Instant::now() + LIMIT);
+        loop {
+            // Most faults fail one of the first runs, and failing runs are slow.
+            let seeds = (from - first).clamp(2, MAX_SEEDS);
+            match simulate(fault, from, seeds, deadline)? {
+                Some(status) if status.success() => from += seeds,
+                Some(_) => break,
+                None => return Ok(Err(format!("the time has ended at seed {from}"))),
+            }
+        }
+        let output = fs::read_to_string(&self.output)?;
+        let Some((seed, message)) = first_failure(&output) else {
+            return Ok(Err(format!("the simulator breaks off after seed {from}")));
+        };
+        Ok(match simulate("", seed, 1, Instant::now() + LIMIT)? {
+            Some(status) if status.success() => Ok(format!("seed {seed}: {message}")),
+            _ => Err(format!("seed {seed} also fails without the fault")),
+        })
+    }
+
+    /// Runs a test, which must pass without the fault and fail with it.
+    fn by_test(&self, fault: &str, test: &str) -> Outcome<Finding> {
+        let is_named = |name: &str| name.rsplit("::").next() == Some(test);
+        let Some((program, name)) = self.tests.iter().find(|it| is_named(&it.1)) else {
+            return Ok(Err(format!("no test has the name `{test}`")));
+        };
+        let passes = |fault| {
+            let mut command = Command::new(program);
+            command.args(["--exact", name]);
+            let status = self.execute(&mut command, fault, Instant::now() + LIMIT);
+            status.map(|it| it.map(|status| status.success()))
+        };
+        Ok(match (passes("")?, passes(fault)?) {
+            (Some(true), Some(false)) => Ok(format!("`{test}`")),
+            (Some(true), Some(true)) => Err(format!("`{test}` passes")),
+            (Some(true), None) => Err(format!("`{test}` does not end")),
+            _ => Err(format!("`{test}` also fails without the fault")),
+        })
+    }
+
+    /// Runs a program with a fault, or with none if its name is empty. Returns `None` if the deadline ends it.
+    fn execute(
+        &self,
+        command: &mut Command,
+        fault: &str,
+        deadline: Instant,
+    ) -> Outcome<Option<ExitStatus>> {
+        let mut child = command
+            .env("ALMADIA_FAULT", fault)
+            .current_dir(&self.package)
+            .stdout(File::create(&self.output)?)
+            .stderr(Stdio::null())
+            .spawn()?;
+        while Instant::now() < deadline {
+            if let Some(status) = child.try_wait()? {
+                return Ok(Some(status));
+            }
+            thread::sleep(Duration::from_millis(5));
+        }
+        child.kill()?;
+        child.wait()?;
+        Ok(None)
+    }
+}
+
+/// Returns the first failed seed in the output of the simulator, and the beginning of its message.
+fn first_failure(output: &str) -> Option<(u64, String)> {
+    let mut lines = output.lines();
+    let seed =
+        lines.find_map(|line| line.strip_prefix("seed ")?.split_once(':')?.0.parse().ok())?;
+    // The line of the seed only says where the message was created.
+    let message = lines.next().unwrap_or_default();
+    Some((seed, message.chars().take(90).collect()))
 }
 
 #[cfg(test)]
@@ -148,8 +195,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_patch_fits() {
-        let tree = tree::copy_for_test("host-bugs").unwrap();
-        put_all_in(&tree).unwrap();
+    fn the_list_has_exactly_the_faults_of_the_host() {
+        let source = include_str!("../../crates/host/src/planted.rs");
+        let (_, variants) = source.split_once("enum Fault {").unwrap();
+        let variants = variants
+            .lines()
+            .filter_map(|it| it.trim().strip_suffix(','));
+        let listed: Vec<String> = FAULTS.iter().map(|it| name_of(it.0)).collect();
+        assert_eq!(variants.collect::<Vec<_>>(), listed);
+    }
+
+    #[test]
+    fn the_first_failed_seed_is_read() {
+        let output = "seed 7: panicked at a.rs:1:2:\na write is lost\nseed 9: panicked\nother\n";
+        assert_eq!(first_failure(output), Some((7, "a write is lost".into())));
+        assert_eq!(first_failure("2 passed, 0 failed\n"), None);
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn bug(id: &str) -> bool {
 const SEEDS: &str = "40000";
 
 /// Random runs that take longer have met a bug that makes them hang.
-pub(crate) const RUNS: Duration = Duration::from_secs(600);
+const RUNS: Duration = Duration::from_secs(600);
 
 /// For at most so long a preset is explored.
 const EXPLORATION: Duration = Duration::from_secs(120);
@@ -195,7 +195,7 @@ fn model(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>> {
 
 /// What the program says with this bug in it, and after how many seconds; `None` if it takes longer than
 /// the limit.
-pub(crate) fn run_for(
+fn run_for(
     id: &str,
     program: &Path,
     arguments: &[&str],

@@ -56,10 +56,11 @@ which tool of the test-kit finds each, after how many seeds or states. The last 
   --by TOOL     only by runs, model or tests
 
 host-bugs
-Puts faults into a copy of almadia-host, below target/host-bugs, and prints after how many random runs
-`almadia-harness host` finds each. The last line is `F of N faults found`.
+Switches on the faults that are planted in almadia-host, one at a time, in a build below
+target/host-bugs. Prints the seed of `almadia-harness host`, or the test, that finds each. The last
+line is `F of N faults found`.
 
-  --only TEXT   only faults whose id contains TEXT
+  --only TEXT   only faults whose id contains TEXT; commas separate several texts
 
 lockstep
 Puts bugs into a copy of the core, below target/lockstep-bugs, that lie close to what the comparison

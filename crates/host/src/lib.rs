@@ -1,5 +1,9 @@
 #![doc = include_str!("../README.md")]
 
+// Its macro is in scope only for the modules below.
+#[macro_use]
+mod planted;
+
 #[path = "runtime/directory.rs"]
 mod directory;
 #[deprecated(note = "use `Host`, which makes the decisions that these parts lack")]

@@ -285,7 +285,9 @@ impl<F: Files> Partial<F> {
 
     /// Makes the file durable under its final name. It must contain the snapshot and its checksum.
     pub(crate) fn finish(mut self, group: GroupId, id: LogId) -> io::Result<()> {
-        self.file.sync()?;
+        if !planted!(SnapshotUnsynced) {
+            self.file.sync()?;
+        }
         if let Some(name) = &self.name {
             let renamed = self.snapshots.files.rename(name, &name_of(group, id));
             // After an error, the file can have either name.

@@ -463,6 +463,7 @@ impl Checks {
                     .iter()
                     .any(|it| it.0 == id.get() && it.1[at] >= span.1)
             };
+            planted!(ServiceOneWitness => return Some(span));
             members
                 .has_quorum(|id| id == witness || differs(id).is_some() && agrees(id))
                 .then_some(span)

@@ -27,7 +27,7 @@ impl Clock {
         let Some(late) = now.checked_duration_since(self.next) else {
             return 0;
         };
-        if !self.counts_missed {
+        if !self.counts_missed || planted!(PausedLease) {
             self.next += self.tick;
             if self.next <= now {
                 self.next = now + self.tick;

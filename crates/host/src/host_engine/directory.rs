@@ -97,6 +97,7 @@ impl HostDirectory {
                 },
             },
         };
+        planted!(StartUncounted => about.starts = 0);
         about.starts += 1;
         if log.group(HOST).value(OUTDATED).is_some() {
             return Err(OpenError::Outdated(settings.directory.clone()));

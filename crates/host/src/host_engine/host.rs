@@ -139,6 +139,7 @@ impl Engine {
             ..
         } = directory;
         let stored = log.groups().into_iter().filter(|&it| it > FIRST_GROUP);
+        let stored = stored.filter(|_| !planted!(GroupsUnlisted));
         let published = Published {
             first: Arc::new(Mutex::new(GroupStatus::new(now))),
             hosts: Mutex::new(Hosts::new(about.identity.replica.0, now)),
@@ -336,6 +337,7 @@ impl Engine {
                 Report::Greeted(address, greeting) => self.greeted(address, *greeting),
                 Report::Candidate(replica, member) => self.asked(replica, &member),
                 Report::OthersChanged => self.store_others(),
+                Report::Outdated if planted!(OldCopy) => {}
                 Report::Outdated => self.stop_outdated(),
                 Report::Unreachable(node) => self
                     .groups

@@ -141,6 +141,7 @@ impl Fetching<'_> {
             };
             let log = &mut self.directory.log;
             let batch = take_over(&log.group(group), &entries).ok_or(FetchError::Compacted)?;
+            planted!(RecoveryAlone => continue);
             log.write(&batch)
                 .map_err(|error| FetchError::Other(error.into()))?;
         }

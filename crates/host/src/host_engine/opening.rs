@@ -165,7 +165,8 @@ impl Opening {
         let (id, last) = (self.log.id(), replica.last_applied());
         let is_in_log =
             last.index >= self.log.first_index() && self.log.term(last.index) == Ok(last.term);
-        if !is_in_log || replica.flush()?.is_none() {
+        let skips_flush = planted!(FullStartUnflushed) && M::HAS_DISK;
+        if !is_in_log || !skips_flush && replica.flush()?.is_none() {
             return Ok(());
         }
         let (mut batch, mut hard_state) = (Batch::default(), self.log.hard_state());

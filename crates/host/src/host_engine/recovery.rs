@@ -175,7 +175,7 @@ fn check<M: Machine>(
     }
     others.retain(|(id, _)| answers.contains_key(id));
     // A majority can elect a leader.
-    if others.len() + 1 > voters / 2 {
+    if others.len() + 1 > voters / 2 && !planted!(RecoveryOfMajority) {
         let name = others.first().map(|(_, name)| name.clone());
         return Err(OpenError::StillRuns(name.unwrap_or_default()));
     }

@@ -323,7 +323,8 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         (origin, writes): (Origin, &mut Vec<Applied>),
     ) -> Result<Summary, ReplicaError> {
         let report = |write: Applied| {
-            if write.id.origin == origin || is_route(write.id.origin.replica) {
+            let is_own = write.id.origin == origin || planted!(OtherOrigin);
+            if is_own || is_route(write.id.origin.replica) {
                 writes.reserve_exact(writes.is_empty().into());
                 writes.push(write);
             }

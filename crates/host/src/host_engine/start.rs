@@ -71,7 +71,7 @@ pub fn restore<M: Machine>(
     let greetings = ask(environment, settings.others().cloned(), Duration::ZERO)?;
     if let Some((address, _)) = greetings
         .into_iter()
-        .find(|(_, it)| it.identity.has_started)
+        .find(|(_, it)| it.identity.has_started && !planted!(SecondCluster))
     {
         return Err(OpenError::OtherCluster(address));
     }

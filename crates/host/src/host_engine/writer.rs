@@ -151,6 +151,7 @@ impl Writer {
                 log.write(&all)
             }
         };
+        planted!(BatchDropped => return Some(LogOutcome::Written(count)));
         let Err(error) = written else {
             return Some(LogOutcome::Written(count));
         };

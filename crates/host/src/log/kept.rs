@@ -73,6 +73,7 @@ impl<F: Files> Draft<F> {
         };
         self.entries.copy(&mut write)?;
         write(&Batch::default())?;
+        planted!(KeptUnsynced => return Ok(()));
         file.sync().map_err(error())
     }
 }
@@ -100,6 +101,7 @@ impl<F: Files> Log<F> {
             .entries
             .groups()
             .any(|(group, last)| self.shared.group(group).read().is_replaced(last, from))
+            && !planted!(CopyOutdated)
         {
             // The index must not refer to these entries again.
             draft = self.draft(from, draft.entries.groups().map(|it| it.0));

@@ -153,7 +153,7 @@ impl<F: Files> Log<F> {
             .extent
             .is_some_and(|it| it.last_write >= self.next_sequence);
         // A log file has its name only when its first frame is durable.
-        if is_short || last.is_none() && !self.sizes.is_empty() {
+        if is_short && !planted!(DamagedEnd) || last.is_none() && !self.sizes.is_empty() {
             let end = last.map(|last| last.start + last.frame.len() as u64);
             return Err(LogError::Damaged {
                 file: name_of(self.next_number - 1),

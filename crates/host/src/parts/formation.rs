@@ -293,7 +293,7 @@ impl Formation {
                 if !plan.is_majority(plan.members.len() - is_gone) {
                     // The planned cluster can never start.
                     self.store(None, false)
-                } else if holds + is_gone == plan.members.len() {
+                } else if holds + is_gone == plan.members.len() || planted!(TwoClusters) {
                     self.store(Some(plan), true)
                 } else {
                     Next::Wait(self.waiting())
@@ -350,6 +350,8 @@ impl Formation {
     fn store(&mut self, plan: Option<Plan>, has_started: bool) -> Next {
         self.greeting.identity.plan = plan;
         self.greeting.identity.has_started = has_started;
+        planted!(PlanLost => if has_started { return Next::Start });
+        planted!(PlanLost => return Next::Wait(Waiting::ForOthers));
         Next::Store
     }
 

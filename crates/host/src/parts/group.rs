@@ -432,7 +432,7 @@ impl<F: Files> Group<F> {
             let (node, has_no_lease) = (&mut self.node, self.now < self.leases_from);
             self.reads.request(|number, needs_majority| {
                 let context = number.to_le_bytes().to_vec();
-                match needs_majority || has_no_lease {
+                match needs_majority || has_no_lease && !planted!(SleepLease) {
                     true => node.read_index(context).is_ok(),
                     false => node.lease_read(context).is_ok(),
                 }

@@ -76,7 +76,9 @@ impl GroupFile {
         }
         let file = self.files.open(NAME)?;
         file.write_at(&bytes, after.size_bytes)?;
-        file.sync()?;
+        if !planted!(ListUnsynced) {
+            file.sync()?;
+        }
         let mut checksum = crc32fast::Hasher::new_with_initial(after.checksum);
         checksum.update(&bytes);
         Ok(Mark {

@@ -64,7 +64,7 @@ impl Pipeline {
     /// A state machine on a disk can be ahead of the stored commit index. The node then starts with a higher one, which has to be stored
     /// before the log is cut.
     pub(super) fn new(stored: HardState, commit_index: LogIndex) -> Self {
-        let is_behind = stored.commit_index < commit_index;
+        let is_behind = stored.commit_index < commit_index && !planted!(PlacedCommitRaised);
         Self {
             unwritten: VecDeque::new(),
             deferred: is_behind.then_some(HardState {
@@ -86,6 +86,7 @@ impl Pipeline {
         work: &mut Work,
     ) -> bool {
         append(&mut work.messages, &mut ready.messages);
+        planted!(EarlyMessage => work.messages.append(&mut ready.messages_after_persist));
         work.wants_snapshot |= ready.snapshot_wanted.is_some();
         if ready.applies_to().is_some() && ready.snapshot.is_none() {
             let mut runs = Vec::new();
@@ -113,6 +114,7 @@ impl Pipeline {
     /// this hard state.
     fn defer_commit_index(&mut self, ready: &mut Ready) {
         let deferred = self.deferred.take();
+        planted!(OldVote => ready.hard_state = deferred.or(ready.hard_state));
         let hard_state = ready.hard_state.take().or(deferred);
         match ready.must_sync {
             true => ready.hard_state = hard_state,
@@ -135,7 +137,7 @@ impl Pipeline {
     ///
     /// `number` is the number of the last `Ready` whose writes are durable.
     pub(super) fn written(&mut self, number: u64, work: &mut Work) -> Option<Box<Ready>> {
-        if self.unwritten.front()?.ready.number > number {
+        if self.unwritten.front()?.ready.number > number && !planted!(LaterWrite) {
             return None;
         }
         let Unwritten {

@@ -28,6 +28,10 @@ impl Reads {
     /// Adds a read. Returns its number.
     pub(super) fn add(&mut self) -> u64 {
         self.next_read += 1;
+        planted!(LateRead => if let Some(mut under_way) = self.requested.last_entry() {
+            under_way.get_mut().push(self.next_read);
+            return self.next_read;
+        });
         self.new.push(self.next_read);
         self.next_read
     }
@@ -80,6 +84,9 @@ impl Reads {
     pub(super) fn answered(&mut self, request: u64, index: Option<LogIndex>) {
         let mut reads = self.requested.remove(&request).unwrap_or_default();
         match index {
+            Some(_) if planted!(EarlyRead) => {
+                self.waiting.entry(LogIndex(0)).or_default().extend(reads)
+            }
             Some(index) => self.waiting.entry(index).or_default().append(&mut reads),
             None => {
                 // It is no longer known which of the reads need a majority.

@@ -255,6 +255,7 @@ pub fn replay<M: Machine, F: Files>(
 ) -> Result<(), ReplicaError> {
     let next = replica.last_applied().index.next();
     for entries in entries_from(log, next.max(log.first_index())) {
+        planted!(RecoveredLog => break);
         replica.apply(&[entries?], drop)?;
     }
     Ok(())

@@ -122,7 +122,7 @@ impl<M: Machine> Replica<M> {
             return Ok(());
         };
         let is_cluster = cluster == own.cluster || self.former_clusters.contains(&cluster);
-        match is_cluster && group == own.group {
+        match is_cluster && group == own.group || planted!(OtherOwner) {
             true => Ok(()),
             false => Err(ReplicaError::OtherOwner { cluster, group }),
         }
@@ -328,7 +328,7 @@ impl<M: Machine> Replica<M> {
                     matches!(command.content, Content::Write),
                     matches!(command.content, Content::Thaw),
                 );
-                if is_write && frozen.is_some()
+                if is_write && frozen.is_some() && !planted!(PlacedFrozenWrites)
                     || is_thaw && frozen.is_none_or(|it| it.child != command.id.number)
                 {
                     // The host of a write sends it again after the split.
@@ -492,7 +492,9 @@ impl<M: Machine> Replica<M> {
         if !M::HAS_DISK {
             return Ok(None);
         }
-        self.machine.make_durable()?;
+        if !planted!(NotDurable) {
+            self.machine.make_durable()?;
+        }
         let position = self.machine.stored_position()?;
         let position = position.map(Snapshot::decode).transpose();
         position.map_err(io::Error::other)

@@ -104,11 +104,11 @@ impl Requests {
             Entry::Vacant(vacant) => vacant.insert(Session::new(id.origin.start)),
             Entry::Occupied(occupied) => occupied.into_mut(),
         };
-        if session.start > id.origin.start {
+        if session.start > id.origin.start && !planted!(OldProcess) {
             // The process that has sent the write has ended.
             return Admission::Forgotten;
         }
-        if session.start < id.origin.start {
+        if session.start < id.origin.start && !planted!(NewProcess) {
             *session = Session::new(id.origin.start);
         }
         session.finish_before(oldest);
@@ -120,6 +120,8 @@ impl Requests {
             grow_queue(&mut session.results).resize(position + 1, Slot::Unknown);
         }
         match &mut session.results[position] {
+            Slot::Applied(_) if planted!(RepeatedWrite) => Admission::New,
+            Slot::Pending if planted!(SameBatch) => Admission::New,
             Slot::Applied(result) => Admission::Applied(result.clone()),
             Slot::Pending => Admission::Pending,
             unknown @ Slot::Unknown => {

@@ -174,7 +174,9 @@ impl State {
         if let Ok(new) = replicas.and_then(|it| it.changed(change)) {
             let is_member = |id| is_route(id) || NodeId::new(id).is_some_and(|id| new.contains(id));
             self.requests.forget_former(is_member);
-            self.replicas = new.to_conf_state();
+            if !planted!(SnapshotReplicas) {
+                self.replicas = new.to_conf_state();
+            }
         }
         Arc::make_mut(&mut self.members).changed(change);
     }
@@ -201,7 +203,10 @@ impl State {
             None => (VERSION, self.groups.ids()),
         };
         let mut requests = Vec::new();
-        self.requests.encode(&mut requests);
+        match planted!(SnapshotResults) {
+            true => Requests::default().encode(&mut requests),
+            false => self.requests.encode(&mut requests),
+        }
         let mut members = serde_json::to_vec(&*self.members).expect("all keys are text");
         let groups = ids.created.iter();
         let groups: BTreeMap<_, Vec<u64>> = groups

@@ -181,12 +181,15 @@ pub fn write(
 ) -> bool {
     let size = batch.size_bytes();
     if let Some(snapshot) = snapshot {
-        batch.begin_after(group, snapshot.last_included);
+        if !planted!(SnapshotLog) {
+            batch.begin_after(group, snapshot.last_included);
+        }
         batch.put(group, SNAPSHOT, &snapshot.encode());
     }
     for run in entries {
         batch.append(group, run);
     }
+    planted!(VoteUnwritten => if !entries.is_empty() { return true });
     if let Some(hard_state) = hard_state {
         batch.set_hard_state(group, hard_state);
     }

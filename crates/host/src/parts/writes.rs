@@ -69,7 +69,9 @@ impl Writes {
             origin: self.origin,
             number,
         };
-        let command = encode(id, self.oldest);
+        let mut oldest = self.oldest;
+        planted!(OldestWrite => oldest = number);
+        let command = encode(id, oldest);
         grow_queue(&mut self.commands).push_back(Some(command));
         Some(number)
     }

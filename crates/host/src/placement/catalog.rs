@@ -203,9 +203,9 @@ impl Catalog {
                 return self.add(Some(id), record);
             }
             Change::Group(id, epoch, change) => {
-                let record = self
-                    .get(id)
-                    .filter(|it| epoch.is_none_or(|epoch| epoch == it.epoch))?;
+                let record = self.get(id).filter(|it| {
+                    epoch.is_none_or(|epoch| epoch == it.epoch || planted!(PlacedOldPlan))
+                })?;
                 return self.change_group(id, Record::clone(record), change);
             }
         }

@@ -135,7 +135,9 @@ impl Record {
         for &host in hosts {
             if self.replica_on(host).is_none() {
                 let stay = self.next_stay(host)?;
-                self.stays.insert(host, stay);
+                if !planted!(PlacedOldId) {
+                    self.stays.insert(host, stay);
+                }
                 self.replicas.push(replica_id(host, stay));
             }
         }
@@ -164,7 +166,7 @@ impl Record {
             .as_deref_mut()
             .filter(|it| it.target.epoch == epoch)?;
         confirmed.push(replica);
-        if target.voters.iter().all(|it| confirmed.contains(it)) {
+        if target.voters.iter().all(|it| confirmed.contains(it)) || planted!(PlacedFirstConfirms) {
             self.voters = self.moving.take()?.target.voters;
             self.replicas = self.voters.clone();
             self.broken.retain(|it| self.voters.contains(it));

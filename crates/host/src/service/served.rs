@@ -81,7 +81,7 @@ impl<S: Service> Served<S> {
     /// Decodes data that is valid for a version that this program has. An older program may have had further fields, and a newer one
     /// may have added some. But with the same version, an unknown field shows a change that was not declared.
     fn decode<T: Serialize + DeserializeOwned>(writer: u32, bytes: &[u8]) -> Result<T, String> {
-        match writer == S::VERSION {
+        match writer == S::VERSION && !planted!(ServiceUnknownField) {
             true => format::decode_all(bytes),
             false => format::decode(bytes),
         }
@@ -119,6 +119,7 @@ impl<S: Service> Served<S> {
         let result = self
             .replies
             .encode_reply(&self.state.apply(command, &context));
+        planted!(ServiceKeyForgotten => return result);
         if let Some(key) = key {
             self.keys.add(*key, result.clone(), self.passed);
         }
@@ -178,7 +179,9 @@ impl<S: Service> Machine for Served<S> {
         let action = match Envelope::open(command.data) {
             None if command.data == STAMP => Action::Nothing,
             None => return Err("it is not a command of a `Service` in a known format".to_owned()),
-            Some(it) if it.needs > version => Action::Refuse(it.needs),
+            Some(it) if it.needs > version && !planted!(ServiceEarlyCommand) => {
+                Action::Refuse(it.needs)
+            }
             Some(it) => Action::Apply(it.kind, Self::decode(it.writer, it.command)?),
         };
         (self.time, self.version) = (stamp.time.max(self.time), version);

@@ -95,6 +95,7 @@ impl Checks {
                 false => self.fresh(id, now.tick).map(|it| it.version),
             };
             match members.members().into_iter().map(of).min().flatten() {
+                Some(_) if planted!(ServiceEarlyVersion) => version = self.version(),
                 Some(lowest) => version = lowest.min(self.version()).max(version),
                 // The first commands of a new group should have the version of its programs.
                 None if now.tick < ELECTION_TICKS / 2 => return None,

@@ -297,7 +297,7 @@ impl Stream {
                 verdict.done = verdict.done.max(last);
             } else if last <= verdict.done || after < start {
                 // The next offer begins later.
-            } else if digest == Some(offered) {
+            } else if digest == Some(offered) || planted!(ServiceDigestIgnored) {
                 (verdict.done, verdict.compared) = (last, last);
             } else {
                 peer.inquiry = Some(Box::new(Inquiry {

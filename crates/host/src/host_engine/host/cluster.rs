@@ -413,7 +413,9 @@ impl Engine {
     pub(super) fn stop_outdated(&mut self) {
         // Several connections can report the same problem.
         if self.life_cycle.failure != Some(State::Outdated) {
-            write_outdated(&mut self.storage.batch);
+            if !planted!(OutdatedForgotten) {
+                write_outdated(&mut self.storage.batch);
+            }
             self.storage.report(Written::Nothing);
             self.fail_all(&State::Outdated);
         }

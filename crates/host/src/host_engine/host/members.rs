@@ -393,7 +393,9 @@ impl Engine {
         for id in [FIRST_GROUP].into_iter().chain(others.map(GroupId)) {
             let Some(hosted) = self.groups.get_mut(&id) else {
                 waiter.reads.remove(&id);
-                closed.push(id.0);
+                if !planted!(ClosedIgnored) {
+                    closed.push(id.0);
+                }
                 continue;
             };
             hosted.catch_up(self.ticks);
@@ -491,6 +493,7 @@ impl Waiter {
     fn is_served_by(&mut self, hosted: &mut Hosted) -> bool {
         // The others may still need the vote of this replica, until they too know that its removal is committed.
         let is_confirmed = hosted.group.is_member() || hosted.group.is_removed();
+        let is_confirmed = is_confirmed || planted!(RemovalUnconfirmed);
         let is_complete = is_complete(hosted, self) && is_confirmed;
         if hosted.key().group != FIRST_GROUP {
             return (hosted.group.is_removed() || self.has_read(hosted)) && is_complete;

@@ -70,6 +70,7 @@ impl Engine {
         };
         let (group, node) = (&hosted.group, hosted.group.node());
         let is_needed = || {
+            planted!(RemovedEarly => return false);
             self.groups
                 .values()
                 .any(|it| !it.group.is_removed() && !it.group.is_placed())

@@ -161,7 +161,9 @@ impl Engine {
             && read_version(&self.log.other(key.group)) < Some(version)
         {
             tracing::info!(group = %key.group, version, "the group has a new version");
-            write_version(&mut self.storage.batch, key.group, version);
+            if !planted!(ServiceOldStarts) {
+                write_version(&mut self.storage.batch, key.group, version);
+            }
             self.storage.report(Written::Nothing);
         }
         checks.set_agenda(agenda, hosted.group.now());
@@ -233,7 +235,9 @@ impl Engine {
         if let Some((after, last)) = diverged.filter(|_| hosted.diverged.is_none()) {
             hosted.diverged = Some((after + 1, last));
             if checks.divergence == Divergence::Stop {
-                write_diverged(&mut self.storage.batch, id, Some((after + 1, last)));
+                if !planted!(ServiceDivergedStarts) {
+                    write_diverged(&mut self.storage.batch, id, Some((after + 1, last)));
+                }
                 self.storage.report(Written::Nothing);
                 hosted.pause(Pause::Diverged);
             }

@@ -44,7 +44,7 @@ impl Hosted {
 
     /// Stops applying entries until the host is started again, and ends all writes and reads.
     pub(in crate::host_engine) fn pause(&mut self, pause: Pause) {
-        if matches!(pause, Pause::Diverged) {
+        if matches!(pause, Pause::Diverged) && !planted!(ServiceDivergedReads) {
             self.applier.replica.seal();
         }
         (self.pause, self.duty) = (Some(Box::new(pause)), None);

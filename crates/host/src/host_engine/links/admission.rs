@@ -204,7 +204,7 @@ impl Links {
             if let Frame::Alive(life) = frame {
                 self.starts.reported(replica, life.last_write);
             }
-            if !peer.has_admitted {
+            if !peer.has_admitted && !planted!(OldCopyApplies) {
                 distrust_commit(&mut frame);
             }
             self.reports.push_back(Report::Frame(from, frame));

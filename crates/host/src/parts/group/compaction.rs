@@ -100,7 +100,9 @@ impl<F: Files> Group<F> {
         };
         if let Some(hard_state) = self.pipeline.take_deferred() {
             // The log must not begin after the commit index.
-            batch.set_hard_state(storage.id(), hard_state);
+            if !planted!(CommitBehind) {
+                batch.set_hard_state(storage.id(), hard_state);
+            }
         }
         Ok(LogId { term, index })
     }
@@ -108,7 +110,7 @@ impl<F: Files> Group<F> {
     /// Removes the entries up to `index` from the log, if the last saved state contains them. Returns false if the state has to
     /// be saved again first.
     pub(crate) fn cut(&mut self, batch: &mut Batch, index: LogIndex) -> Result<bool, StorageError> {
-        if self.saved.index < index || self.pipeline.has_snapshot() {
+        if self.saved.index < index && !planted!(UnsavedCut) || self.pipeline.has_snapshot() {
             return Ok(false);
         }
         let last = self.prepare_cut(batch, index)?;

@@ -55,7 +55,8 @@ impl<F: Files> Group<F> {
         };
         let is_member = self.node.membership().contains(id);
         let was_member = self.past.known.contains_key(&replica);
-        let is_gone = was_member && !is_member && self.has_stored_members();
+        let is_stored = self.has_stored_members() || planted!(RemovalUnstored);
+        let is_gone = was_member && !is_member && is_stored;
         self.node.role() == RoleKind::Leader && is_gone && !self.has_place(&name)
     }
 

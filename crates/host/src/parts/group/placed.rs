@@ -94,7 +94,7 @@ impl<F: Files> Group<F> {
             .as_ref()
             .is_some_and(|it| !it.directed.is_older_than(target));
         is_assigned
-            && self.has_only(target)
+            && (self.has_only(target) || planted!(PlacedEarlyConfirm))
             && self.has_stored_members()
             && !self.pipeline.has_snapshot()
     }

@@ -320,7 +320,7 @@ impl Engine {
             voters: Bytes::new(),
         };
         self.life_cycle.attempts.insert(group, attempt);
-        if !self.life_cycle.used.contains(&group) {
+        if !self.life_cycle.used.contains(&group) || planted!(NumbersReused) {
             return self.find_voters(group, self.links.start_count());
         }
         // The new run counts its writes and reads from zero. Without a new start, they would get the results of the old ones.

@@ -33,9 +33,11 @@ impl Engine {
                 .catalog
                 .get(id.0)
                 .filter(|it| placement.scene.is_running(it.leader));
+            let mut first_number = placement.calls;
+            planted!(PlacedNumbers => first_number = 0);
             Route::new(
                 origin,
-                placement.calls,
+                first_number,
                 record.and_then(|it| it.replica_on(it.leader)),
                 self.ticks,
             )

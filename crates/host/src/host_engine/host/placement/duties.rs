@@ -135,6 +135,7 @@ impl Engine {
             .groups
             .get(&child)
             .is_some_and(|it| it.group.node().commit_index().0 > split.index);
+        let has_begun = has_begun || planted!(PlacedEarlyThaw) && self.groups.contains_key(&child);
         let seed = self
             .placement
             .scene

@@ -85,6 +85,7 @@ impl Engine {
 
     /// Returns whether this host may act on its copy of the catalog.
     pub(super) fn has_catalog(&self) -> bool {
+        planted!(PlacedReplay => return self.groups.contains_key(&CATALOG));
         self.groups.contains_key(&CATALOG)
             && self.placement.scene.catalog.head.index >= self.placement.following.acted
     }

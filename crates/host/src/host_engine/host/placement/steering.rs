@@ -212,6 +212,7 @@ impl Engine {
             .iter()
             .filter(|it| it.1.name == name);
         let stored: isize = hosts.map(|(id, _)| catalog.loads.of(id.0).stored).sum();
+        planted!(PlacedUndrained => return self.adoptions());
         stored.unsigned_abs().max(self.adoptions())
     }
 

@@ -1,0 +1,96 @@
+//! Faults that show whether the tests guard the safety rules. `cargo xtask host-bugs` switches them on, one at a time.
+//!
+//! In every other build, `planted!` is the constant `false`: the compiler checks the faulty code and then removes it. The switch is
+//! not in the published package. `xtask/src/host_bugs/faults.rs` says what each fault does and what finds it.
+
+#![allow(unexpected_cfgs, reason = "only xtask sets `almadia_planted`")]
+
+/// `planted!(Name)` returns whether a fault is on. `planted!(Name => code)` runs the code if it is.
+macro_rules! planted {
+    ($fault:ident) => {
+        $crate::planted::is_on($crate::planted::Fault::$fault)
+    };
+    ($fault:ident => $code:expr) => {
+        if planted!($fault) {
+            $code;
+        }
+    };
+}
+
+#[cfg(not(almadia_planted))]
+#[inline(always)]
+pub(crate) const fn is_on(_: Fault) -> bool {
+    false
+}
+
+#[cfg(almadia_planted)]
+include!("../../../xtask/src/host_bugs/switch.rs");
+
+#[derive(Clone, Copy, Debug)]
+#[deny(dead_code, reason = "each fault needs a place in the code")]
+pub(crate) enum Fault {
+    RepeatedWrite,
+    SameBatch,
+    OldProcess,
+    NewProcess,
+    OtherOrigin,
+    OldestWrite,
+    NumbersReused,
+    PlacedNumbers,
+    SnapshotResults,
+    EarlyRead,
+    LateRead,
+    PausedLease,
+    SleepLease,
+    EarlyMessage,
+    LaterWrite,
+    OldVote,
+    VoteUnwritten,
+    BatchDropped,
+    NotDurable,
+    CommitBehind,
+    PlacedCommitRaised,
+    UnsavedCut,
+    FullStartUnflushed,
+    ListUnsynced,
+    SnapshotUnsynced,
+    SnapshotLog,
+    KeptUnsynced,
+    CopyOutdated,
+    DamagedEnd,
+    TransferUnchecked,
+    OtherOwner,
+    StartUncounted,
+    OldCopy,
+    OldCopyApplies,
+    OutdatedForgotten,
+    TwoClusters,
+    PlanLost,
+    SecondCluster,
+    RecoveryOfMajority,
+    RecoveredLog,
+    RecoveryAlone,
+    SnapshotReplicas,
+    RemovalUnconfirmed,
+    RemovalUnstored,
+    RemovedEarly,
+    ClosedIgnored,
+    GroupsUnlisted,
+    PlacedOldId,
+    PlacedReplay,
+    PlacedOldPlan,
+    PlacedFirstConfirms,
+    PlacedEarlyConfirm,
+    PlacedUndrained,
+    PlacedFrozenWrites,
+    PlacedEarlyThaw,
+    ServiceUnknownField,
+    ServiceEarlyCommand,
+    ServiceEarlyVersion,
+    ServiceOldStarts,
+    ServiceKeyForgotten,
+    ServiceOneWitness,
+    ServiceDigestIgnored,
+    ServiceDivergedReads,
+    ServiceDivergedStarts,
+}
