@@ -10,6 +10,7 @@ mod limits;
 mod network;
 mod placement;
 mod problems;
+mod removal;
 mod services;
 mod tls;
 

@@ -1,5 +1,6 @@
 //! The engine: one write is applied once, one cluster is formed, and members change, whatever fails.
 
+mod compaction;
 mod first_state;
 mod formation;
 mod list;

@@ -41,7 +41,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("batch-dropped", "the batches of a failed write are dropped", Runs(GROUPS, 0)),
     ("not-durable", "the log is removed before the state machine is durable", Runs(GROUPS, 0)),
     ("commit-behind", "the log begins behind the stored commit index", Runs(GROUPS, 0)),
-    ("placed-commit-raised", "the log is cut behind a commit index that only the state machine has stored", Runs(PLACEMENT, 0)),
+    ("placed-commit-raised", "the log is cut behind a commit index that only the state machine has stored", Test("the_log_never_begins_after_its_stored_commit_index")),
     ("unsaved-cut", "entries are removed that no saved state contains", Runs(GROUPS, 0)),
     ("full-start-unflushed", "a start on a full disk removes entries without a flush", Runs(GROUPS, 1113)),
     ("list-unsynced", "a position refers to groups that are not durable", Runs(GROUPS, 313)),
@@ -65,11 +65,11 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", Runs(GROUPS, 0)),
     // A member leaves only when no group needs it.
     ("snapshot-replicas", "a snapshot has the first replicas, and not the present ones", Runs(GROUPS, 0)),
-    ("removal-unconfirmed", "a host reports its own removal before the others know it", Runs(GROUPS, 0)),
+    ("removal-unconfirmed", "a host reports its own removal before the others know it", Test("a_host_reports_its_own_removal_only_after_the_confirmation")),
     ("removal-unstored", "a leader confirms a removal that it would forget in a crash", Runs(GROUPS, 0)),
     ("removed-early", "a host counts as removed although a group needs it", Runs(GROUPS, 0)),
     ("closed-ignored", "a member is removed although a closed group needs it", Runs(GROUPS, 0)),
-    ("groups-unlisted", "a restarted host does not list the groups in its directory", Runs(GROUPS, 0)),
+    ("groups-unlisted", "a restarted host does not list the groups in its directory", Test("a_restarted_host_lists_the_groups_in_its_directory")),
     // Placement removes a replica only after a confirmed move.
     ("placed-old-id", "a host returns to a group with its old id and an empty log", Runs(PLACEMENT, 0)),
     ("placed-replay", "a restarted host acts on old records of the catalog", Runs(PLACEMENT, 0)),

@@ -135,3 +135,36 @@ fn a_host_joins_none_of_two_clusters() {
     let both = ["host-1", "host-2"].map(str::to_owned).to_vec();
     assert_eq!(host.decide(), Next::Wait(Waiting::Clusters(both)));
 }
+
+/// One host stores its plan and is cut off. Another one loses its directory, and makes a second plan with the earlier greetings.
+#[test]
+fn a_host_starts_only_when_all_others_have_stored_the_plan() {
+    let new = |replica| Formation::new(greeting(empty(replica), 3), ClusterId(replica));
+    let greetings = |hosts: &[Formation; 3]| hosts.each_ref().map(|it| it.greeting().clone());
+    let hear = |host: &mut Formation, greetings: [Greeting; 3]| {
+        for (address, greeting) in addresses(3).zip(greetings) {
+            host.greeted(&address, greeting);
+        }
+        host.decide();
+    };
+    let mut hosts = [5, 6, 7].map(new);
+    let early = greetings(&hosts);
+    hosts[1] = new(1);
+    for _ in 0..5 {
+        hear(&mut hosts[0], early.clone());
+        for at in [1, 2] {
+            let [_, second, third] = greetings(&hosts);
+            hear(&mut hosts[at], [early[0].clone(), second, third]);
+        }
+    }
+    let cluster = |host: &Formation| host.identity().plan.as_ref().map(|it| it.cluster.0);
+    assert_eq!(hosts.each_ref().map(cluster), [5, 1, 1].map(Some));
+    assert!(hosts.iter().all(|host| !host.identity().has_started));
+
+    for at in (0..3).cycle().take(15) {
+        let current = greetings(&hosts);
+        hear(&mut hosts[at], current);
+    }
+    assert!(hosts.iter().all(|host| host.identity().has_started));
+    assert_eq!(hosts.each_ref().map(cluster), [1, 1, 1].map(Some));
+}
