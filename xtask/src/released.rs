@@ -29,7 +29,7 @@ struct Release {
     exceptions: &'static [Exception],
 }
 
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release {
         commit: "875fdeafdaf1",
         parts: &[
@@ -53,6 +53,23 @@ const RELEASES: [Release; 2] = [
         ],
         helpers: &["proto/oracle", "crates/store-1", "crates/store-front"],
         exceptions: exceptions::OF_2F2CCF8,
+    },
+    Release {
+        commit: "9f77f3f07ab2",
+        parts: &[
+            (Part::Core, "."),
+            (Part::Codec, "proto"),
+            (Part::Harness, "harness"),
+            (Part::Host, "crates/host"),
+            (Part::Raft, "crates/raft"),
+            (Part::Store, "crates/store"),
+        ],
+        helpers: &[
+            "proto/oracle",
+            "crates/store/format-1",
+            "crates/store/front",
+        ],
+        exceptions: exceptions::OF_9F77F3F,
     },
 ];
 

@@ -46,7 +46,7 @@ async fn call(cluster: &Processes, at: usize, method: &str, params: Value) -> Va
 }
 
 /// Returns whether the command has succeeded, and its output.
-fn cli(cluster: &Processes, arguments: &[&str]) -> (bool, String) {
+pub(crate) fn cli(cluster: &Processes, arguments: &[&str]) -> (bool, String) {
     let output = Command::new(PROGRAM)
         .args(["cli", "--node", &cluster.nodes[0].client])
         .args(arguments)

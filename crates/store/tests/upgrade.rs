@@ -9,15 +9,19 @@ use std::time::{Duration, Instant};
 
 use almadia_store::client::{CallError, Client};
 use almadia_store::processes::Processes;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::sync::Mutex;
 use tokio::time::sleep;
+
+use crate::placement::cli;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
 const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Unpacks the directories of three nodes, which were killed while they ran.
+/// Unpacks the directories of a cluster, whose nodes were killed while they ran.
 fn unpack(format: u32, directory: &Path) {
     let archive = format!("{DATA}/store-format-{format}.tar.xz");
     let unpacked = Command::new("tar")
@@ -120,16 +124,14 @@ async fn released_data_open_completely() {
     cluster.stop_all().await;
 }
 
-#[tokio::test]
-async fn directories_of_format_3_open_completely() {
-    /// The first port of the cluster. The directories contain the addresses of its nodes.
-    const PORT: u16 = 7300;
-    let directory = TempDir::new().unwrap();
-    unpack(3, directory.path());
-    let mut cluster = Processes::local(&directory.path().join("data"), 3, Some(PORT), Vec::new())
-        .unwrap()
-        .with_program(Path::new(PROGRAM));
-    // Another run of this test can use the ports.
+/// The first port of the released clusters. Their directories contain the addresses of their nodes.
+const PORT: u16 = 7300;
+
+/// Lets one test at a time use the ports from [`PORT`] on.
+static PORTS: Mutex<()> = Mutex::const_new(());
+
+/// Waits until another run of these tests no longer uses the ports of a cluster.
+async fn wait_for_ports(cluster: &Processes) {
     let deadline = Instant::now() + PATIENCE;
     let is_free = |address: &str| TcpListener::bind(address).is_ok();
     while !cluster
@@ -143,15 +145,54 @@ async fn directories_of_format_3_open_completely() {
         );
         sleep(Duration::from_millis(100)).await;
     }
-    cluster.start_all().await.unwrap();
-    for at in 0..3 {
+}
+
+/// Checks that each node returns these keys and values, and that the replicas of all regions are equal.
+async fn check_content(cluster: &Processes, content: &BTreeMap<String, String>, regions: usize) {
+    for at in 0..cluster.nodes.len() {
         let mut client = cluster.client(at, Duration::from_secs(10));
-        assert_eq!(read_all(&mut client).await.unwrap(), expected(3));
+        assert_eq!(&read_all(&mut client).await.unwrap(), content);
     }
+    let equal = format!("ok: the replicas of all {regions} regions are equal\n");
+    assert_eq!(cli(cluster, &["verify"]), (true, equal));
+}
+
+/// Checks that the directories of a format open completely, accept a write, and keep it in a crash.
+async fn check_directories(format: u32, nodes: u64, regions: usize) {
+    let _ports = PORTS.lock().await;
+    let directory = TempDir::new().unwrap();
+    unpack(format, directory.path());
+    let mut cluster = Processes::local(
+        &directory.path().join("data"),
+        nodes,
+        Some(PORT),
+        Vec::new(),
+    )
+    .unwrap()
+    .with_program(Path::new(PROGRAM));
+    wait_for_ports(&cluster).await;
+    cluster.start_all().await.unwrap();
+    let mut content = expected(format);
+    check_content(&cluster, &content, regions).await;
+
     let put = json!({ "key": "new", "value": "1" });
     let mut client = cluster.client(0, Duration::from_secs(10));
     client.call("put", put).await.unwrap();
+    content.insert(BASE64_STANDARD.encode("new"), BASE64_STANDARD.encode("1"));
+    (0..cluster.nodes.len()).for_each(|at| cluster.kill(at));
+    cluster.start_all().await.unwrap();
+    check_content(&cluster, &content, regions).await;
     cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn directories_of_format_3_open_completely() {
+    check_directories(3, 3, 3).await;
+}
+
+#[tokio::test]
+async fn directories_with_placement_open_completely() {
+    check_directories(4, 4, 4).await;
 }
 
 #[tokio::test]

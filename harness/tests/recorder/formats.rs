@@ -1,4 +1,4 @@
-//! Recordings of earlier formats, which are still read.
+//! Recordings of released versions, which are still read.
 
 use super::{End, Recording, replay};
 
@@ -22,17 +22,26 @@ fn a_recording_of_format_1_is_replayed() {
     assert_eq!(node.config().seed(), super::SEED);
 }
 
-#[test]
-fn a_recording_of_format_3_is_replayed() {
-    // A node of commit 2f2ccf8 of which every call was made.
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/recorder/format-3.recording"
-    );
-    let recording = std::fs::read(path).expect("the file is in the repository");
-    assert_eq!(recording[8..12], 3_u32.to_le_bytes());
+/// Replays the recording of a node of which every call was made.
+fn check_recording(format: u32) {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recorder");
+    let recording = std::fs::read(format!("{folder}/format-{format}.recording"));
+    let recording = recording.expect("the file is in the repository");
+    assert_eq!(recording[8..12], format.to_le_bytes());
     let outcome = replay(recording).expect("a known format");
     assert_eq!(outcome.divergence, None);
     assert_eq!(outcome.end, Some(End::Closed));
     assert!(outcome.methods().len() > 50, "{:?}", outcome.methods());
+}
+
+/// Commit 2f2ccf8 has written it.
+#[test]
+fn a_recording_of_format_3_is_replayed() {
+    check_recording(3);
+}
+
+/// Commit 9f77f3f has written it.
+#[test]
+fn a_recording_of_format_4_is_replayed() {
+    check_recording(4);
 }

@@ -1,5 +1,7 @@
-//! The directories of three hosts of commit 2f2ccf8, with five groups: the current host opens them, and
-//! continues to work on them. A running cluster of that commit is upgraded one host at a time.
+//! The directories of three hosts of a released commit: the current host opens them, and continues to work on them.
+//!
+//! Those of commit 2f2ccf8 have five groups, and those of commit 9f77f3f have services in placed groups. A running
+//! cluster of commit 2f2ccf8 is upgraded one host at a time.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -14,26 +16,49 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-/// Host N listens on this port plus N. The directories contain these addresses.
-const PORT: u16 = 22400;
-/// The sum of all groups in the directories.
+/// The sum of all groups in the directories of commit 2f2ccf8.
 const SUM: u64 = 4500;
 /// The line `write` adds 1 to the first group, 2 to the second, and so on.
 const ADDED: u64 = 1 + 2 + 3 + 4 + 5;
-const CURRENT: &str = env!("CARGO_BIN_EXE_host-format-1");
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// A process of the released program. It is killed when it is dropped.
+/// A released program.
+#[derive(Clone, Copy)]
+struct Program<'a> {
+    path: &'a str,
+    /// Host N listens on this port plus N. The directories contain these addresses.
+    port: u16,
+    further_arguments: &'a [&'a str],
+    /// The line that the program prints when it has opened its groups.
+    greeting: Option<&'a str>,
+}
+
+const GROUPS: Program = Program {
+    path: env!("CARGO_BIN_EXE_host-format-1"),
+    port: 22400,
+    further_arguments: &["5"],
+    greeting: Some("open"),
+};
+
+const SERVICES: Program = Program {
+    path: env!("CARGO_BIN_EXE_services-format-1"),
+    port: 22500,
+    further_arguments: &[],
+    greeting: None,
+};
+
+/// A process of a released program. It is killed when it is dropped.
 struct Host {
     process: Child,
     lines: Receiver<String>,
 }
 
 impl Host {
-    fn start(program: &str, data: &Path, number: u16) -> Self {
-        let mut process = Command::new(program)
+    fn start(program: Program, data: &Path, number: u16) -> Self {
+        let mut process = Command::new(program.path)
             .arg(data.join(number.to_string()))
-            .args([number, PORT, 5].map(|it| it.to_string()))
+            .args([number, program.port].map(|it| it.to_string()))
+            .args(program.further_arguments)
             .env("LOG_BYTES", "1048576")
             .env("COMMAND_BYTES", "8192")
             .stdin(Stdio::piped())
@@ -61,6 +86,22 @@ impl Host {
         writeln!(self.process.stdin.as_mut().unwrap(), "{line}").unwrap();
         self.answer().parse().unwrap()
     }
+
+    /// Repeats a line until it has this answer.
+    fn wait_for(&mut self, line: &str, expected: u64) {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let answer = self.ask(line);
+            if answer == expected {
+                return;
+            }
+            assert!(
+                Instant::now() < deadline,
+                "{line}: {answer} instead of {expected}"
+            );
+            thread::sleep(Duration::from_millis(100));
+        }
+    }
 }
 
 impl Drop for Host {
@@ -71,43 +112,78 @@ impl Drop for Host {
 }
 
 /// Starts all hosts as soon as their ports are free. Another run of this test can use them.
-fn start_all(program: &str, data: &Path) -> [Host; 3] {
+fn start_all(program: Program, data: &Path) -> [Host; 3] {
+    let port = program.port;
     let deadline = Instant::now() + PATIENCE;
-    while !(1..=3).all(|number| TcpListener::bind(("127.0.0.1", PORT + number)).is_ok()) {
+    while !(1..=3).all(|number| TcpListener::bind(("127.0.0.1", port + number)).is_ok()) {
         assert!(
             Instant::now() < deadline,
-            "the ports after {PORT} are in use"
+            "the ports after {port} are in use"
         );
         thread::sleep(Duration::from_millis(100));
     }
     let hosts = [1, 2, 3].map(|number| Host::start(program, data, number));
-    for host in &hosts {
-        assert_eq!(host.answer(), "open");
+    if let Some(greeting) = program.greeting {
+        for host in &hosts {
+            assert_eq!(host.answer(), greeting);
+        }
     }
     hosts
 }
 
-#[test]
-fn released_directories_open_and_accept_writes() {
+/// Unpacks an archive with the directories `data/1` to `data/3`.
+fn unpack(name: &str) -> TempDir {
     let directory = TempDir::new().unwrap();
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/host-format-1.tar.xz");
+    let archive = format!("{}/tests/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = Command::new("tar");
     let unpacked = tar
-        .args(["-xJf", archive, "-C"])
+        .args(["-xJf", &archive, "-C"])
         .arg(directory.path())
         .status();
     assert!(unpacked.unwrap().success(), "tar and xz are installed");
+    directory
+}
+
+#[test]
+fn released_directories_open_and_accept_writes() {
+    let directory = unpack("host-format-1");
     let data = directory.path().join("data");
 
-    let mut hosts = start_all(CURRENT, &data);
+    let mut hosts = start_all(GROUPS, &data);
     for host in &mut hosts {
         assert_eq!(host.ask("read"), SUM);
     }
     assert_eq!(hosts[0].ask("write"), SUM + ADDED);
     drop(hosts);
-    for host in &mut start_all(CURRENT, &data) {
+    for host in &mut start_all(GROUPS, &data) {
         assert_eq!(host.ask("read"), SUM + ADDED);
     }
+}
+
+#[test]
+fn released_services_keep_their_states_keys_and_timers() {
+    /// The notes in the first group.
+    const NOTES: u64 = 10_000;
+    /// Each of the 12 placed groups has one note. Calls have added 7 and 1 to it, and its timer adds 1000.
+    const TOTAL: u64 = 12 * (1 + 7 + 1 + 1000);
+    let check = |hosts: &mut [Host; 3], total| {
+        for host in hosts {
+            assert_eq!(host.ask("size"), NOTES);
+            // The key is known, so the call returns its first reply and adds nothing.
+            assert_eq!(host.ask("once 12"), 12 * 7);
+            assert_eq!(host.ask("read 12"), total);
+        }
+    };
+    let directory = unpack("services-format-1");
+    let data = directory.path().join("data");
+
+    let mut hosts = start_all(SERVICES, &data);
+    hosts[0].wait_for("read 12", TOTAL);
+    check(&mut hosts, TOTAL);
+    // It adds 1 to each group. The replies do not count the notes.
+    assert_eq!(hosts[0].ask("write 12"), TOTAL);
+    drop(hosts);
+    check(&mut start_all(SERVICES, &data), TOTAL + 12);
 }
 
 /// Lets all these hosts write before, while and after `meanwhile` runs. Returns the number of their writes.
@@ -139,13 +215,14 @@ fn under_load<'a>(hosts: impl Iterator<Item = &'a mut Host>, meanwhile: impl FnO
 #[test]
 #[ignore = "needs the path of this program, built with commit 2f2ccf8, in RELEASED_PROGRAM"]
 fn a_released_cluster_is_upgraded_under_load() {
-    let released = &*std::env::var("RELEASED_PROGRAM").expect("RELEASED_PROGRAM is set");
+    let path = &*std::env::var("RELEASED_PROGRAM").expect("RELEASED_PROGRAM is set");
+    let released = Program { path, ..GROUPS };
     let directory = TempDir::new().unwrap();
     let mut hosts = Vec::from(start_all(released, directory.path()));
     let mut writes = 0;
     // The first two hosts also go back, which is possible until the last one is upgraded.
-    let steps = [(0, CURRENT), (1, CURRENT), (0, released), (1, released)];
-    for (at, program) in steps.into_iter().chain((0..3).map(|at| (at, CURRENT))) {
+    let steps = [(0, GROUPS), (1, GROUPS), (0, released), (1, released)];
+    for (at, program) in steps.into_iter().chain((0..3).map(|at| (at, GROUPS))) {
         let (old, mut new) = (hosts.remove(at), None);
         writes += under_load(hosts.iter_mut(), || {
             drop(old);

@@ -84,6 +84,7 @@ fn package(text: &str, release: &Release, part: Option<Part>, current: &str) -> 
         release.package(name)
     );
     let mut text = redirect(&text, release, current)
+        .replace("\nautobenches = false\n", "\n")
         .replacen(&format!("name = \"{name}\"\n"), &renamed, 1)
         .replace(&format!("default-run = \"{name}\"\n"), "");
     let library = match part.and_then(Part::library) {
