@@ -1,45 +1,46 @@
 #![doc = include_str!("../README.md")]
 
-// Its macro is in scope only for the modules below.
 #[macro_use]
 mod planted;
 
-#[path = "runtime/directory.rs"]
-mod directory;
-#[deprecated(note = "use `Host`, which makes the decisions that these parts lack")]
-pub mod engine;
-mod error;
-mod files;
-mod host;
+mod api;
+mod clock;
+mod cluster;
+mod compat;
+mod group;
 #[doc(hidden)]
 pub mod host_engine;
-#[path = "runtime/lock.rs"]
-mod lock;
-pub mod log;
+mod jobs;
 mod machine;
-mod parts;
+mod membership;
+mod node;
 mod placement;
-mod problem;
 mod runtime;
 mod service;
 mod small;
-pub mod snapshots;
-mod status;
+mod storage;
+mod transport;
 
 #[doc(no_inline)]
 pub use almadia::LogIndex;
-#[doc(no_inline)]
-pub use bytes::Bytes;
-pub use error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
-pub use host::{
+pub use api::error::replica::ReplicaError;
+pub use api::error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
+pub use api::problem::{Obstacle, Operation, Problem};
+pub use api::settings::Divergence;
+pub use api::status::{
+    PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification,
+};
+pub use api::{
     Config, FirstMember, Host, HostBuilder, LocalReplica, Placed, Placement, Replicated,
     ServiceHandle,
 };
-pub use host_engine::{Divergence, RecoveredGroup};
+#[doc(no_inline)]
+pub use bytes::Bytes;
+pub use cluster::recovery::RecoveredGroup;
+#[expect(deprecated, reason = "it is released")]
+pub use compat::engine;
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
-pub use parts::replica::ReplicaError;
 pub use placement::report::{GroupReport, HostReport, MoveReport, PlacementReport};
 pub use placement::{GroupInfo, MoveReason, Placeable, PlacementError, Policy};
-pub use problem::{Obstacle, Operation, Problem};
 pub use service::{Context, Served, Service};
-pub use status::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification};
+pub use storage::{log, snapshots};

@@ -2,18 +2,30 @@
 //!
 //! Defines [`StateMachine`] and its commands. State machines with their own disk are in `machine/disk.rs`.
 
+pub(crate) mod applier;
+pub(crate) mod callers;
+pub(crate) mod command;
 mod disk;
+pub(crate) mod group_file;
+pub(crate) mod group_list;
+pub(crate) mod items;
+pub(crate) mod opening;
 mod output;
+pub(crate) mod recovery;
+pub(crate) mod replica;
+pub(crate) mod results;
+pub(crate) mod saving;
 mod service;
+pub(crate) mod shared;
+pub(crate) mod state;
 
 use std::io::{self, Read};
-
-use almadia::LogIndex;
 
 pub(crate) use self::disk::panic_message;
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
 pub use self::output::Output;
-pub use self::service::{Agenda, Evidence, IsSame, Rules, Stamp};
+pub use self::service::{Agenda, CheckKind, IsSame, Rules, Stamp};
+use almadia::LogIndex;
 
 /// A state machine that keeps its state in memory.
 ///

@@ -12,12 +12,16 @@
 pub(crate) mod catalog;
 mod choice;
 mod error;
+pub(crate) mod kinds;
 pub(crate) mod machine;
 pub(crate) mod orders;
 pub(crate) mod planner;
 pub(crate) mod record;
+pub(crate) mod relay;
 pub(crate) mod report;
-pub(crate) mod scene;
+pub(crate) mod request;
+pub(crate) mod route;
+pub(crate) mod view;
 
 use std::{fmt, io};
 

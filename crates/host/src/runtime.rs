@@ -4,7 +4,10 @@
 //! `network` serves the connections, and `tls` encrypts them. `directory` and `lock` also belong to the runtime. They are separate
 //! modules, because the log and the engine use them.
 
+pub(crate) mod directory;
 mod driver;
+pub(crate) mod lock;
+pub(crate) mod mailbox;
 mod network;
 mod queue;
 mod standby;
@@ -20,14 +23,17 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Runtime};
 
+use self::directory::Lock;
 use self::driver::Driver;
+use self::mailbox::Mailbox;
 use self::network::Network;
 use self::standby::Standby;
 use self::tls::Tls;
 use self::workers::{APPLY_THREAD, STACK_BYTES, Workers};
-use crate::directory::Lock;
-use crate::error::OpenError;
-use crate::host_engine::{Engine, Environment, Mailbox, Process};
+use crate::api::error::OpenError;
+use crate::node::Engine;
+use crate::node::event::Process;
+use crate::node::launch::Environment;
 
 const CORE_THREAD: &str = "almadia-core";
 const JOB_THREAD: &str = "almadia-job";

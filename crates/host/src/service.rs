@@ -7,6 +7,7 @@
 //! 3. On each host, `served` decodes the command. If anything would be lost, the replica pauses before this entry.
 //! 4. `served` looks for the key in `keys`, calls [`Service::apply`], and encodes the reply.
 
+pub(crate) mod consistency;
 mod depth;
 mod envelope;
 pub(crate) mod format;
@@ -15,12 +16,11 @@ mod served;
 
 use std::time::{Duration, SystemTime};
 
+pub use self::envelope::{Key, REPEATED, decode_reply, encode_call};
+pub use self::served::Served;
 use almadia::LogIndex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-pub use self::envelope::{Key, REPEATED, decode_reply, encode_call};
-pub use self::served::Served;
 
 /// A replicated service with typed commands. The host encodes commands, replies and snapshots with serde.
 ///

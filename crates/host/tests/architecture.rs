@@ -22,6 +22,37 @@ const OUTSIDE_WORLD: [&str; 13] = [
 ];
 const MAX_RUNTIME_LINES: usize = 1800;
 
+/// The layers of the crate. Each one uses only those before it. A module belongs to the longest name that fits.
+const LAYERS: [&str; 27] = [
+    "planted",
+    "small",
+    "clock",
+    "jobs",
+    "node::tuning",
+    "storage::files",
+    "runtime::lock",
+    "runtime::directory",
+    "storage::log",
+    "storage::snapshots",
+    "membership",
+    "api::error",
+    "api::problem",
+    "api::status",
+    "api::settings",
+    "storage",
+    "transport",
+    "machine",
+    "service",
+    "group",
+    "cluster",
+    "placement",
+    "node",
+    "runtime",
+    "api",
+    "compat",
+    "host_engine",
+];
+
 /// Returns the text of each source file, by the path of its module.
 fn sources() -> BTreeMap<String, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
@@ -58,7 +89,7 @@ fn is_in(module: &str, outer: &str) -> bool {
 #[test]
 fn only_the_runtime_and_the_handles_name_the_outside_world() {
     for (module, text) in sources() {
-        if !is_in(&module, "runtime") && !is_in(&module, "host") {
+        if !is_in(&module, "runtime") && !is_in(&module, "api") {
             let line = code(&text).find(|line| OUTSIDE_WORLD.iter().any(|it| line.contains(it)));
             assert_eq!(line, None, "in {module}");
         }
@@ -86,11 +117,9 @@ fn imports(module: &str, sources: &BTreeMap<String, String>) -> BTreeSet<String>
                 _ => path.push(part),
             }
         }
-        let candidates = (1..=path.len())
+        let mut candidates = (1..=path.len())
             .rev()
             .map(|length| path[..length].join("::"));
-        let mut candidates =
-            candidates.flat_map(|it| [format!("runtime::{it}"), it].into_iter().rev());
         candidates.find(|it| sources.contains_key(it))
     };
     words
@@ -99,24 +128,36 @@ fn imports(module: &str, sources: &BTreeMap<String, String>) -> BTreeSet<String>
         .collect()
 }
 
-/// A module and its submodules are one unit, for example a type and further methods. So this compares siblings.
+fn layer(module: &str) -> usize {
+    let fitting = (0..LAYERS.len()).filter(|&at| is_in(module, LAYERS[at]));
+    let best = fitting.max_by_key(|&at| LAYERS[at].len());
+    best.unwrap_or_else(|| panic!("{module} has no layer"))
+}
+
+#[test]
+fn each_layer_uses_only_lower_ones() {
+    let (sources, mut upwards) = (sources(), Vec::new());
+    for module in sources.keys().filter(|it| *it != "lib") {
+        let higher = imports(module, &sources)
+            .into_iter()
+            .filter(|it| layer(it) > layer(module));
+        upwards.extend(higher.map(|it| format!("{module} uses {it}")));
+    }
+    assert!(upwards.is_empty(), "{upwards:#?}");
+}
+
+/// A module and its submodules are one unit, for example a type and further methods. So this compares siblings in a layer.
 #[test]
 fn no_modules_import_each_other_in_a_circle() {
     let sources = sources();
     let mut edges = BTreeSet::new();
-    // These two files belong to the runtime, but are modules of the crate's root.
-    let real = |module: &str| {
-        ["directory", "lock"]
-            .iter()
-            .fold(module.to_owned(), |it, name| {
-                it.replace(&format!("runtime::{name}"), name)
-            })
-    };
     for module in sources.keys() {
-        for other in imports(module, &sources) {
-            let (from, to) = (real(module), real(&other));
+        for other in imports(module, &sources)
+            .into_iter()
+            .filter(|it| layer(it) == layer(module))
+        {
             let (from, to): (Vec<_>, Vec<_>) =
-                (from.split("::").collect(), to.split("::").collect());
+                (module.split("::").collect(), other.split("::").collect());
             if let Some(depth) = from.iter().zip(&to).position(|(a, b)| a != b) {
                 edges.insert((from[..=depth].join("::"), to[..=depth].join("::")));
             }

@@ -40,7 +40,7 @@ impl Stamp {
 
 /// The data that replicas compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Evidence {
+pub enum CheckKind {
     /// The results of commands.
     Results,
     /// The snapshots that `verify` has requested.
@@ -49,7 +49,7 @@ pub enum Evidence {
 
 /// Returns whether the bytes of this host and those of another one mean the same. The flag is true if their programs have different
 /// versions.
-pub type IsSame = Arc<dyn Fn(Evidence, &[u8], &[u8], bool) -> bool + Send + Sync>;
+pub type IsSame = Arc<dyn Fn(CheckKind, &[u8], &[u8], bool) -> bool + Send + Sync>;
 
 /// The properties of a service that never change.
 #[derive(Clone)]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{Description, Record, Seed, hosts_of};
 use super::{MoveReason, Policy};
-use crate::parts::placed::{RESERVED, host_of};
+use crate::membership::placed::{RESERVED, host_of};
 
 /// A copy of the members in the first group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

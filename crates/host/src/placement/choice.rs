@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::Policy;
-use super::scene::Scene;
+use super::view::ClusterView;
 
 /// Returns a number that orders equally good hosts differently for each group. Otherwise the same hosts would always share groups, and the
 /// replicas of a lost host would all come from two others.
@@ -14,7 +14,7 @@ const fn shuffle(group: u64, host: u64) -> u64 {
 }
 
 pub(super) struct Choice<'a> {
-    pub(super) scene: &'a Scene,
+    pub(super) view: &'a ClusterView,
     pub(super) policy: &'a Policy,
     /// A number that differs between groups.
     pub(super) salt: u64,
@@ -25,15 +25,15 @@ impl Choice<'_> {
         self.policy
             .leader_zone
             .as_ref()
-            .is_none_or(|it| it == self.scene.zone(host))
+            .is_none_or(|it| it == self.view.zone(host))
     }
 
     /// Returns how badly a host fits to the other ones: the number of them in its zone, and whether the zone of the leader stays empty.
     pub(super) fn misfit(&self, host: u64, hosts: &[u64]) -> (usize, bool) {
-        let zone = self.scene.zone(host);
+        let zone = self.view.zone(host);
         let neighbors = hosts
             .iter()
-            .filter(|&&it| it != host && self.scene.zone(it) == zone)
+            .filter(|&&it| it != host && self.view.zone(it) == zone)
             .count();
         (
             neighbors,
@@ -54,7 +54,7 @@ impl Choice<'_> {
         let others = candidates.iter().copied().filter(|it| !hosts.contains(it));
         others.min_by_key(|&it| {
             (
-                !self.scene.is_well(it),
+                !self.view.is_well(it),
                 self.misfit(it, hosts),
                 cost(it),
                 shuffle(self.salt, it),
@@ -76,13 +76,13 @@ impl Choice<'_> {
             hosts.push(next);
         }
         while hosts.len() > self.policy.replicas {
-            let scene = self.scene;
+            let view = self.view;
             let worst = hosts.iter().copied().max_by_key(|&it| {
                 (
-                    !scene.is_well(it),
+                    !view.is_well(it),
                     self.misfit(it, hosts),
                     !self.is_for_leader(it),
-                    scene.replicas(it),
+                    view.replicas(it),
                 )
             });
             hosts.retain(|&it| Some(it) != worst);
@@ -94,14 +94,14 @@ impl Choice<'_> {
         hosts.sort_by_key(|&it| {
             let is_current = Some(it) == current;
             let is_away = if is_current {
-                self.scene.is_lost(it)
+                self.view.is_lost(it)
             } else {
-                !self.scene.is_well(it)
+                !self.view.is_well(it)
             };
             (
                 is_away,
                 !self.is_for_leader(it),
-                self.scene.leaders(it) - isize::from(is_current),
+                self.view.leaders(it) - isize::from(is_current),
                 Reverse(is_current),
             )
         });

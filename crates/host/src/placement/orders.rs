@@ -8,10 +8,10 @@ use super::catalog::{Change, GroupChange};
 use super::choice::Choice;
 use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
 use super::record::{Description, Record, hosts_of};
-use super::scene::{Scene, Sighting};
+use super::view::{ClusterView, Sighting};
 use super::{MoveReason, Policy};
-use crate::parts::placed::host_of;
-use crate::parts::recovery::Reach;
+use crate::membership::placed::host_of;
+use crate::storage::reach::Reach;
 
 const UNUSABLE: &str =
     "cannot take the replica: it must be a running member that knows the kind and has free space";
@@ -41,7 +41,7 @@ pub(crate) enum GroupOrder {
     Recover(BTreeSet<String>, Vec<Sighting>),
 }
 
-impl Scene {
+impl ClusterView {
     pub(crate) fn find(&self, name: &str) -> Result<(u64, &Record), PlacementError> {
         let found = self
             .catalog
@@ -134,7 +134,7 @@ impl Scene {
         }
         checked?;
         let choice = Choice {
-            scene: self,
+            view: self,
             policy: &about.policy,
             salt: crc32fast::hash(about.name.as_bytes()).into(),
         };
@@ -229,8 +229,9 @@ impl Scene {
         let old = hosts.iter().position(|&it| self.name(it) == from);
         let old = old.ok_or(PlacementError::Member(from, "has no replica of the group"))?;
         let mut usable = self.usable(&record.about.kind);
-        let new = usable
-            .find(|&it| self.name(it) == to && self.is_well(it) && record.next_stay(it).is_some());
+        let new = usable.find(|&it| {
+            self.name(it) == to && self.is_well(it) && record.next_incarnation(it).is_some()
+        });
         hosts[old] = new.ok_or(PlacementError::Member(to, UNUSABLE))?;
         Ok(GroupChange::Retarget(hosts, MoveReason::Operator))
     }

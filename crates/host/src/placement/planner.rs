@@ -10,14 +10,14 @@ use super::MoveReason;
 use super::catalog::{Change, GroupChange};
 use super::choice::Choice;
 use super::record::{Record, hosts_of};
-use super::scene::Scene;
-use crate::parts::placed::host_of;
+use super::view::ClusterView;
+use crate::membership::placed::host_of;
 
 /// The number of leaders that one plan changes for each allowed move. A transfer copies no data.
 const LEADERS_PER_MOVE: usize = 8;
 
 struct Planner {
-    scene: Scene,
+    view: ClusterView,
     /// The number of moves in which each host takes part.
     moves: BTreeMap<u64, usize>,
     max_moves: usize,
@@ -26,19 +26,19 @@ struct Planner {
 }
 
 /// Returns the next changes. Without `may_balance`, because hosts are joining or away, the numbers of replicas stay uneven.
-pub(crate) fn plan(mut scene: Scene, max_moves: usize, may_balance: bool) -> Vec<Change> {
-    let mut records = Vec::from_iter(std::mem::take(&mut scene.catalog.records));
+pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -> Vec<Change> {
+    let mut records = Vec::from_iter(std::mem::take(&mut view.catalog.records));
     records.retain(|(_, it)| !it.is_deleted() && !it.is_splitting());
     let kinds: BTreeSet<&String> = records.iter().map(|it| &it.1.about.kind).collect();
     let candidates = |kind: &String| {
         (
             kind.clone(),
-            scene.usable(kind).filter(|&it| scene.is_well(it)).collect(),
+            view.usable(kind).filter(|&it| view.is_well(it)).collect(),
         )
     };
     let candidates = kinds.into_iter().map(candidates).collect();
     let mut planner = Planner {
-        scene,
+        view,
         moves: BTreeMap::new(),
         max_moves,
         candidates,
@@ -75,7 +75,7 @@ pub(crate) fn plan(mut scene: Scene, max_moves: usize, may_balance: bool) -> Vec
 impl Planner {
     fn choice<'a>(&'a self, salt: u64, record: &'a Record) -> Choice<'a> {
         Choice {
-            scene: &self.scene,
+            view: &self.view,
             policy: &record.about.policy,
             salt,
         }
@@ -91,13 +91,13 @@ impl Planner {
     fn involved(&self, record: &Record, target: &[u64]) -> Vec<u64> {
         let voters = hosts_of(&record.voters);
         let all = voters.iter().chain(target).copied();
-        all.filter(|it| voters.contains(it) != target.contains(it) && self.scene.is_running(*it))
+        all.filter(|it| voters.contains(it) != target.contains(it) && self.view.is_running(*it))
             .collect()
     }
 
     /// A move that waits for a host must not keep other groups from being repaired.
     fn count_move(&mut self, record: &Record, target: &[u64]) {
-        if self.scene.has_majority(record) && target.iter().all(|&it| self.scene.is_running(it)) {
+        if self.view.has_majority(record) && target.iter().all(|&it| self.view.is_running(it)) {
             for host in self.involved(record, target) {
                 *self.moves.entry(host).or_default() += 1;
             }
@@ -107,14 +107,14 @@ impl Planner {
     fn candidates(&self, record: &Record) -> Vec<u64> {
         let is_possible = |&host: &u64| match record.replica_on(host) {
             Some(replica) => !record.broken.contains(&replica),
-            None => record.next_stay(host).is_some(),
+            None => record.next_incarnation(host).is_some(),
         };
         let mut hosts = self.candidates[&record.about.kind].clone();
         // A voter that was about to leave can stay, even on a nearly full disk.
         hosts.extend(
             hosts_of(&record.voters)
                 .into_iter()
-                .filter(|&it| self.scene.is_well(it) && self.scene.catalog.head.roster.stays(it)),
+                .filter(|&it| self.view.is_well(it) && self.view.catalog.head.roster.stays(it)),
         );
         hosts.retain(is_possible);
         hosts
@@ -122,13 +122,13 @@ impl Planner {
 
     /// Returns why a replica has to leave the target.
     fn fault(&self, record: &Record, replica: u64) -> Option<MoveReason> {
-        let (scene, host) = (&self.scene, host_of(replica));
+        let (view, host) = (&self.view, host_of(replica));
         let lacks_space = !record.voters.contains(&replica)
-            && scene.profile(host).is_some_and(|it| it.is_nearly_full);
-        if scene.is_gone(record, replica) || lacks_space {
+            && view.profile(host).is_some_and(|it| it.is_nearly_full);
+        if view.is_gone(record, replica) || lacks_space {
             return Some(MoveReason::Repair);
         }
-        (!scene.catalog.head.roster.stays(host)).then_some(MoveReason::Drain)
+        (!view.catalog.head.roster.stays(host)).then_some(MoveReason::Drain)
     }
 
     fn retarget(&mut self, id: u64, record: &Record, reason: MoveReason) -> Option<GroupChange> {
@@ -166,14 +166,14 @@ impl Planner {
     }
 
     fn count_change(&mut self, record: &Record, hosts: &[u64]) {
-        self.scene.planned.count(record.target(), record.leader, -1);
-        self.scene.planned.count(hosts, hosts[0], 1);
+        self.view.planned.count(record.target(), record.leader, -1);
+        self.view.planned.count(hosts, hosts[0], 1);
     }
 
     /// Replaces the replicas with faults, and corrects their number.
     fn mend(&self, id: u64, record: &Record, reason: MoveReason) -> Option<Vec<u64>> {
-        let (scene, target) = (&self.scene, record.target());
-        if record.moving.is_none() && !scene.has_majority(record) {
+        let (view, target) = (&self.view, record.target());
+        if record.moving.is_none() && !view.has_majority(record) {
             return None;
         }
         let (sound, mut faulty): (Vec<u64>, Vec<u64>) = target
@@ -185,7 +185,7 @@ impl Planner {
             (
                 record.replica_on(it).is_none(),
                 reason == MoveReason::Repair && self.is_busy(it),
-                scene.replicas(it),
+                view.replicas(it),
                 self.is_busy(it),
             )
         };
@@ -194,7 +194,7 @@ impl Planner {
         // Without a replacement, a voter stays if it works or may come back. A broken one makes room for a new stay on its host.
         let may_return = |it| {
             !record.broken.contains(&it)
-                && (scene.catalog.head.roster.stays(host_of(it)) || !scene.is_lost(host_of(it)))
+                && (view.catalog.head.roster.stays(host_of(it)) || !view.is_lost(host_of(it)))
         };
         faulty.extend(
             record
@@ -203,7 +203,7 @@ impl Planner {
                 .filter(|&&it| !target.contains(&it) && !hosts.contains(&host_of(it))),
         );
         faulty.retain(|&it| may_return(it));
-        faulty.sort_by_key(|&it| !scene.works(record, it));
+        faulty.sort_by_key(|&it| !view.works(record, it));
         hosts.extend(hosts_of(&faulty));
         hosts.truncate(record.about.policy.replicas);
         let is_same =
@@ -211,19 +211,19 @@ impl Planner {
         // The target becomes too small only if the rest is a running majority, or if the group keeps all its voters.
         let wanted = record.about.policy.replicas;
         let is_enough = hosts.len() >= wanted.min(target.len())
-            || hosts.len() > wanted / 2 && hosts.iter().all(|&it| scene.is_running(it))
+            || hosts.len() > wanted / 2 && hosts.iter().all(|&it| view.is_running(it))
             || record.voters.iter().all(|&it| hosts.contains(&host_of(it)));
         (!is_same && is_enough).then_some(hosts)
     }
 
     /// Exchanges one host of a healthy group.
     fn improve(&self, id: u64, record: &Record, reason: MoveReason) -> Option<Vec<u64>> {
-        let (scene, choice, hosts) = (
-            &self.scene,
+        let (view, choice, hosts) = (
+            &self.view,
             self.choice(id, record),
             hosts_of(&record.voters),
         );
-        let is_healthy = |&it: &u64| self.fault(record, it).is_none() && scene.is_well(host_of(it));
+        let is_healthy = |&it: &u64| self.fault(record, it).is_none() && view.is_well(host_of(it));
         if !record.is_at_rest()
             || hosts.len() != record.about.policy.replicas
             || !record.voters.iter().all(is_healthy)
@@ -245,10 +245,10 @@ impl Planner {
             let mut others = hosts.clone();
             others.retain(|&it| it != old);
             let new = choice.best(&others, &candidates, |it| {
-                (scene.replicas(it), self.is_busy(it))
+                (view.replicas(it), self.is_busy(it))
             })?;
             let (before, after) = (choice.misfit(old, &others), choice.misfit(new, &others));
-            let gain = scene.replicas(old) - scene.replicas(new);
+            let gain = view.replicas(old) - view.replicas(new);
             let is_better = if is_for_zones {
                 after < before
             } else {
@@ -271,7 +271,7 @@ impl Planner {
         let leader = hosts
             .first()
             .copied()
-            .filter(|&it| it != record.leader && record.is_at_rest() && self.scene.is_well(it))?;
+            .filter(|&it| it != record.leader && record.is_at_rest() && self.view.is_well(it))?;
         self.count_change(record, &hosts);
         Some(GroupChange::Lead(leader))
     }

@@ -5,7 +5,7 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use super::{MoveReason, Policy};
-use crate::parts::placed::{ROUTE, Target, host_of, replica_id};
+use crate::membership::placed::{ROUTE, Target, host_of, replica_id};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Description {
@@ -29,7 +29,7 @@ pub(crate) struct Record {
     /// The host that should lead.
     pub(crate) leader: u64,
     /// The last stay on each host.
-    stays: LiteMap<u64, u16>,
+    incarnations: LiteMap<u64, u16>,
     pub(crate) moving: Option<Box<Move>>,
     pub(crate) seed: Option<Box<Seed>>,
     /// The group that is being split off.
@@ -72,7 +72,7 @@ impl Record {
             replicas: Vec::new(),
             broken: Vec::new(),
             leader: 0,
-            stays: LiteMap::new(),
+            incarnations: LiteMap::new(),
             moving: None,
             seed: None,
             child: None,
@@ -124,8 +124,8 @@ impl Record {
         self.moving.is_none() && self.seed.is_none() && self.child.is_none()
     }
 
-    pub(super) fn next_stay(&self, host: u64) -> Option<u16> {
-        let next = self.stays.get(&host).map_or(1, |last| last + 1);
+    pub(super) fn next_incarnation(&self, host: u64) -> Option<u16> {
+        let next = self.incarnations.get(&host).map_or(1, |last| last + 1);
         (next < ROUTE).then_some(if self.is_adopting { 0 } else { next })
     }
 
@@ -134,11 +134,11 @@ impl Record {
         self.leader = *hosts.first()?;
         for &host in hosts {
             if self.replica_on(host).is_none() {
-                let stay = self.next_stay(host)?;
+                let incarnation = self.next_incarnation(host)?;
                 if !planted!(PlacedOldId) {
-                    self.stays.insert(host, stay);
+                    self.incarnations.insert(host, incarnation);
                 }
-                self.replicas.push(replica_id(host, stay));
+                self.replicas.push(replica_id(host, incarnation));
             }
         }
         hosts.iter().map(|&it| self.replica_on(it)).collect()

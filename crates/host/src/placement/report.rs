@@ -7,9 +7,9 @@ use serde::Serialize;
 
 use super::planner::plan;
 use super::record::Record;
-use super::scene::{Scene, Sighting};
+use super::view::{ClusterView, Sighting};
 use super::{MoveReason, Policy};
-use crate::parts::placed::host_of;
+use crate::membership::placed::host_of;
 
 /// The result of [`Placement::report`](crate::Placement::report). `Display` writes the hosts, and the groups that move or have a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -90,7 +90,7 @@ pub struct MoveReport {
     pub waits_for: Vec<String>,
 }
 
-impl Scene {
+impl ClusterView {
     pub(crate) fn report(self, mut sightings: Vec<Sighting>, is_current: bool) -> PlacementReport {
         sightings.retain(|it| {
             self.catalog

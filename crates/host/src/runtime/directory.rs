@@ -3,16 +3,15 @@
 //! The directory is held by its descriptor. So it stays the same if the process changes its working directory, or if the
 //! directory is renamed.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags, flock, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
-use crate::files::{File, Files};
+use crate::storage::files::{File, Files};
 
 /// Linux can cache a large write in pages of the same size. Each later small write into such a page, and its fsync, then takes time for
 /// the whole page. So no write has more than this number of bytes.

@@ -12,7 +12,7 @@ use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep_until};
 
 use super::network::Network;
-use crate::host_engine::{Effect, Event, Job, Process};
+use crate::node::event::{Effect, Event, Job, Process};
 
 /// The maximum number of events that the engine receives before it is polled again.
 const MAX_EVENTS: usize = 4096;

@@ -21,7 +21,8 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
 
 use super::tls::{Stream, Tls, is_tls_error};
-use crate::host_engine::{ConnectionId, Event, NetEffect, NetEvent};
+use crate::node::event::Event;
+use crate::transport::net::{ConnectionId, NetEffect, NetEvent};
 
 /// The size of the blocks into which connections are read, in bytes.
 const READ_BYTES: usize = 64 << 10;

@@ -5,7 +5,7 @@
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::host_engine::Job;
+use crate::node::event::Job;
 
 pub(super) struct Standby<T> {
     state: Mutex<State<T>>,

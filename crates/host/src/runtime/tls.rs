@@ -20,7 +20,7 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::error::TlsError;
+use crate::api::error::TlsError;
 
 /// A connection to another host, with or without encryption.
 pub(super) type Stream = Box<dyn Socket>;

@@ -9,7 +9,8 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::queue::{self, Sender};
-use crate::host_engine::{Event, Job, JobContext, Queue};
+use crate::jobs::Queue;
+use crate::node::event::{Event, Job, JobContext};
 
 /// The maximum number of threads that apply entries. On a machine with fewer processors, there is one for each processor.
 const MAX_APPLIERS: usize = 4;

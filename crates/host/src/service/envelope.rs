@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::Serialize;
 
 use super::{Service, format};
-use crate::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
+use crate::api::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
 
 const CALL: u8 = 1;
 const KEYED_CALL: u8 = 2;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::envelope::{self, Encoder, Envelope, Kind, NOTHING, REPLY, STAMP};
 use super::keys::{Kept, Keys};
 use super::{Context, Service, format, milliseconds_of, time_of};
-use crate::machine::{Agenda, Command, Evidence, Machine, Rules, Stamp};
+use crate::machine::{Agenda, CheckKind, Command, Machine, Rules, Stamp};
 
 /// A [`Service`] as a state machine. [`HostBuilder::serve`](crate::HostBuilder::serve) creates it for you.
 ///
@@ -138,16 +138,21 @@ impl<S: Service> Served<S> {
         Ok(out)
     }
 
-    fn is_same(evidence: Evidence, own: &[u8], other: &[u8], is_other_version: bool) -> bool {
-        match (evidence, own, other) {
-            (Evidence::States, ..) => split(own)
+    fn is_same(
+        bytes_to_compare: CheckKind,
+        own: &[u8],
+        other: &[u8],
+        is_other_version: bool,
+    ) -> bool {
+        match (bytes_to_compare, own, other) {
+            (CheckKind::States, ..) => split(own)
                 .zip(split(other))
                 .is_some_and(|(own, other)| format::is_same::<S>(own.1, other.1, is_other_version)),
-            (Evidence::Results, [REPLY, own @ ..], [REPLY, other @ ..]) => {
+            (CheckKind::Results, [REPLY, own @ ..], [REPLY, other @ ..]) => {
                 format::is_same::<S::Reply>(own, other, is_other_version)
             }
             // In the other results, only the kind is the same everywhere.
-            (Evidence::Results, ..) => own.first() == other.first(),
+            (CheckKind::Results, ..) => own.first() == other.first(),
         }
     }
 }

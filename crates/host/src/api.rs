@@ -1,0 +1,92 @@
+//! The handles: what users call.
+//!
+//! `builder` collects the settings, and starts the engine and its runtime. `founding` and `recovery` add the other ways to start.
+//! `replicated`, `service`, `writing`, `waiting`, `members` and `groups` pass calls to the engine, and wait for their results.
+//! `placement` and `placed` do the same for placed groups, with the steps in `client`. They decide nothing.
+
+mod backup;
+mod builder;
+mod client;
+mod config;
+pub(crate) mod error;
+mod founding;
+mod groups;
+mod members;
+mod placed;
+mod placement;
+pub(crate) mod problem;
+mod recovery;
+mod replicated;
+mod service;
+pub(crate) mod settings;
+pub(crate) mod status;
+mod stopwatch;
+mod waiting;
+mod writing;
+
+use std::fmt;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot::{self, Receiver, Sender};
+
+pub use self::builder::HostBuilder;
+pub use self::config::Config;
+pub use self::founding::FirstMember;
+pub use self::placed::Placed;
+pub use self::placement::{LocalReplica, Placement};
+pub use self::replicated::Replicated;
+pub use self::service::ServiceHandle;
+use self::status::published::Published;
+use crate::node::event::{Call, Event, Request};
+use crate::placement::kinds::Kinds;
+use crate::runtime::mailbox::Address;
+
+/// A running host. It keeps a replica of each group in its directory, and runs the Raft nodes of these replicas.
+pub struct Host {
+    engine: Address,
+    published: Arc<Published>,
+    kinds: Kinds,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Host {
+    fn runs_on(&self, thread: JoinHandle<()>) {
+        *self.thread.lock() = Some(thread);
+    }
+
+    fn send(&self, request: Request) {
+        self.engine.send(Event::Call(Call(request)));
+    }
+
+    /// Sends a request that has a result. The receiver returns an error if the host or the group stops first.
+    fn ask<T>(&self, request: impl FnOnce(Sender<T>) -> Request) -> Receiver<T> {
+        let (caller, result) = oneshot::channel();
+        self.send(request(caller));
+        result
+    }
+}
+
+impl fmt::Debug for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let replica = self.published.hosts.lock().replica;
+        f.debug_struct("Host")
+            .field("replica", &replica)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Stops the host when it is dropped. Waits until all threads of the host have ended, so that its directory can be opened again.
+impl Drop for Host {
+    fn drop(&mut self) {
+        self.send(Request::Stop(false));
+        // A state machine can own the last handle. A thread of the host must not wait for its own end.
+        let other = self
+            .thread
+            .get_mut()
+            .take()
+            .filter(|_| !crate::runtime::is_host_thread());
+        drop(other.map(JoinHandle::join));
+    }
+}

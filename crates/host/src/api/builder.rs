@@ -1,0 +1,414 @@
+//! The settings of a host, and the calls that start it.
+
+use std::io;
+use std::net::{TcpListener, ToSocketAddrs};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use super::Host;
+use super::error::OpenError;
+use super::replicated::Replicated;
+use super::settings::{Divergence, Settings, WallClock};
+use crate::machine::Machine;
+use crate::node::launch::{self, Started};
+use crate::placement::kinds::Kinds;
+use crate::placement::{GroupInfo, Placeable};
+use crate::runtime::directory::{Directory, Lock};
+use crate::runtime::tls::{self, Tls};
+use crate::runtime::{self, Blocking};
+use crate::storage::files::AnyFiles;
+
+/// The shortest and the longest election timeout that a host accepts.
+const MIN_TIMEOUT: Duration = Duration::from_millis(20);
+const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The settings of a host that is not running yet.
+#[derive(Debug)]
+#[must_use = "a host runs only after `open`"]
+pub struct HostBuilder {
+    settings: Settings,
+    listener: Option<io::Result<TcpListener>>,
+    tls: Option<tls::Files>,
+    is_insecure: bool,
+    has_incomplete_tls: bool,
+    kinds: Kinds,
+}
+
+impl Host {
+    /// Returns the default settings of a host that keeps its data in `directory`. [`HostBuilder::open`] starts the host.
+    pub fn builder(directory: impl Into<PathBuf>) -> HostBuilder {
+        HostBuilder {
+            settings: Settings::new(directory.into()),
+            listener: None,
+            tls: None,
+            is_insecure: false,
+            kinds: Kinds::default(),
+            has_incomplete_tls: false,
+        }
+    }
+}
+
+impl HostBuilder {
+    /// Sets the address at which this host accepts connections from the other hosts. The host binds the address immediately, but
+    /// reports an error only in [`open`](Self::open).
+    pub fn listen(self, address: impl ToSocketAddrs) -> Self {
+        let listener = Some(TcpListener::bind(address));
+        Self { listener, ..self }
+    }
+
+    /// Accepts connections from the other hosts on a socket that is already bound. Replaces [`listen`](Self::listen).
+    pub fn listener(self, listener: TcpListener) -> Self {
+        let listener = Some(Ok(listener));
+        Self { listener, ..self }
+    }
+
+    /// Lists the addresses of the hosts that form the cluster, including this host. Each of these hosts needs the same list and
+    /// an empty directory. They form the cluster once, as soon as all of them run. After that, a host uses the list only to find
+    /// the other hosts.
+    ///
+    /// Without a list, this host forms a cluster with only itself, unless [`join`](Self::join) is set.
+    pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
+        self.settings.cluster = addresses.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Makes a host with an empty directory wait for an existing cluster that it can join. It never forms a new cluster. The
+    /// [list of addresses](Self::cluster) then needs only one host of that cluster. The list can even be empty if a host of the
+    /// cluster [calls](Replicated::call_host) this one.
+    pub fn join(mut self) -> Self {
+        self.settings.only_joins = true;
+        self
+    }
+
+    /// Sets the name by which the cluster identifies this host. The name stays the same when the address of the host changes or
+    /// its directory is lost. Each host of a cluster needs a different name.
+    ///
+    /// By default, the name is the address of this host in the [list of the cluster](Self::cluster). If the list does not contain
+    /// this host, the name is the address that it [advertises](Self::advertise). If it advertises none, the name is the address
+    /// at which it listens.
+    ///
+    /// A host can get a new name while it is the only member, or if it has had no name. Otherwise a host that starts under another
+    /// name stops with [`State::Failed`](crate::State::Failed).
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.settings.name = Some(name.into());
+        self
+    }
+
+    /// Sets the address at which the other hosts can reach this one. This is needed only if two conditions are true. First, the
+    /// host listens on all addresses of its machine, for example on `0.0.0.0`. Second, the [list of the cluster](Self::cluster)
+    /// does not contain the address of this host.
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.settings.advertised = Some(address.into());
+        self
+    }
+
+    /// Sets how long a member must be silent before a new host with the same name replaces it. A host that has lost its directory
+    /// counts as a new host. Default: 30 seconds.
+    pub fn replace_after(mut self, replace_after: Duration) -> Self {
+        self.settings.replace_after = replace_after;
+        self
+    }
+
+    /// Sets how long the hosts wait for a message from the leader before they elect a new one. Each host waits for a random time
+    /// between this value and twice this value. The value must be the same on all hosts, and much longer than a write to the disk
+    /// takes. Default: 1 second.
+    pub fn election_timeout(mut self, election_timeout: Duration) -> Self {
+        self.settings.election_timeout = election_timeout;
+        self
+    }
+
+    /// Limits the size of the log on the disk, in bytes. Default: 256 MiB. Minimum: 1 MiB.
+    ///
+    /// When the log exceeds the limit, the host writes snapshots, and removes the entries that they contain. If writes are faster
+    /// than this, they wait. So the log stays below twice the limit, plus one command.
+    pub fn max_log_bytes(mut self, max_log_bytes: u64) -> Self {
+        self.settings.max_log_bytes = max_log_bytes.max(1 << 20);
+        self
+    }
+
+    /// Limits the speed at which this host sends snapshots to all other hosts together, in bytes per second. A new host catches up
+    /// only if this is clearly faster than the writes. Default: 128 MiB. Minimum: 1 KiB.
+    ///
+    /// The entries after a snapshot are paced too, while the group has writers and does not need the receiver. In each group, it then
+    /// gains on the leader at about a quarter of this speed, but at least by 20 MiB in an election timeout. Its reads wait meanwhile.
+    pub fn snapshot_bytes_per_second(mut self, bytes: u64) -> Self {
+        self.settings.snapshot_bytes_per_second = bytes.max(1 << 10);
+        self
+    }
+
+    /// Enables lease reads: the leader answers reads immediately, without asking the other hosts. All hosts of the cluster must
+    /// have the same setting, so stop all of them before you change it.
+    ///
+    /// Lease reads are safe only under two conditions. The clocks of all hosts must run at the same speed, to within 5 percent.
+    /// And a running host must never be suspended, or moved to another machine. Otherwise, a read can miss recent writes for a
+    /// moment when the leader changes.
+    ///
+    /// With lease reads, elections after a start, and in groups that sleep, take one more election timeout. A group sleeps only after three
+    /// election timeouts without reads. For one election timeout after its sleep, reads ask the other hosts.
+    pub fn lease_reads(mut self) -> Self {
+        self.settings.has_leases = true;
+        self
+    }
+
+    /// Sets whether a busy host may poll: it then looks for its next event for up to half a millisecond, before its thread sleeps.
+    /// Default: true. A process with only one processor never polls.
+    ///
+    /// With a fast disk and network, polling lowers the latency by about a fifth. But from about 2,000 events a second, it can keep one
+    /// processor busy. It gives way to other threads. Turn it off if you pay for processor time, or have a tight quota.
+    ///
+    /// A host with several groups polls only for the next writes of callers that it has just answered.
+    pub const fn polling(mut self, is_allowed: bool) -> Self {
+        self.settings.may_poll = is_allowed;
+        self
+    }
+
+    /// Sets what this host does if the results of its replicas differ from those of other hosts. Use the same value on all hosts. Default:
+    /// [`Divergence::Stop`] for a [`Service`](crate::Service), and [`Divergence::Report`] for other state machines.
+    ///
+    /// The replies of a service are compared as decoded values. The results of other state machines must have equal bytes. Each group keeps
+    /// up to 32 MiB of replies or hashes for up to 30 election timeouts, until all members have compared them.
+    pub const fn on_divergence(mut self, divergence: Divergence) -> Self {
+        self.settings.divergence = Some(divergence);
+        self
+    }
+
+    /// Sets how far the [time](crate::Context::time) that a leader stamps may be from the clocks of a majority. So one wrong clock neither
+    /// fires all timers nor stops them. Default: 1 second.
+    ///
+    /// The time never goes backwards. If the clocks of a majority were ahead, it stands still until they have reached it again.
+    pub const fn max_clock_offset(mut self, offset: Duration) -> Self {
+        self.settings.max_clock_offset = offset;
+        self
+    }
+
+    /// Sets how long a group keeps the key of a [`call_once`](Replicated::call_once) of this host. Default: 10 minutes.
+    ///
+    /// The monotonic clock of the leader measures this time, so a wrong wall clock has no effect. A change of the leader can prolong it.
+    pub const fn keep_keys(mut self, time: Duration) -> Self {
+        self.settings.key_limits.0 = time;
+        self
+    }
+
+    /// Limits the memory of each group for the keys of [`call_once`](Replicated::call_once), in bytes. Default: 64 MiB. Minimum: 4 KiB.
+    ///
+    /// Half of it is for the keys, each of which counts as its size plus 200 bytes. Beyond that, the oldest keys are dropped early, and
+    /// the metric `almadia_keys_dropped_early` counts them. The other half is for the replies. A key whose reply was dropped still prevents
+    /// a second application.
+    pub fn max_key_bytes(mut self, bytes: u64) -> Self {
+        self.settings.key_limits.1 = bytes.max(4 << 10);
+        self
+    }
+
+    /// Registers a kind of [placed](Replicated::placement) groups whose state is in memory. `new` returns the first state, which must be
+    /// the same on all hosts. For a [`Service`](crate::Service), return [`Served::new`](crate::Served::new).
+    ///
+    /// The host calls `new` whenever it opens a replica, also after a restart. It receives only replicas of the kinds that it knows.
+    pub fn kind<M: Machine + Placeable>(
+        self,
+        name: impl Into<String>,
+        new: impl Fn(&GroupInfo) -> M + Send + Sync + 'static,
+    ) -> Self {
+        const {
+            assert!(
+                !M::HAS_DISK,
+                "the host must be able to remove the data: use `kind_on_disk`"
+            )
+        };
+        self.kind_on_disk(name, move |group| Ok(new(group)), |_| Ok(()))
+    }
+
+    /// Like [`kind`](Self::kind), for a state machine that is [`OnDisk`](crate::OnDisk). Each group needs its own data, for example a file that
+    /// is named after its [id](GroupInfo::id).
+    ///
+    /// `open` opens or creates this data. `remove` removes it durably, after the host has dropped the state machine. It must also
+    /// succeed if the data does not exist. Both can block, and the host calls them again after an error.
+    ///
+    /// Only the directory of the host records which data exists. If you delete that directory, delete this data too.
+    pub fn kind_on_disk<M: Machine + Placeable>(
+        mut self,
+        name: impl Into<String>,
+        open: impl Fn(&GroupInfo) -> io::Result<M> + Send + Sync + 'static,
+        remove: impl Fn(&GroupInfo) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        self.kinds.add(name.into(), open, Arc::new(remove));
+        self
+    }
+
+    /// Returns the kinds for the engine. This is not part of the API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kinds(&self) -> Kinds {
+        self.kinds.clone()
+    }
+
+    /// Names the zone of this host: the hosts that can fail together, such as a rack or a data center. The replicas of a placed group spread
+    /// over the zones. All hosts without this setting are in one zone.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.settings.zone = zone.into();
+        self
+    }
+
+    /// Sets how long a host must be silent, or a replica must fail, before other hosts take over its placed replicas. Use the same value on
+    /// all hosts, and a longer one than a restart takes. Default: 5 minutes. Minimum: the election timeout.
+    pub const fn repair_after(mut self, time: Duration) -> Self {
+        self.settings.repair_after = time;
+        self
+    }
+
+    /// Limits the number of replicas that the planner moves to or from one host at the same time. Use the same value on all hosts. Default: 16.
+    /// Minimum: 1. [`snapshot_bytes_per_second`](Self::snapshot_bytes_per_second) limits their speed.
+    pub fn max_moves(mut self, moves: usize) -> Self {
+        self.settings.max_moves = moves.max(1);
+        self
+    }
+
+    /// Sets the free space below which this host receives no further placed replicas, in bytes. It receives them again with a quarter more.
+    /// Default: a tenth of the disk of the directory, but at most 10 GiB.
+    pub const fn min_free_bytes(mut self, bytes: u64) -> Self {
+        self.settings.min_free_bytes = Some(bytes);
+        self
+    }
+
+    /// Encrypts the connections between the hosts with TLS. `certificate` must be valid for the address at which the other hosts
+    /// reach this host, and for both server and client use. `key` is the private key of this certificate. The hosts accept only
+    /// certificates that `authority` has signed. All files have the PEM format.
+    ///
+    /// The host reads the files again every two seconds, so renewed certificates need no restart. It keeps a working
+    /// certificate while `authority` refuses the new one, and reports [`Problem::Certificates`](crate::Problem::Certificates).
+    pub fn tls(
+        self,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+        authority: impl Into<PathBuf>,
+    ) -> Self {
+        let files = tls::Files {
+            certificate: certificate.into(),
+            key: key.into(),
+            authority: authority.into(),
+        };
+        let tls = Some(files);
+        Self {
+            tls,
+            has_incomplete_tls: false,
+            ..self
+        }
+    }
+
+    pub(super) fn with_incomplete_tls(self) -> Self {
+        Self {
+            has_incomplete_tls: true,
+            ..self
+        }
+    }
+
+    /// Allows the host to listen on an address that other machines can reach, even without [`tls`](Self::tls). Then every machine
+    /// that can connect can read and change the data. Use this only in a network that you trust.
+    pub fn insecure(self) -> Self {
+        Self {
+            is_insecure: true,
+            ..self
+        }
+    }
+
+    /// Starts the host with this state machine. Pass an empty state machine, because the host restores the state from its
+    /// directory. A state machine that is [`OnDisk`](crate::OnDisk) keeps its own data.
+    ///
+    /// Returns without waiting for the other hosts. Writes and reads wait until the cluster has a leader. [`Replicated::status`]
+    /// tells which hosts are missing.
+    ///
+    /// # Errors
+    ///
+    /// If the directory, the address or a setting cannot be used.
+    pub fn open<M: Machine>(self, machine: M) -> Result<Replicated<M>, OpenError> {
+        self.start(|settings, files, _| launch::open(settings, files, machine, Instant::now()))
+    }
+
+    /// Checks the address and the times, and returns the settings for the engine. This is not part of the API.
+    ///
+    /// # Errors
+    ///
+    /// If a setting cannot be used.
+    #[doc(hidden)]
+    pub fn settings(&self) -> Result<Settings, OpenError> {
+        if self.has_incomplete_tls {
+            return Err(OpenError::IncompleteTls);
+        }
+        let listening = match &self.listener {
+            Some(Ok(listener)) => Some(listener.local_addr().map_err(OpenError::Listen)?),
+            Some(Err(error)) => {
+                return Err(OpenError::Listen(io::Error::new(
+                    error.kind(),
+                    error.to_string(),
+                )));
+            }
+            None => None,
+        };
+        let is_safe = self.is_insecure || self.tls.is_some();
+        if let Some(address) = listening.filter(|it| !it.ip().is_loopback() && !is_safe) {
+            return Err(OpenError::Insecure(address));
+        }
+        let Settings {
+            election_timeout,
+            replace_after,
+            ..
+        } = self.settings;
+        if !(MIN_TIMEOUT..=MAX_TIMEOUT).contains(&election_timeout)
+            || replace_after < election_timeout
+        {
+            return Err(OpenError::Times);
+        }
+        Ok(Settings {
+            listening,
+            has_tls: self.tls.is_some(),
+            clock: WallClock(Arc::new(|_| {
+                SystemTime::UNIX_EPOCH
+                    .elapsed()
+                    .map_or(0, |it| it.as_millis() as u64)
+            })),
+            seed: rand::random(),
+            ..self.settings.clone()
+        })
+    }
+
+    /// Returns the listed addresses of the cluster.
+    pub(super) fn listed(&self) -> &[String] {
+        &self.settings.cluster
+    }
+
+    pub(super) fn environment(&self) -> Result<Blocking, OpenError> {
+        Ok(Blocking(self.tls.as_ref().map(Tls::open).transpose()?))
+    }
+
+    /// Checks all settings, and only then creates and locks the directory.
+    pub(super) fn prepare(&self) -> Result<(Settings, AnyFiles, Blocking, Lock), OpenError> {
+        let (mut settings, environment) = (self.settings()?, self.environment()?);
+        settings.may_poll &= std::thread::available_parallelism().is_ok_and(|it| it.get() > 1);
+        let path = &settings.directory;
+        let failed = |error| OpenError::Directory {
+            path: path.clone(),
+            error,
+        };
+        let directory = Directory::open(path).map_err(failed)?;
+        let lock = directory
+            .lock()
+            .map_err(failed)?
+            .ok_or_else(|| OpenError::InUse(path.clone()))?;
+        Ok((settings, AnyFiles::new(directory), environment, lock))
+    }
+
+    /// Runs the engine that `begin` creates.
+    pub(super) fn start<M: Machine>(
+        self,
+        begin: impl FnOnce(Settings, AnyFiles, &mut Blocking) -> Result<Started<M>, OpenError>,
+    ) -> Result<Replicated<M>, OpenError> {
+        let (settings, files, mut environment, lock) = self.prepare()?;
+        let mut started = begin(settings, files, &mut environment)?;
+        started.0.set_kinds(self.kinds);
+        let (handle, engine, mailbox) = Replicated::of_engine(started);
+        let listener = self.listener.transpose().map_err(OpenError::Listen)?;
+        let thread = runtime::start((engine, mailbox), listener, environment.0, lock);
+        handle.host.runs_on(thread.map_err(OpenError::Threads)?);
+        Ok(handle)
+    }
+}

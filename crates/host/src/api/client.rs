@@ -1,0 +1,142 @@
+//! The steps of the calls that use the catalog: reading it, sending an order, and waiting for its effect.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot::{Receiver, Sender};
+
+use super::Host;
+use super::waiting::{race, within};
+use crate::node::event::Request;
+use crate::node::tuning::ELECTION_TICKS;
+use crate::placement::PlacementError;
+use crate::placement::orders::Order;
+use crate::placement::record::Record;
+use crate::placement::request::{Orderer, Outlook, PlacementRequest};
+
+pub(super) type Outcome<T> = Result<T, PlacementError>;
+
+#[derive(Clone, Debug)]
+pub(super) struct Client {
+    pub(super) host: Arc<Host>,
+    pub(super) timeout: Option<Duration>,
+}
+
+impl Client {
+    pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self {
+            host: Arc::clone(&self.host),
+            timeout: Some(timeout),
+        }
+    }
+
+    pub(super) async fn in_time<T>(&self, call: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+        within(self.timeout, pin!(call), PlacementError::TimedOut).await
+    }
+
+    pub(super) fn send<T>(
+        &self,
+        request: impl FnOnce(Sender<T>) -> PlacementRequest,
+    ) -> Receiver<T> {
+        self.host
+            .ask(|caller| Request::Place(Box::new(request(caller))))
+    }
+
+    pub(super) async fn ask<T>(
+        &self,
+        request: impl FnOnce(Sender<T>) -> PlacementRequest,
+    ) -> Outcome<T> {
+        self.send(request)
+            .await
+            .map_err(|_| PlacementError::Stopped)
+    }
+
+    /// Waits until `condition` returns a value. It runs in the engine, at once and then at each tick.
+    pub(super) async fn watch<T: Send + 'static>(
+        &self,
+        condition: impl Fn(&Outlook<'_>) -> Option<T> + Send + 'static,
+    ) -> Outcome<T> {
+        self.ask(|caller| {
+            let mut caller = Some(caller);
+            PlacementRequest::Watch(Box::new(move |outlook| {
+                if let Some((found, caller)) =
+                    condition(outlook).and_then(|it| Some((it, caller.take()?)))
+                {
+                    drop(caller.send(found));
+                }
+                caller.as_ref().is_none_or(Sender::is_closed)
+            }))
+        })
+        .await
+    }
+
+    /// Waits until the record of a group meets a condition. Returns false if the group is deleted first.
+    pub(super) async fn wait_for(&self, id: u64, condition: fn(&Record) -> bool) -> Outcome<bool> {
+        self.watch(move |it| {
+            it.view
+                .catalog
+                .get(id)
+                .map_or(Some(false), |it| condition(it).then_some(true))
+        })
+        .await
+    }
+
+    /// Waits until this host has applied all changes of the first group that have returned.
+    pub(super) async fn read_first_group(&self) -> Outcome<()> {
+        let read = self
+            .host
+            .ask(|reader| Request::Read(None, true, reader))
+            .await;
+        read.ok()
+            .and_then(Result::ok)
+            .ok_or(PlacementError::Stopped)
+    }
+
+    /// Waits until the copy of the catalog contains all changes that have returned.
+    pub(super) async fn read(&self) -> Outcome<()> {
+        if !self.watch(|it| Some(it.is_enabled)).await? {
+            self.read_first_group().await?;
+            self.watch(|it| Some(it.is_enabled))
+                .await?
+                .then_some(())
+                .ok_or(PlacementError::NotEnabled)?;
+        }
+        self.ask(PlacementRequest::Read)
+            .await?
+            .map_err(|_| PlacementError::Stopped)
+    }
+
+    /// Like [`read`](Self::read), but returns false if the catalog has no leader, or does not answer soon.
+    pub(super) async fn try_read(&self) -> Outcome<bool> {
+        let gives_up = self.watch(|it| {
+            (it.is_enabled && (!it.has_leader || it.waited > ELECTION_TICKS)).then_some(false)
+        });
+        race(async { self.read().await.map(|()| true) }, gives_up).await
+    }
+
+    /// Gives an order once. Returns `None` if it has to be given again.
+    pub(super) async fn attempt(
+        &self,
+        request: impl FnOnce(Orderer) -> PlacementRequest,
+    ) -> Outcome<Option<u64>> {
+        self.read().await?;
+        let id = self.ask(request).await??;
+        if id.is_none() {
+            self.watch(|it| (it.waited > 1).then_some(())).await?;
+        }
+        Ok(id)
+    }
+
+    /// Returns the id of the group that the order has created or changed.
+    pub(super) async fn order(&self, order: Order) -> Outcome<u64> {
+        loop {
+            if let Some(id) = self
+                .attempt(|caller| PlacementRequest::Order(order.clone(), caller))
+                .await?
+            {
+                return Ok(id);
+            }
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The settings of a host as data, for configuration files.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+
+use super::Host;
+use super::builder::HostBuilder;
+use super::settings::Divergence;
+
+/// The settings of a host, for any format of serde. [`Host::from_config`] uses them.
+///
+/// Each field sets the method of [`HostBuilder`] with the same name, and has its default. Durations are texts such as `30s` or `1h 30m`.
+/// All fields are on one level, so a crate such as `envy` can read them from the environment. An unknown field is an error.
+///
+/// ```
+/// let config: almadia_host::Config = toml::from_str(
+///     r#"
+///     directory = "data/a"
+///     name = "a"
+///     listen = "127.0.0.1:7001"
+///     cluster = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
+///     election_timeout = "500ms"
+///     "#,
+/// )?;
+/// # Ok::<(), toml::de::Error>(())
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Config {
+    /// The directory of the host. Only this field is required.
+    #[serde(deserialize_with = "directory")]
+    pub directory: PathBuf,
+    /// See [`HostBuilder::name`].
+    pub name: Option<String>,
+    /// See [`HostBuilder::listen`].
+    pub listen: Option<String>,
+    /// See [`HostBuilder::advertise`].
+    pub advertise: Option<String>,
+    /// See [`HostBuilder::cluster`].
+    #[serde(default)]
+    pub cluster: Vec<String>,
+    /// See [`HostBuilder::join`].
+    #[serde(default)]
+    pub join: bool,
+    /// See [`HostBuilder::election_timeout`].
+    #[serde(default, deserialize_with = "duration")]
+    pub election_timeout: Option<Duration>,
+    /// See [`HostBuilder::replace_after`].
+    #[serde(default, deserialize_with = "duration")]
+    pub replace_after: Option<Duration>,
+    /// See [`HostBuilder::max_log_bytes`].
+    pub max_log_bytes: Option<u64>,
+    /// See [`HostBuilder::snapshot_bytes_per_second`].
+    pub snapshot_bytes_per_second: Option<u64>,
+    /// See [`HostBuilder::lease_reads`].
+    #[serde(default)]
+    pub lease_reads: bool,
+    /// See [`HostBuilder::polling`].
+    pub polling: Option<bool>,
+    /// See [`HostBuilder::max_clock_offset`].
+    #[serde(default, deserialize_with = "duration")]
+    pub max_clock_offset: Option<Duration>,
+    /// See [`HostBuilder::keep_keys`].
+    #[serde(default, deserialize_with = "duration")]
+    pub keep_keys: Option<Duration>,
+    /// See [`HostBuilder::max_key_bytes`].
+    pub max_key_bytes: Option<u64>,
+    /// See [`HostBuilder::on_divergence`]: `ignore`, `report` or `stop`.
+    pub on_divergence: Option<Divergence>,
+    /// The first file of [`HostBuilder::tls`]. Set all three files, or none.
+    pub tls_certificate: Option<PathBuf>,
+    /// The second file of [`HostBuilder::tls`].
+    pub tls_key: Option<PathBuf>,
+    /// The third file of [`HostBuilder::tls`].
+    pub tls_authority: Option<PathBuf>,
+    /// See [`HostBuilder::insecure`].
+    #[serde(default)]
+    pub insecure: bool,
+    /// See [`HostBuilder::zone`].
+    pub zone: Option<String>,
+    /// See [`HostBuilder::repair_after`].
+    #[serde(default, deserialize_with = "duration")]
+    pub repair_after: Option<Duration>,
+    /// See [`HostBuilder::max_moves`].
+    pub max_moves: Option<usize>,
+    /// See [`HostBuilder::min_free_bytes`].
+    pub min_free_bytes: Option<u64>,
+}
+
+fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Error> {
+    let parse = |text: String| {
+        let wrong = |error| {
+            D::Error::custom(format!(
+                "\"{text}\" is not a duration such as \"30s\": {error}"
+            ))
+        };
+        humantime::parse_duration(text.trim()).map_err(wrong)
+    };
+    let no_text = |_| D::Error::custom("a duration is a text with a unit, such as \"30s\"");
+    Option::deserialize(from)
+        .map_err(no_text)?
+        .map(parse)
+        .transpose()
+}
+
+/// An empty path often comes from a variable that is not set.
+fn directory<'a, D: Deserializer<'a>>(from: D) -> Result<PathBuf, D::Error> {
+    let path = Some(PathBuf::deserialize(from)?).filter(|it| !it.as_os_str().is_empty());
+    path.ok_or_else(|| {
+        D::Error::custom("the directory is empty. For the current directory, write \".\"")
+    })
+}
+
+/// Calls a method of the builder if the setting has a value.
+trait With: Sized {
+    fn with<T>(self, value: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
+        match value {
+            Some(value) => set(self, value),
+            None => self,
+        }
+    }
+
+    fn with_flag(self, is_set: bool, set: impl FnOnce(Self) -> Self) -> Self {
+        if is_set { set(self) } else { self }
+    }
+}
+
+impl With for HostBuilder {}
+
+impl Host {
+    /// Returns a builder with these settings. It reports wrong settings when the host is started.
+    pub fn from_config(config: Config) -> HostBuilder {
+        let files = [config.tls_certificate, config.tls_key, config.tls_authority];
+        let builder = match files {
+            [Some(certificate), Some(key), Some(authority)] => {
+                Self::builder(config.directory).tls(certificate, key, authority)
+            }
+            [None, None, None] => Self::builder(config.directory),
+            _ => Self::builder(config.directory).with_incomplete_tls(),
+        };
+        // In the environment, a list is one text with commas.
+        let cluster = config
+            .cluster
+            .iter()
+            .map(|it| it.trim())
+            .filter(|it| !it.is_empty());
+        builder
+            .cluster(cluster)
+            .with(config.name, HostBuilder::name)
+            .with(config.listen, HostBuilder::listen)
+            .with(config.advertise, HostBuilder::advertise)
+            .with(config.election_timeout, HostBuilder::election_timeout)
+            .with(config.replace_after, HostBuilder::replace_after)
+            .with(config.max_log_bytes, HostBuilder::max_log_bytes)
+            .with(
+                config.snapshot_bytes_per_second,
+                HostBuilder::snapshot_bytes_per_second,
+            )
+            .with(config.max_clock_offset, HostBuilder::max_clock_offset)
+            .with(config.keep_keys, HostBuilder::keep_keys)
+            .with(config.max_key_bytes, HostBuilder::max_key_bytes)
+            .with(config.on_divergence, HostBuilder::on_divergence)
+            .with(config.polling, HostBuilder::polling)
+            .with(config.zone, HostBuilder::zone)
+            .with(config.repair_after, HostBuilder::repair_after)
+            .with(config.max_moves, HostBuilder::max_moves)
+            .with(config.min_free_bytes, HostBuilder::min_free_bytes)
+            .with_flag(config.join, HostBuilder::join)
+            .with_flag(config.lease_reads, HostBuilder::lease_reads)
+            .with_flag(config.insecure, HostBuilder::insecure)
+    }
+}

@@ -1,0 +1,354 @@
+//! The errors that the calls of a host return.
+
+pub(crate) mod replica;
+
+use core::net::SocketAddr;
+use std::io;
+use std::path::PathBuf;
+
+use almadia::{StartError, StorageError};
+use thiserror::Error;
+
+use self::replica::ReplicaError;
+use crate::storage::log::LogError;
+
+/// The maximum size of a command that [`Replicated::write`](crate::Replicated::write) accepts, in bytes.
+pub const MAX_WRITE_BYTES: usize = 16 << 20;
+
+/// The maximum size of the key of a call, in bytes.
+pub(crate) const MAX_KEY_BYTES: usize = 1024;
+
+/// The error message of a host that stops because its directory is an old copy.
+pub(crate) const OUTDATED: &str = "this directory is an old copy, and lacks data that the other hosts rely on. Start the \
+    host with an empty directory";
+
+/// Why a host cannot start, or why it cannot open a group.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// The directory of the host, or the file of a backup, cannot be used.
+    #[error("cannot use {}: {error}", path.display())]
+    Directory {
+        /// The path of the directory or of the backup.
+        path: PathBuf,
+        /// The I/O error that was the cause.
+        #[source]
+        error: io::Error,
+    },
+    /// Another running host uses the directory.
+    #[error("directory {} is in use. Stop the other process, or use another directory", .0.display())]
+    InUse(PathBuf),
+    /// The directory is an old copy, for example from a backup of the disk. It lacks votes or entries on which the other hosts
+    /// rely. So the other hosts refuse connections from this host.
+    #[error("directory {}: {OUTDATED}", .0.display())]
+    Outdated(PathBuf),
+    /// The files of the log cannot be opened or written.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// The entries in the log cannot be read.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The Raft node cannot start with the data in the log.
+    #[error(transparent)]
+    Node(#[from] StartError),
+    /// The state machine cannot be restored, for example because its last snapshot cannot be read.
+    #[error("the state machine cannot be restored: {0}")]
+    State(#[source] ReplicaError),
+    /// [`HostBuilder::restore`](crate::HostBuilder::restore) needs a new directory, but this one already contains data.
+    #[error("directory {} already contains data. If the backup was restored before, call `open`. Otherwise, use a new directory", .0.display())]
+    NotEmpty(PathBuf),
+    /// The host was first started without a list of hosts, so it formed a cluster with only itself. Now its settings list other
+    /// hosts. With this directory, it cannot form a cluster with them.
+    #[error(
+        "directory {} belongs to a cluster with only this host. To form a cluster with others, use an empty directory",
+        .0.display()
+    )]
+    Alone(PathBuf),
+    /// The host listens on all addresses of its machine, and has neither a name nor an advertised address. So the other hosts
+    /// could not identify it.
+    #[error("the host listens on all addresses of its machine. Call `name` or `advertise`")]
+    NoName,
+    /// The election timeout is out of range, or `replace_after` is shorter than the election timeout.
+    #[error(
+        "the election timeout must be from 20 ms to 1 h, and `replace_after` must not be shorter"
+    )]
+    Times,
+    /// [`HostBuilder::recover`](crate::HostBuilder::recover) refuses to form a new cluster, because the host with this name still answers. The old cluster may
+    /// still be able to elect a leader.
+    #[error(
+        "host {0} still answers. If a majority of the hosts runs, start this host as usual. If {0} is in the list of lost hosts, remove it there. If it has just started, try again"
+    )]
+    StillRuns(String),
+    /// [`HostBuilder::recover`](crate::HostBuilder::recover) cannot reach the host with this name, and its caller has not listed this name as lost.
+    #[error(
+        "host {0} does not answer. Start it. If it is lost, add its name to the list of lost hosts"
+    )]
+    DoesNotAnswer(String),
+    /// The caller of [`HostBuilder::recover`](crate::HostBuilder::recover) has listed this name as lost, but no other member of the cluster has this name.
+    #[error("no other member is named {0}. Correct the list of lost hosts")]
+    UnknownMember(String),
+    /// The log of the host with this name is more up to date than the log of this host. This host cannot copy the missing
+    /// entries, because the other host has already removed some of them. Call [`HostBuilder::recover`](crate::HostBuilder::recover) on the other host instead.
+    #[error(
+        "host {0} has a later log. Recover that host instead, and start this host with an empty directory"
+    )]
+    LaterLog(String),
+    /// This replica has no valid identity. Either its directory names no cluster, or the replica is not a member of its cluster.
+    #[error(
+        "the directory does not belong to a cluster, or is damaged. Check its path. If the path is correct, start this host with an empty directory"
+    )]
+    Identity,
+    /// The id of the group is 0. The host uses this id for its own data.
+    #[error("the id of a group must be at least 2")]
+    GroupId,
+    /// [`Replicated::restore_group`](crate::Replicated::restore_group) needs a new group, but the group with this id already has data.
+    #[error("group {0} already exists. Open it instead, or use another id")]
+    GroupExists(u64),
+    /// The cluster has several members, so [`Replicated::restore_group`](crate::Replicated::restore_group) is not allowed. The other members would lack the
+    /// restored data.
+    #[error("a group can be restored only before other hosts join the cluster")]
+    NotAlone,
+    /// This host has already opened the group with this id.
+    #[error("group {0} is already open. Clone its handle instead")]
+    GroupInUse(u64),
+    /// The host has stopped, or was removed from its cluster.
+    #[error("this host has stopped, or was removed from its cluster")]
+    Stopped,
+    /// The host cannot listen on the configured address.
+    #[error("cannot listen on the address of this host: {0}")]
+    Listen(#[source] io::Error),
+    /// A certificate or a key in the TLS settings cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// Other machines can reach this address, but the host has no TLS settings. So these machines could connect without
+    /// encryption.
+    #[error(
+        "other machines can reach {0}, but connections are not encrypted. Call `tls`, use a loopback address, or call `insecure` if you trust the network"
+    )]
+    Insecure(SocketAddr),
+    /// The operating system cannot provide the threads or the sockets that the host needs.
+    #[error("cannot start the threads of the host: {0}")]
+    Threads(#[source] io::Error),
+    /// The directory contains this snapshot, but no log. The host would begin without its data.
+    #[error(
+        "the directory contains {0}, but its `.log` files are missing. Put them back, or start the host with an empty directory"
+    )]
+    NoLog(String),
+    /// [`HostBuilder::restore`](crate::HostBuilder::restore) would start a second cluster, because the listed host at this
+    /// address already belongs to one.
+    #[error(
+        "the host at {0} already belongs to a cluster. Restore the backup on one host only, and start the others with `open` and empty directories"
+    )]
+    OtherCluster(String),
+    /// The cluster has deleted the group with this id.
+    #[error("group {0} was deleted, and its id cannot be used again. Use another id")]
+    GroupDeleted(u64),
+    /// [`close_group`](crate::Replicated::close_group) was called while the group waited to be opened.
+    #[error("group {0} was closed before it had opened. Open it again if you need it")]
+    GroupClosed(u64),
+    /// A [`Config`](crate::Config) contains only some of the three files for TLS.
+    #[error(
+        "the TLS settings are incomplete. Set `tls_certificate`, `tls_key` and `tls_authority`"
+    )]
+    IncompleteTls,
+    /// The id belongs to the catalog, or to a placed group.
+    #[error("the id {0} belongs to a placed group. Call `Placement::group`, or use another id")]
+    GroupPlaced(u64),
+}
+
+/// Why a write has no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum WriteError {
+    /// The command has more than [`MAX_WRITE_BYTES`](crate::MAX_WRITE_BYTES) bytes.
+    #[error(
+        "not applied: the command has {0} bytes, but the maximum is {MAX_WRITE_BYTES}. Split the command"
+    )]
+    TooLarge(usize),
+    /// Too many other writes are unfinished. Only [`Replicated::try_write`](crate::Replicated::try_write) returns this.
+    #[error("not applied: too many writes are unfinished. Try again later")]
+    Busy,
+    /// No member has the given name. Also returned if the member to remove is the last one.
+    #[error(
+        "not applied: this member does not exist, does not vote, or is the last voter. `status` lists the members"
+    )]
+    NoSuchMember,
+    /// The new member in a call of [`Replicated::replace_member`](crate::Replicated::replace_member) is already a member. The call would only remove the old one.
+    #[error("not applied: the new member is already a member. `status` lists the members")]
+    AlreadyMember,
+    /// The disk of this host is full, so the host accepts no writes.
+    #[error("not applied: the disk is full. Free some space, and try again")]
+    DiskFull,
+    /// The disk of this host has become full while the host was waiting for the result of the write.
+    #[error(
+        "the command may have been applied: the disk became full before the result arrived. Free some space"
+    )]
+    DiskHasFilled,
+    /// This host has stopped, or was removed from its cluster, before it had received the result.
+    #[error(
+        "the command may have been applied: this host has stopped, or was removed from its cluster, or the group is closed"
+    )]
+    Stopped,
+    /// The result of the command is lost or cannot be read. The command may have been applied.
+    #[error("the command may have been applied: its result is lost. Read the state to find out")]
+    ResultLost,
+    /// A later call has reversed this change of the members before it was complete.
+    #[error(
+        "not applied: a later call has reversed this change of the members. `status` lists the members"
+    )]
+    Cancelled,
+    /// The cluster has no group with this id, or the id is that of the first group.
+    #[error(
+        "not applied: this group does not exist, or is the first group. `groups` lists the other groups"
+    )]
+    NoSuchGroup,
+    /// A member runs a release that does not know this request, or has not connected to this host since its upgrade.
+    #[error(
+        "not applied: not all members run a release that knows this request. Upgrade them, and try again"
+    )]
+    NeedsUpgrade,
+    /// The replica on this host is [paused](crate::State::Paused).
+    #[error("not applied: this replica is paused, and its status shows why. Use another host")]
+    Paused,
+    /// The replica on this host was [paused](crate::State::Paused) before it had the result.
+    #[error(
+        "the command may have been applied: this replica was paused before it had the result. Use another host"
+    )]
+    HasPaused,
+    /// The [time limit](crate::Replicated::with_timeout) of the call has passed.
+    #[error(
+        "the command may have been applied: the time limit has passed. `status` shows what the call waits for"
+    )]
+    TimedOut,
+    /// [`Replicated::verify`](crate::Replicated::verify) was called for a group whose replicas are not compared.
+    #[error(
+        "not applied: this host does not compare the replicas of this group. Remove the setting `on_divergence` on all hosts"
+    )]
+    NotCompared,
+    /// Without this member, a placed group could not have the replicas that its policy wants.
+    #[error(
+        "not applied: a placed group needs more hosts than would remain. Add a member first, or lower the policy"
+    )]
+    TooFewHosts,
+    /// The placed group was deleted.
+    #[error("the group was deleted. A new group with its name needs a new handle")]
+    GroupDeleted,
+}
+
+impl WriteError {
+    /// Returns whether the command may have been applied, or may still be applied later.
+    #[must_use]
+    pub const fn may_be_applied(&self) -> bool {
+        match self {
+            Self::TooLarge(_)
+            | Self::Busy
+            | Self::NoSuchMember
+            | Self::AlreadyMember
+            | Self::Cancelled
+            | Self::NoSuchGroup
+            | Self::NeedsUpgrade
+            | Self::Paused
+            | Self::NotCompared
+            | Self::TooFewHosts
+            | Self::DiskFull => false,
+            Self::DiskHasFilled
+            | Self::Stopped
+            | Self::ResultLost
+            | Self::HasPaused
+            | Self::GroupDeleted
+            | Self::TimedOut => true,
+        }
+    }
+}
+
+/// Why a call of a [`Service`](crate::Service) has no reply.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum CallError {
+    /// The host could not write the command, or has not received its result.
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    /// The command cannot be encoded, or does not come back completely when it is decoded.
+    #[error("not applied: the command cannot be encoded and decoded again: {0}")]
+    Command(String),
+    /// The key is empty, or has more than 1,024 bytes.
+    #[error("not applied: the key must have 1 to {MAX_KEY_BYTES} bytes")]
+    Key,
+    /// The command [needs](crate::Service::needs_version) this version, but the group has a lower one.
+    #[error("not applied: the command needs version {0}. Upgrade all members, and try again")]
+    NeedsVersion(u32),
+    /// The command was applied, but its reply cannot be encoded or decoded, or was not kept for its key.
+    #[error("the command was applied, but there is no reply: {0}")]
+    Reply(String),
+}
+
+impl CallError {
+    /// Returns whether the command may have been applied, or may still be applied later.
+    #[must_use]
+    pub const fn may_be_applied(&self) -> bool {
+        match self {
+            Self::Write(error) => error.may_be_applied(),
+            Self::Command(_) | Self::Key | Self::NeedsVersion(_) => false,
+            Self::Reply(_) => true,
+        }
+    }
+}
+
+/// A read has no result, because this host has stopped, was removed from its cluster, or lacks the latest writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+#[error("{cause}")]
+pub struct ReadError {
+    cause: Cause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+enum Cause {
+    #[error("this host has stopped, or was removed from its cluster, or the group is closed")]
+    Stopped,
+    #[error(
+        "this host lacks the latest writes, because its disk is full. Free some space, or read on another host"
+    )]
+    DiskFull,
+    #[error("this replica is paused, and its status shows why. Read on another host")]
+    Paused,
+    #[error("the time limit has passed")]
+    TimedOut,
+}
+
+impl ReadError {
+    pub(crate) const STOPPED: Self = Self {
+        cause: Cause::Stopped,
+    };
+    pub(crate) const DISK_FULL: Self = Self {
+        cause: Cause::DiskFull,
+    };
+    pub(crate) const PAUSED: Self = Self {
+        cause: Cause::Paused,
+    };
+    pub(crate) const TIMED_OUT: Self = Self {
+        cause: Cause::TimedOut,
+    };
+
+    /// Returns whether the read has failed because the disk of this host is full. Reads work again when it has free space.
+    #[must_use]
+    pub const fn is_disk_full(&self) -> bool {
+        matches!(self.cause, Cause::DiskFull)
+    }
+
+    /// Returns whether the [time limit](crate::Replicated::with_timeout) of the call has passed.
+    #[must_use]
+    pub const fn is_timed_out(&self) -> bool {
+        matches!(self.cause, Cause::TimedOut)
+    }
+}
+
+/// Why a certificate or a key cannot be used.
+#[derive(Debug, Error)]
+#[error("{}: {reason}", path.display())]
+pub struct TlsError {
+    /// The file that cannot be used.
+    pub path: PathBuf,
+    /// The reason why the file cannot be used.
+    pub reason: String,
+}

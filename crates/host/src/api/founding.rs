@@ -1,0 +1,77 @@
+//! How to start a cluster whose hosts already have the same data.
+//!
+//! Owns the migration of a service to this crate from another program. That program has already replicated the same state to all
+//! hosts.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use super::builder::HostBuilder;
+use super::error::OpenError;
+use super::replicated::Replicated;
+use crate::cluster::start::find_cluster;
+use crate::machine::Machine;
+use crate::membership::identity::{ClusterId, Member, Plan, ReplicaId};
+use crate::node::launch;
+
+/// A member of the new cluster that [`HostBuilder::found`] starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FirstMember {
+    /// The id of the replica, from 1 to 2^53. No other replica may ever have the same id.
+    pub replica: u64,
+    /// The name of the member, which is the [name](HostBuilder::name) of its host.
+    pub name: String,
+    /// The address at which the other hosts reach this host.
+    pub address: String,
+}
+
+impl HostBuilder {
+    /// Starts a new cluster whose hosts already have the same state, because another program has replicated it. Call this on
+    /// all of these hosts, with a new directory and these arguments:
+    ///
+    /// * `cluster` is a new random number below 2^53. It is the same on all hosts.
+    /// * `replica` is the id of this host in `members`.
+    /// * `members` is the same on all hosts. Set [`name`](Self::name) to the name that this host has in `members`.
+    /// * `machine` already contains the state.
+    ///
+    /// When the host is started again, its directory already belongs to the cluster. This function then does the same as
+    /// [`open`](Self::open).
+    ///
+    /// If a host loses its directory later, do not call this function on it again. The replica has forgotten its votes, and could
+    /// vote twice in the same term. Instead, start the host with the [list of the cluster](Self::cluster) or with
+    /// [`join`](Self::join), and call [`open`](Self::open). The host then gets a new replica id.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`open`](Self::open), and [`OpenError::Identity`] if `members` does not contain `replica`.
+    pub fn found<M: Machine>(
+        self,
+        cluster: u64,
+        replica: u64,
+        members: &[FirstMember],
+        machine: M,
+    ) -> Result<Replicated<M>, OpenError> {
+        let members = members.iter().map(|it| {
+            let (name, address) = (it.name.clone(), it.address.clone());
+            (ReplicaId(it.replica), Member { name, address })
+        });
+        let plan = Plan {
+            cluster: ClusterId(cluster),
+            members: members.collect(),
+        };
+        let first = (plan, ReplicaId(replica), machine);
+        self.start(|settings, files, _| launch::found(settings, files, first, Instant::now()))
+    }
+
+    /// Asks the hosts at the [configured addresses](Self::cluster) to which cluster they belong. Returns the id of a cluster that
+    /// was [founded](Self::found) with at least one of the members in `known`, or `None` if no host belongs to such a cluster.
+    /// `known` contains the addresses of members, by their replica ids. Does not use the directory of this host. Blocks the
+    /// thread for up to two seconds, and while DNS resolves the addresses.
+    ///
+    /// # Errors
+    ///
+    /// If a certificate or a key cannot be used, or the system has no more sockets.
+    pub fn find_cluster(&self, known: &BTreeMap<u64, String>) -> Result<Option<u64>, OpenError> {
+        find_cluster(self.listed(), known, &mut self.environment()?)
+    }
+}

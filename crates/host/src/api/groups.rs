@@ -1,0 +1,188 @@
+//! The calls that open, list, close and delete further groups.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::sync::oneshot::Receiver;
+
+use super::error::{OpenError, WriteError};
+use super::replicated::Replicated;
+use super::{Host, backup};
+use crate::machine::Machine;
+use crate::machine::opening::{Backup, Beginning};
+use crate::machine::shared::SharedReplica;
+use crate::membership::placed::CATALOG;
+use crate::node::event::{OpenRequest, Opened, Request};
+use crate::runtime::block_on;
+use crate::storage::log::GroupId;
+
+/// Waits for a group that is being opened. If the caller gives up after the group has opened, closes the group again.
+struct Awaited<'a>(&'a Host, Receiver<Result<Opened, OpenError>>);
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        self.1.close();
+        if let Ok(Ok((key, ..))) = self.1.try_recv() {
+            self.0.ask(|caller| Request::Abandon(key, caller));
+        }
+    }
+}
+
+impl<M: Machine> Replicated<M> {
+    /// Opens another Raft group: a state machine with its own leader and its own order of commands. The group runs on the same
+    /// hosts. All groups of a host share its log, its connections and its threads. Idle groups cost very little.
+    ///
+    /// Every host of the cluster has to open the group, with the same id. The id must be at least 2. Pass an empty state
+    /// machine, because the host restores the state from its directory. When a host opens a group for the first time, the call
+    /// waits until the cluster has a leader.
+    ///
+    /// Every group has the same members as the cluster. The group stays open until [`close_group`](Self::close_group), even
+    /// without handles. If you drop the future, the host soon drops the state machine.
+    ///
+    /// # Errors
+    ///
+    /// If the group is open already, if it was deleted, if it is closed while this call waits for a leader, if its state cannot be
+    /// restored, or if this host stops.
+    pub async fn group<N: Machine>(&self, id: u64, machine: N) -> Result<Replicated<N>, OpenError> {
+        self.open(id, machine, Beginning::Empty).await
+    }
+
+    /// Opens a group that begins with a part of the state of another group, for example after a split.
+    ///
+    /// A command in the other group creates the first state of the new group. If this host has applied that command, `machine`
+    /// already contains the first state. In this case, pass `true` as `has_state`. Otherwise, pass `false`, and this host
+    /// receives the first state from the other hosts.
+    ///
+    /// At first, only the hosts that have applied the command have the first state. If all these hosts fail, the remaining
+    /// hosts have to apply the command themselves. But a host that receives a snapshot of the other group does not apply it.
+    ///
+    /// So let the snapshots of the other group also contain the first state of the new group, until the new group has applied a
+    /// command. A host that restores such a snapshot then passes `true` as `has_state` too.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`group`](Self::group).
+    pub async fn derived_group<N: Machine>(
+        &self,
+        id: u64,
+        machine: N,
+        has_state: bool,
+    ) -> Result<Replicated<N>, OpenError> {
+        self.open(id, machine, Beginning::Derived(has_state)).await
+    }
+
+    /// Returns the ids of all groups except the first one, whether they are open or not. Contains all groups in the directory of
+    /// this host, and those that it knows from other hosts. It does not contain [placed](Self::placement) groups.
+    #[must_use]
+    pub fn groups(&self) -> Vec<u64> {
+        let published = &self.host.published;
+        let is_catalog = |id| id == CATALOG.0 && published.has_catalog.load(Ordering::Relaxed);
+        published
+            .groups
+            .lock()
+            .iter()
+            .copied()
+            .filter(|&id| !is_catalog(id))
+            .collect()
+    }
+
+    /// Opens a new group with the data of a [backup](Self::backup). This is possible only while this host is the only member of
+    /// the cluster.
+    ///
+    /// # Errors
+    ///
+    /// If the group has data already, if the cluster has other members, or if the backup cannot be read.
+    pub async fn restore_group<N: Machine>(
+        &self,
+        id: u64,
+        backup: impl AsRef<Path>,
+        machine: N,
+    ) -> Result<Replicated<N>, OpenError> {
+        self.restore_group_from(id, backup::reader(backup.as_ref()), machine)
+            .await
+    }
+
+    /// Like [`restore_group`](Self::restore_group), but without a file. This is not part of the API.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`restore_group`](Self::restore_group).
+    #[doc(hidden)]
+    pub async fn restore_group_from<N: Machine>(
+        &self,
+        id: u64,
+        backup: Backup,
+        machine: N,
+    ) -> Result<Replicated<N>, OpenError> {
+        self.open(id, machine, Beginning::Backup(backup)).await
+    }
+
+    async fn open<N: Machine>(
+        &self,
+        id: u64,
+        machine: N,
+        beginning: Beginning,
+    ) -> Result<Replicated<N>, OpenError> {
+        let (group, replica) = (GroupId(id), Arc::new(SharedReplica::new(machine)));
+        let open = |caller| {
+            Request::Open(Box::new(OpenRequest {
+                group,
+                replica: replica.clone(),
+                beginning,
+                caller,
+            }))
+        };
+        let mut awaited = Awaited(&self.host, self.host.ask(open));
+        let (key, status, room) = (&mut awaited.1).await.unwrap_or(Err(OpenError::Stopped))?;
+        Ok(Replicated::new(
+            Arc::clone(&self.host),
+            Some(key),
+            status,
+            room,
+            replica,
+        ))
+    }
+
+    /// Closes a group on this host. Its data stays in the directory, and [`group`](Self::group) opens it again. The other hosts
+    /// continue, if they are a majority. Does nothing if the group is not open, but ends a call that waits for a leader to open
+    /// it.
+    ///
+    /// If this host leads the group, it first hands over, for at most two election timeouts. Then all calls of the group's handles
+    /// end with an error. When this call returns, the host has dropped the state machine.
+    ///
+    /// # Errors
+    ///
+    /// If the id is that of the first group, or if this host stops.
+    pub async fn close_group(&self, id: u64) -> Result<(), WriteError> {
+        let closed = self.host.ask(|caller| Request::Close(GroupId(id), caller));
+        closed.await.unwrap_or(Err(WriteError::Stopped))
+    }
+
+    /// Deletes a group in the whole cluster, whether it is open or not. Its id cannot be used again.
+    ///
+    /// Each host closes the group, removes it from its log, and removes its snapshots. A host that is not running does this when
+    /// it comes back. The call returns when this host is done. If the state machine is [`OnDisk`](crate::OnDisk), remove its data
+    /// yourself on each host, as soon as [`groups`](Self::groups) no longer lists the group.
+    ///
+    /// # Errors
+    ///
+    /// If there never was such a group, if a member runs a release that cannot delete groups, or if this host stops.
+    pub async fn delete_group(&self, id: u64) -> Result<(), WriteError> {
+        let deleted = self.host.ask(|caller| Request::Delete(GroupId(id), caller));
+        deleted.await.unwrap_or(Err(WriteError::Stopped))
+    }
+
+    /// Like [`group`](Self::group), but blocks the thread. Use this in programs without `async`.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`group`](Self::group).
+    pub fn group_blocking<N: Machine>(
+        &self,
+        id: u64,
+        machine: N,
+    ) -> Result<Replicated<N>, OpenError> {
+        block_on(self.group(id, machine))
+    }
+}

@@ -1,0 +1,162 @@
+//! The calls that change the members and the leaders, and that stop a host.
+
+use super::error::WriteError;
+use super::replicated::Replicated;
+use crate::machine::Machine;
+use crate::membership::members::NamesChange;
+use crate::membership::roles::RoleChange;
+use crate::node::event::Request;
+use crate::runtime::block_on;
+
+impl<M: Machine> Replicated<M> {
+    /// Adds a member to the cluster. Start a host with this name and with the addresses of the cluster before this call, or while
+    /// the call waits. The call returns when the new host has received all data and has become a voter in
+    /// all [groups](Self::groups). All groups must be open for this. [`Status::pending_changes`](crate::Status::pending_changes) shows
+    /// what the call waits for.
+    ///
+    /// The change continues even if you drop the future or if hosts stop. Later membership changes wait until the new host takes
+    /// part. To cancel the change, call [`remove_member`](Self::remove_member) with the name of the new host.
+    ///
+    /// # Errors
+    ///
+    /// If the name is empty, if a later call cancels the change, or if this host stops.
+    pub async fn add_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
+        let add = Some(name.into());
+        self.change_names(NamesChange { add, remove: None }).await
+    }
+
+    /// Adds a member that follows the groups on all hosts without voting. Start its host as for [`add_member`](Self::add_member).
+    ///
+    /// A learner serves all calls, but no write waits for it. So a large cluster needs only three or five voters. In
+    /// [placed](Self::placement) groups, it votes like any other host. The call can return before the learner is [ready](Self::ready).
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`add_member`](Self::add_member). Also if the member already votes, or if a member runs a release without
+    /// learners. After this call, no host can go back to such a release.
+    pub async fn add_learner(&self, name: impl Into<String>) -> Result<(), WriteError> {
+        self.change_role(name.into(), true, true).await
+    }
+
+    /// Gives a [learner](Self::add_learner) a vote. Returns when it votes in all [groups](Self::groups).
+    ///
+    /// # Errors
+    ///
+    /// If there is no such member, if a later call reverses the change, or if this host stops.
+    pub async fn promote_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
+        self.change_role(name.into(), false, false).await
+    }
+
+    /// Makes a member a [learner](Self::add_learner). Returns when no [group](Self::groups) needs its vote.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`promote_member`](Self::promote_member). Also if it is the last voter, or if a member runs a release without
+    /// learners.
+    pub async fn demote_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
+        self.change_role(name.into(), true, false).await
+    }
+
+    async fn change_role(
+        &self,
+        name: String,
+        is_learner: bool,
+        is_new: bool,
+    ) -> Result<(), WriteError> {
+        let changed = self.host.ask(|caller| {
+            Request::ChangeRole(
+                RoleChange {
+                    name,
+                    is_learner,
+                    is_new,
+                },
+                caller,
+            )
+        });
+        changed.await.unwrap_or(Err(WriteError::Stopped))
+    }
+
+    /// Connects to a new host that was started with [`join`](crate::HostBuilder::join) but without an address of the cluster. The
+    /// new host learns an address of the cluster from this connection. Repeat the call until [`add_member`](Self::add_member)
+    /// returns, because the new host may not be running yet.
+    pub fn call_host(&self, address: impl Into<String>) {
+        self.host.send(Request::CallHost(address.into()));
+    }
+
+    /// Removes a member from the cluster. The call returns when no [group](Self::groups) needs the member any more. All groups
+    /// must be open for this. Afterwards, stop the host of the member. The directory of that host stays unchanged.
+    ///
+    /// With [placement](Self::placement), its replicas first move to other hosts. The call fails if too few hosts would remain.
+    ///
+    /// The change continues even if you drop the future or if hosts stop. To wait for the end of the change, repeat the call.
+    ///
+    /// # Errors
+    ///
+    /// If there was never such a member, if it is the last one, if a later call adds it again, or if this host stops or is
+    /// removed.
+    pub async fn remove_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
+        let remove = Some(name.into());
+        self.change_names(NamesChange { add: None, remove }).await
+    }
+
+    /// Replaces the member `old` by the member `new`. Start the new host as for [`add_member`](Self::add_member). Unlike separate
+    /// calls of `add_member` and [`remove_member`](Self::remove_member), this call does not change the number of members in
+    /// between. To wait for the end of an interrupted call, repeat it.
+    ///
+    /// To cancel the change, call `replace_member(new, old)`. After `remove_member(new)`, the member `old` would still leave.
+    ///
+    /// # Errors
+    ///
+    /// If there is no member `old`, if `new` is already a member, if a later call reverses the change, or if this host stops or is
+    /// removed.
+    pub async fn replace_member(
+        &self,
+        old: impl Into<String>,
+        new: impl Into<String>,
+    ) -> Result<(), WriteError> {
+        let (add, remove) = (Some(new.into()), Some(old.into()));
+        self.change_names(NamesChange { add, remove }).await
+    }
+
+    async fn change_names(&self, change: NamesChange) -> Result<(), WriteError> {
+        let changed = self
+            .host
+            .ask(|caller| Request::ChangeMembers(change, caller));
+        changed.await.unwrap_or(Err(WriteError::Stopped))
+    }
+
+    /// Transfers leadership of the group to the member with this name. Returns when that member is the leader. If you drop the
+    /// future, the host stops trying.
+    ///
+    /// # Errors
+    ///
+    /// If no such member votes, or if this host stops or is removed.
+    pub async fn transfer_leader(&self, to: impl Into<String>) -> Result<(), WriteError> {
+        let leads = self
+            .host
+            .ask(|caller| Request::Transfer(self.target, to.into(), caller));
+        leads.await.unwrap_or(Err(WriteError::Stopped))
+    }
+
+    /// Transfers leadership of all groups from this host to other hosts. Call this before you drop the last handle, so that
+    /// callers need not wait for an election when this host stops. Returns when other hosts lead all groups, or after two
+    /// election timeouts. The other hosts no longer choose this host as a leader, until it starts again.
+    pub async fn hand_over(&self) {
+        // A host that has stopped leads no groups.
+        drop(self.host.ask(Request::HandOver).await);
+    }
+
+    /// Stops this host, even if other handles exist. First [hands over](Self::hand_over) the leadership of all groups.
+    ///
+    /// All waiting and all later calls end with an error. When this call returns, the host has dropped all state machines and has
+    /// released its address and its directory. The host also stops if you drop the future after its first poll.
+    pub async fn shutdown(&self) {
+        self.host.send(Request::Stop(true));
+        self.host.engine.ended().await;
+    }
+
+    /// Like [`shutdown`](Self::shutdown), but blocks the thread. Use this in programs without `async`.
+    pub fn shutdown_blocking(&self) {
+        block_on(self.shutdown());
+    }
+}

@@ -1,0 +1,346 @@
+//! The handle of a placed group.
+
+use std::fmt;
+use std::io::{self, Read};
+use std::marker::PhantomData;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use metrics::{counter, histogram};
+
+use super::backup;
+use super::client::{Client, Outcome};
+use super::error::{CallError, MAX_WRITE_BYTES, WriteError};
+use super::stopwatch::Stopwatch;
+use super::waiting::within;
+use super::writing::measured;
+use crate::machine::Machine;
+use crate::placement::kinds::encode_limited;
+use crate::placement::orders::{GroupOrder, Order};
+use crate::placement::relay::Question;
+use crate::placement::request::PlacementRequest;
+use crate::placement::{Placeable, PlacementError};
+use crate::runtime::block_on;
+use crate::service::{Served, Service, decode_reply, encode_call, format};
+use crate::storage::log::GroupId;
+
+/// The handle of a placed group. It works on every host, with or without a replica, and follows the group when it moves.
+///
+/// [`Placement`](crate::Placement) returns it. Like every handle, it keeps its host running.
+pub struct Placed<M> {
+    client: Client,
+    id: GroupId,
+    name: Arc<str>,
+    machine: PhantomData<fn() -> M>,
+}
+
+impl<M> Clone for Placed<M> {
+    fn clone(&self) -> Self {
+        Self {
+            client: self.client.clone(),
+            name: Arc::clone(&self.name),
+            ..*self
+        }
+    }
+}
+
+impl<M> fmt::Debug for Placed<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Placed")
+            .field("id", &self.id.0)
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<M: Machine + Placeable> Placed<M> {
+    pub(super) fn new(client: &Client, id: u64, name: &str) -> Self {
+        Self {
+            client: client.clone(),
+            id: GroupId(id),
+            name: name.into(),
+            machine: PhantomData,
+        }
+    }
+
+    /// Returns the id under which problems and log messages name the group.
+    #[must_use]
+    pub const fn id(&self) -> u64 {
+        self.id.0
+    }
+
+    /// Returns the name of the group.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns a handle whose calls end with an error after this time. For a backup, the limit applies to each MiB.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self {
+            client: self.client.with_timeout(timeout),
+            ..self.clone()
+        }
+    }
+
+    /// Applies a command on all replicas, and returns its result.
+    ///
+    /// The call waits while the group has no leader. The command is applied only once, even if hosts fail or the group moves or splits
+    /// meanwhile. If you drop the future, the command may still be applied.
+    ///
+    /// # Errors
+    ///
+    /// If the command is too large, the group is deleted, the disks of its hosts are full, or this host stops. A result of more than 48 MiB
+    /// is lost.
+    pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
+        const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
+        self.write_bytes(command.into()).await
+    }
+
+    async fn write_bytes(&self, command: Bytes) -> Result<M::Output, WriteError> {
+        let write = async {
+            if command.len() > MAX_WRITE_BYTES {
+                return Err(WriteError::TooLarge(command.len()));
+            }
+            self.client
+                .send(|caller| PlacementRequest::Write(self.id, command, caller))
+                .await
+                .unwrap_or(Err(WriteError::Stopped))
+        };
+        measured::<M>(within(
+            self.client.timeout,
+            pin!(write),
+            WriteError::TimedOut,
+        ))
+        .await
+    }
+
+    /// Returns the [answer](Placeable::answer) of the state machine. Its state contains every command whose write had returned on any host
+    /// before this call. The call waits while the group has no leader.
+    ///
+    /// # Errors
+    ///
+    /// If the group is deleted, if this host stops, if a value cannot be encoded or decoded, or if `answer` panics.
+    pub async fn query(&self, question: M::Question) -> Result<M::Answer, PlacementError> {
+        self.query_as(Question::Query, question).await
+    }
+
+    /// Like [`query`](Self::query), but the leader asks a majority even with [`lease_reads`](crate::HostBuilder::lease_reads).
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`query`](Self::query).
+    pub async fn query_confirmed(
+        &self,
+        question: M::Question,
+    ) -> Result<M::Answer, PlacementError> {
+        self.query_as(Question::Confirmed, question).await
+    }
+
+    async fn query_as(
+        &self,
+        kind: fn(Bytes) -> Question,
+        question: M::Question,
+    ) -> Outcome<M::Answer> {
+        let stopwatch = Stopwatch::start(histogram!("almadia_read_seconds"));
+        let question = encode_limited(&question).map_err(PlacementError::Machine)?;
+        let answer = self.ask(kind(question)).await;
+        stopwatch.stop(
+            counter!("almadia_reads", "outcome" => if answer.is_ok() { "ok" } else { "failed" }),
+        );
+        format::decode(&answer?).map_err(PlacementError::Machine)
+    }
+
+    async fn ask(&self, question: Question) -> Outcome<Bytes> {
+        let answer = self
+            .client
+            .in_time(
+                self.client
+                    .ask(|caller| PlacementRequest::Ask(self.id, question, caller)),
+            )
+            .await?;
+        answer
+            .ok_or_else(|| PlacementError::NoSuchGroup(self.name().to_owned()))?
+            .map_err(PlacementError::Machine)
+    }
+
+    /// Splits the group. The new group `name` begins with a copy of the state, and has the same kind and policy. Then this group applies the
+    /// command `own`, and the new one applies `new`. Usually, each of them drops the part that the other one keeps.
+    ///
+    /// Either both commands are applied or none, and both see the same state. Their results are dropped. Writes wait while each host copies
+    /// its replica. A write that comes later reaches this group, so the state machine should refuse keys that it has given away.
+    ///
+    /// The call waits for a current move. Once it has begun, the split continues even if you drop the future or if hosts stop.
+    ///
+    /// # Errors
+    ///
+    /// If the name cannot be used, a command has more than 256 KiB, the group is deleted, or the split is
+    /// [given up](PlacementError::SplitAborted).
+    pub async fn split(
+        &self,
+        name: &str,
+        own: impl Into<Bytes>,
+        new: impl Into<Bytes>,
+    ) -> Result<Self, PlacementError> {
+        const {
+            assert!(
+                !M::IS_TYPED,
+                "a `Service` takes no bytes: use `split_service`"
+            )
+        };
+        self.split_bytes(name, [own.into(), new.into()]).await
+    }
+
+    async fn split_bytes(&self, name: &str, commands: [Bytes; 2]) -> Outcome<Self> {
+        let order = Order::Group(
+            self.name().to_owned(),
+            Some(self.id.0),
+            GroupOrder::Split(name.to_owned(), commands),
+        );
+        self.client
+            .in_time(async {
+                let id = self.client.order(order).await?;
+                let exists = self.client.wait_for(id, |it| it.parent().is_none()).await?;
+                exists
+                    .then(|| Self::new(&self.client, id, name))
+                    .ok_or(PlacementError::SplitAborted)
+            })
+            .await
+    }
+
+    /// Writes the whole state of the group into a file on this host, while the group continues to work. The file contains all commands
+    /// whose writes had returned before this call. Blocks the thread, and begins again if the leader changes.
+    ///
+    /// [`Placement::restore`](crate::Placement::restore) creates a group from the file, in any cluster.
+    ///
+    /// # Errors
+    ///
+    /// If the group is deleted, this host stops, the leader cannot take a snapshot, or the file cannot be written.
+    /// An existing file with this name then stays unchanged.
+    pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), PlacementError> {
+        loop {
+            let mut fetch = Fetch::new(self, block_on(self.client.ask(PlacementRequest::Number))?);
+            let written = backup::write(&mut fetch, path.as_ref());
+            if fetch.outcome? {
+                return written.map_err(|error| {
+                    PlacementError::Backup(format!("{}: {error}", path.as_ref().display()))
+                });
+            }
+        }
+    }
+
+    /// Returns the content of a backup, without its checksum. This is not part of the API.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`backup`](Self::backup).
+    #[doc(hidden)]
+    pub async fn backup_content(&self) -> Result<Vec<u8>, PlacementError> {
+        loop {
+            let (mut fetch, mut content) = (
+                Fetch::new(self, self.client.ask(PlacementRequest::Number).await?),
+                Vec::new(),
+            );
+            while fetch.advance().await? {
+                content.extend_from_slice(&fetch.piece);
+                if fetch.is_last {
+                    return Ok(content);
+                }
+            }
+        }
+    }
+}
+
+impl<S: Service + Placeable> Placed<Served<S>> {
+    /// Applies a command on all replicas, and returns its reply. See [`write`](Self::write).
+    ///
+    /// # Errors
+    ///
+    /// [`CallError::may_be_applied`] returns whether the command may have had an effect.
+    pub async fn call(&self, command: S::Command) -> Result<S::Reply, CallError> {
+        let command = encode_call::<S>(&command, None)?;
+        decode_reply::<S>(&self.write_bytes(command).await?)
+    }
+
+    /// Like [`Replicated::call_once`](crate::Replicated::call_once). After a split, both groups know the earlier keys.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call`](Self::call).
+    pub async fn call_once(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: S::Command,
+    ) -> Result<S::Reply, CallError> {
+        let command = encode_call::<S>(&command, Some(&self.client.host.key(key.as_ref())))?;
+        decode_reply::<S>(&self.write_bytes(command).await?)
+    }
+
+    /// Like [`split`](Self::split), with typed commands. The group must have the [version](Service::needs_version) that they need.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`split`](Self::split).
+    pub async fn split_service(
+        &self,
+        name: &str,
+        own: S::Command,
+        new: S::Command,
+    ) -> Result<Self, PlacementError> {
+        let [own, new] = [own, new].map(|it| {
+            encode_call::<S>(&it, None).map_err(|it| PlacementError::Machine(it.to_string()))
+        });
+        self.split_bytes(name, [own?, new?]).await
+    }
+}
+
+/// Fetches one copy of a state from the leader.
+struct Fetch<'a, M> {
+    group: &'a Placed<M>,
+    copy: u64,
+    next: u64,
+    piece: Bytes,
+    is_last: bool,
+    /// The last result of `advance` in `read`.
+    outcome: Outcome<bool>,
+}
+
+impl<'a, M: Machine + Placeable> Fetch<'a, M> {
+    const fn new(group: &'a Placed<M>, copy: u64) -> Self {
+        Self {
+            group,
+            copy,
+            next: 0,
+            piece: Bytes::new(),
+            is_last: false,
+            outcome: Ok(true),
+        }
+    }
+
+    /// Fetches the next piece. Returns false if the copy is lost.
+    async fn advance(&mut self) -> Outcome<bool> {
+        self.piece = self
+            .group
+            .ask(Question::Piece(self.copy, self.next))
+            .await?;
+        let flag = self.piece.split_off(self.piece.len().saturating_sub(1));
+        (self.next, self.is_last) = (self.next + 1, *flag == [1]);
+        Ok(!flag.is_empty())
+    }
+}
+
+impl<M: Machine + Placeable> Read for Fetch<'_, M> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.piece.is_empty() && !self.is_last {
+            self.outcome = block_on(self.advance());
+        }
+        match self.outcome {
+            Ok(true) => (&mut self.piece).reader().read(buffer),
+            Ok(false) | Err(_) => Err(io::ErrorKind::ConnectionAborted.into()),
+        }
+    }
+}

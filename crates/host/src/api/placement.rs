@@ -1,0 +1,543 @@
+//! The calls that create, find and manage placed groups.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::backup;
+use super::client::{Client, Outcome};
+use super::placed::Placed;
+use super::replicated::Replicated;
+use super::status::Status;
+use super::status::published::{GroupStatus, Published};
+use crate::machine::Machine;
+use crate::machine::opening::Backup;
+use crate::machine::shared::AnyReplica;
+use crate::membership::placed::{CATALOG, host_of};
+use crate::placement::orders::{GroupOrder, Order};
+use crate::placement::record::Description;
+use crate::placement::report::PlacementReport;
+use crate::placement::request::PlacementRequest;
+use crate::placement::{GroupInfo, Placeable, PlacementError, Policy};
+use crate::storage::log::GroupId;
+
+/// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
+///
+/// All calls work on every host. Changes wait while the *catalog*, which lists the groups, has no leader. Existing groups work without one.
+///
+/// ```
+/// use almadia_host::{Context, Host, Placeable, Placed, Policy, Served, Service};
+///
+/// #[derive(Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+/// struct Account(i64);
+///
+/// impl Service for Account {
+///     type Command = i64;
+///     type Reply = ();
+///
+///     fn apply(&mut self, amount: i64, _: &Context) {
+///         self.0 = self.0.saturating_add(amount);
+///     }
+/// }
+///
+/// impl Placeable for Account {
+///     type Question = ();
+///     type Answer = i64;
+///
+///     fn answer(&self, (): ()) -> i64 {
+///         self.0
+///     }
+/// }
+///
+/// # pollster::block_on(async {
+/// # let directory = tempfile::tempdir()?;
+/// let host = Host::builder(directory.path())
+/// #   .min_free_bytes(0)
+///     .kind("account", |_| Served::new(Account::default()))
+///     .open(())?;
+/// let placement = host.placement();
+/// placement.enable().await?;
+///
+/// let account: Placed<Served<Account>> = placement.create("account", "4711", Policy::replicas(1)).await?;
+/// account.call(30).await?;
+/// assert_eq!(account.query(()).await?, 30);
+/// placement.delete("4711").await?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # }).unwrap();
+/// ```
+#[derive(Clone, Debug)]
+pub struct Placement(Client);
+
+/// A replica of a placed group on this host. See [`Placement::local_replicas`].
+pub struct LocalReplica {
+    /// The group.
+    pub group: GroupInfo,
+    /// Whether the replica was the leader at the time of the call.
+    pub is_leader: bool,
+    replica: Arc<dyn AnyReplica>,
+    status: Arc<Mutex<GroupStatus>>,
+    published: Arc<Published>,
+}
+
+impl fmt::Debug for LocalReplica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LocalReplica")
+            .field("group", &self.group)
+            .finish_non_exhaustive()
+    }
+}
+
+impl LocalReplica {
+    /// Returns the current status of this host and of this replica. It names each replica by the id of its host.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let (group, host) = (
+            self.status.lock().clone(),
+            self.published.host.lock().clone(),
+        );
+        group
+            .with_host_ids()
+            .complete(&self.published.hosts.lock(), host)
+    }
+
+    /// Like [`Replicated::read_stale`]. Returns `None` if the replica has ended, or if its state machine has another type.
+    pub fn read_stale<M: Machine, R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
+        let (mut read, mut result) = (Some(read), None);
+        self.replica.inspect(&mut |machine| {
+            result = machine
+                .downcast_ref()
+                .zip(read.take())
+                .map(|(machine, read)| read(machine))
+        });
+        result
+    }
+}
+
+impl<M: Machine> Replicated<M> {
+    /// Returns the handle for groups that live on a few hosts each. It has the [time limit](Self::with_timeout) of this handle.
+    #[must_use]
+    pub fn placement(&self) -> Placement {
+        Placement(Client {
+            host: Arc::clone(&self.host),
+            timeout: self.timeout,
+        })
+    }
+}
+
+impl Placement {
+    /// Returns a handle whose calls end with an error after this time. The handles of its groups get the same limit.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self(self.0.with_timeout(timeout))
+    }
+
+    /// Enables placement for the whole cluster. Returns at once if it is enabled already, so each host can call this at its start.
+    ///
+    /// Groups on all hosts continue as before. Afterwards, no host can go back to a release without placement.
+    ///
+    /// # Errors
+    ///
+    /// If a member runs a release without placement, or if a group has an id that placement needs.
+    pub async fn enable(&self) -> Result<(), PlacementError> {
+        self.0
+            .in_time(async {
+                if self.0.watch(|it| Some(it.is_enabled)).await? {
+                    return Ok(());
+                }
+                self.0.read_first_group().await?;
+                self.0.ask(PlacementRequest::Enable).await??;
+                self.0
+                    .watch(|it| it.view.has_profiles().then_some(()))
+                    .await
+            })
+            .await
+    }
+
+    fn describe<M: Machine>(&self, kind: &str, name: &str, policy: Policy) -> Outcome<Description> {
+        self.0.host.kinds.check::<M>(kind)?;
+        Ok(Description {
+            name: name.to_owned(),
+            kind: kind.to_owned(),
+            policy,
+        })
+    }
+
+    /// Creates a group of a [kind](crate::HostBuilder::kind), on the hosts with the fewest replicas. The name has 1 to 255 bytes.
+    ///
+    /// # Errors
+    ///
+    /// If the name exists, if this host has no such kind with the type `M`, or if the cluster cannot meet the policy.
+    pub async fn create<M: Machine + Placeable>(
+        &self,
+        kind: &str,
+        name: &str,
+        policy: Policy,
+    ) -> Result<Placed<M>, PlacementError> {
+        let order = Order::Create(self.describe::<M>(kind, name, policy)?);
+        Ok(Placed::new(
+            &self.0,
+            self.0.in_time(self.0.order(order)).await?,
+            name,
+        ))
+    }
+
+    /// Returns the handle of a group. This asks the leader of the catalog if there is one, so keep the handle for further calls.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such group, or if this host has not registered its kind with the type `M`.
+    pub async fn group<M: Machine + Placeable>(
+        &self,
+        name: &str,
+    ) -> Result<Placed<M>, PlacementError> {
+        let (id, kind) = self
+            .0
+            .in_time(async {
+                if !self.0.try_read().await? && self.find(name).await.is_err() {
+                    self.0.read().await?;
+                }
+                self.find(name).await
+            })
+            .await?;
+        // A command for another type would pause or damage the group.
+        self.0.host.kinds.check::<M>(&kind)?;
+        Ok(Placed::new(&self.0, id, name))
+    }
+
+    async fn find(&self, name: &str) -> Outcome<(u64, String)> {
+        let name = name.to_owned();
+        self.0
+            .watch(move |it| {
+                Some(
+                    it.view
+                        .find(&name)
+                        .map(|(id, it)| (id, it.about.kind.clone())),
+                )
+            })
+            .await?
+    }
+
+    /// Returns the names of all placed groups, in alphabetical order. While the catalog has no leader, the list can lack recent changes.
+    ///
+    /// # Errors
+    ///
+    /// If placement is not enabled, or this host stops.
+    pub async fn names(&self) -> Result<Vec<String>, PlacementError> {
+        self.0.in_time(self.0.try_read()).await?;
+        self.0
+            .watch(|it| Some(it.view.catalog.names.keys().cloned().collect()))
+            .await
+    }
+
+    async fn change(&self, name: &str, order: GroupOrder) -> Outcome<u64> {
+        self.0
+            .order(Order::Group(name.to_owned(), None, order))
+            .await
+    }
+
+    /// Deletes a group. Its name can be used again at once. Each host ends the calls and removes the data as soon as it learns of this.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such group, or if it is being split.
+    pub async fn delete(&self, name: &str) -> Result<(), PlacementError> {
+        self.0
+            .in_time(self.change(name, GroupOrder::Delete))
+            .await
+            .map(drop)
+    }
+
+    /// Changes the policy of a group. The planner then adds, removes or moves replicas.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such group, or if the cluster cannot meet the policy.
+    pub async fn set_policy(&self, name: &str, policy: Policy) -> Result<(), PlacementError> {
+        self.0
+            .in_time(self.change(name, GroupOrder::Policy(policy)))
+            .await
+            .map(drop)
+    }
+
+    /// Moves the replica of a group from one member to another one, and returns when the move is complete. The planner may move it again,
+    /// unless it is [paused](Self::pause).
+    ///
+    /// # Errors
+    ///
+    /// If `from` has no replica, if `to` cannot take one, or if the move is [superseded](PlacementError::Superseded).
+    pub async fn move_replica(
+        &self,
+        name: &str,
+        from: &str,
+        to: &str,
+    ) -> Result<(), PlacementError> {
+        let members = [from, to].map(str::to_owned);
+        self.0
+            .in_time(async {
+                let id = self
+                    .change(name, GroupOrder::Move(from.to_owned(), to.to_owned()))
+                    .await?;
+                let is_moved = self.0.watch(move |outlook| {
+                    let has = |replicas: &[u64], name: &String| {
+                        replicas
+                            .iter()
+                            .any(|&it| outlook.view.name(host_of(it)) == *name)
+                    };
+                    let is_moved = |replicas: &[u64]| {
+                        !has(replicas, &members[0]) && has(replicas, &members[1])
+                    };
+                    match outlook.view.catalog.get(id) {
+                        Some(record) if record.moving.is_some() && is_moved(record.target()) => {
+                            None
+                        }
+                        record => Some(record.is_some_and(|it| is_moved(&it.voters))),
+                    }
+                });
+                is_moved
+                    .await?
+                    .then_some(())
+                    .ok_or(PlacementError::Superseded)
+            })
+            .await
+    }
+
+    /// Asks the replica on the member `to` to lead its group. Returns when the catalog has this request, so the transfer follows later.
+    /// The planner may choose another leader again, unless it is [paused](Self::pause). The call waits for a current move or split.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such group, or if `to` has no running replica of it.
+    pub async fn request_leader(&self, name: &str, to: &str) -> Result<(), PlacementError> {
+        self.0
+            .in_time(self.change(name, GroupOrder::Lead(to.to_owned())))
+            .await
+            .map(drop)
+    }
+
+    /// Pauses the planner of the cluster, for example during maintenance. Current moves end, but nothing is repaired, drained or balanced
+    /// until [`resume`](Self::resume). The pause outlasts restarts.
+    ///
+    /// # Errors
+    ///
+    /// If placement is not enabled, or this host stops.
+    pub async fn pause(&self) -> Result<(), PlacementError> {
+        self.0
+            .in_time(self.0.order(Order::Pause(true)))
+            .await
+            .map(drop)
+    }
+
+    /// Ends a [`pause`](Self::pause).
+    ///
+    /// # Errors
+    ///
+    /// If placement is not enabled, or this host stops.
+    pub async fn resume(&self) -> Result<(), PlacementError> {
+        self.0
+            .in_time(self.0.order(Order::Pause(false)))
+            .await
+            .map(drop)
+    }
+
+    /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup) group. This host gets the first replica.
+    /// The call returns when all replicas have the data.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`create`](Self::create). Also if this host cannot take a replica, or the backup cannot be read.
+    pub async fn restore<M: Machine + Placeable>(
+        &self,
+        kind: &str,
+        name: &str,
+        policy: Policy,
+        backup: impl AsRef<Path>,
+    ) -> Result<Placed<M>, PlacementError> {
+        let path = backup.as_ref().to_owned();
+        match self
+            .restore_from(kind, name, policy, || backup::reader(&path))
+            .await
+        {
+            Err(PlacementError::Backup(it)) => {
+                Err(PlacementError::Backup(format!("{}: {it}", path.display())))
+            }
+            restored => restored,
+        }
+    }
+
+    /// Like [`restore`](Self::restore), but without a file. This is not part of the API.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`restore`](Self::restore).
+    #[doc(hidden)]
+    pub async fn restore_from<M: Machine + Placeable>(
+        &self,
+        kind: &str,
+        name: &str,
+        policy: Policy,
+        backup: impl Fn() -> Backup,
+    ) -> Result<Placed<M>, PlacementError> {
+        let about = self.describe::<M>(kind, name, policy)?;
+        self.0
+            .in_time(async {
+                loop {
+                    let ((failure, mut reason), backup) = (oneshot::channel(), backup());
+                    let Some(id) = self
+                        .0
+                        .attempt(|caller| {
+                            PlacementRequest::Restore(about.clone(), backup, failure, caller)
+                        })
+                        .await?
+                    else {
+                        continue;
+                    };
+                    return match self
+                        .0
+                        .wait_for(id, |it| it.seed.is_none() && it.moving.is_none())
+                        .await?
+                    {
+                        true => Ok(Placed::new(&self.0, id, name)),
+                        false => Err(reason.try_recv().map_or_else(
+                            |_| PlacementError::NoSuchGroup(name.to_owned()),
+                            PlacementError::Backup,
+                        )),
+                    };
+                }
+            })
+            .await
+    }
+
+    /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the same data.
+    ///
+    /// Each host closes the group, and opens it again through `kind`. So a kind on a disk must find the existing data under this id. The old
+    /// handles end with an error, and [`group`](Replicated::group) refuses the id on each host that has learned of this. The call waits
+    /// for a leader of the group, so it must be open on a majority. It returns when the group has only the replicas of its policy.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`create`](Self::create). Also for the first group, for a closed one, and if a voter lacks the kind.
+    pub async fn adopt<M: Machine + Placeable>(
+        &self,
+        kind: &str,
+        name: &str,
+        policy: Policy,
+        group: &Replicated<M>,
+    ) -> Result<Placed<M>, PlacementError> {
+        let about = self.describe::<M>(kind, name, policy)?;
+        let error = |text| PlacementError::Group(name.to_owned(), text);
+        let key = group.target.ok_or_else(|| {
+            error("is the first group, which stays on all hosts. Restore a backup of it instead")
+        })?;
+        if !Arc::ptr_eq(&group.host, &self.0.host) {
+            return Err(error("needs a handle of this host"));
+        }
+        self.0
+            .in_time(async {
+                loop {
+                    // Afterwards, a majority has the first state of a derived group.
+                    group
+                        .confirm(true)
+                        .await
+                        .map_err(|_| error("is closed, or is placed already"))?;
+                    let Some(id) = self
+                        .0
+                        .attempt(|caller| PlacementRequest::Adopt(about.clone(), key.group, caller))
+                        .await?
+                    else {
+                        continue;
+                    };
+                    let exists = self.0.wait_for(id, |it| !it.is_adopting).await?;
+                    return exists
+                        .then(|| Placed::new(&self.0, id, name))
+                        .ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()));
+                }
+            })
+            .await
+    }
+
+    /// Lets a group continue that has lost the majority of its replicas. `lost` names the members that are off and will stay off.
+    ///
+    /// The group continues with the latest log that a remaining replica has, and the planner adds new replicas. **Writes that only the lost
+    /// hosts have stored are missing.** The handles stay valid.
+    ///
+    /// # Errors
+    ///
+    /// If the group can continue without a recovery, if no replica is left, or if one of its hosts neither answers nor is in `lost`.
+    pub async fn recover(
+        &self,
+        name: &str,
+        lost: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<(), PlacementError> {
+        let lost: BTreeSet<String> = lost.into_iter().map(Into::into).collect();
+        self.0
+            .in_time(async {
+                loop {
+                    self.0.read().await?;
+                    let (id, _) = self.find(name).await?;
+                    let sightings = self
+                        .0
+                        .ask(|caller| PlacementRequest::Survey(GroupId(id), caller))
+                        .await?;
+                    let order = Order::Group(
+                        name.to_owned(),
+                        Some(id),
+                        GroupOrder::Recover(lost.clone(), sightings),
+                    );
+                    if self
+                        .0
+                        .attempt(|caller| PlacementRequest::Order(order, caller))
+                        .await?
+                        .is_some()
+                    {
+                        return Ok(());
+                    }
+                }
+            })
+            .await
+    }
+
+    /// Returns where each group lives, which groups lack replicas, and each move with its reason and its progress.
+    ///
+    /// The call asks all hosts, but wakes no group. It waits for at most three election timeouts for those that do not answer.
+    ///
+    /// # Errors
+    ///
+    /// If placement is not enabled, or this host stops.
+    pub async fn report(&self) -> Result<PlacementReport, PlacementError> {
+        self.0
+            .in_time(async {
+                let is_current = self.0.try_read().await?;
+                let sightings = self
+                    .0
+                    .ask(|caller| PlacementRequest::Survey(CATALOG, caller))
+                    .await?;
+                self.0
+                    .ask(|caller| PlacementRequest::Report(sightings, is_current, caller))
+                    .await
+            })
+            .await
+    }
+
+    /// Returns the replicas that run on this host. Use them for work that needs no other host, such as finding large groups to split.
+    pub async fn local_replicas(&self) -> Vec<LocalReplica> {
+        let all = self
+            .0
+            .ask(PlacementRequest::Locals)
+            .await
+            .unwrap_or_default();
+        all.into_iter()
+            .map(|(group, is_leader, replica, status)| LocalReplica {
+                status,
+                published: Arc::clone(&self.0.host.published),
+                group,
+                is_leader,
+                replica,
+            })
+            .collect()
+    }
+}

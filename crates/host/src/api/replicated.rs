@@ -1,0 +1,288 @@
+//! The handle of a replicated service.
+//!
+//! A read waits until the state machine is recent enough. `writing` contains the way of a write.
+
+use std::fmt;
+use std::io::{self, Read};
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use metrics::{counter, histogram};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::error::{ReadError, WriteError};
+use super::status::published::{GroupStatus, Leader};
+use super::status::{State, Status, Verification};
+use super::stopwatch::Stopwatch;
+use super::{Host, backup};
+use crate::machine::Machine;
+use crate::machine::callers::QUEUE_BYTES;
+use crate::machine::shared::{AnyReplica, SharedReplica};
+use crate::node::Engine;
+use crate::node::event::{Request, Target};
+use crate::node::launch::Started;
+use crate::runtime::mailbox::Mailbox;
+use crate::runtime::{block_on, with_large_stack};
+
+/// A handle of a replicated state machine. All clones of the handle use the same state machine. The host stops when its last
+/// handle is dropped, or at [`shutdown`](Self::shutdown).
+pub struct Replicated<M> {
+    pub(super) host: Arc<Host>,
+    pub(super) target: Target,
+    /// The memory that is left for unfinished writes of this group, in bytes.
+    pub(super) room: Arc<Semaphore>,
+    status: Arc<Mutex<GroupStatus>>,
+    pub(super) replica: Arc<SharedReplica<M>>,
+    pub(super) timeout: Option<Duration>,
+}
+
+impl<M> Clone for Replicated<M> {
+    fn clone(&self) -> Self {
+        Self {
+            host: Arc::clone(&self.host),
+            target: self.target,
+            room: Arc::clone(&self.room),
+            status: Arc::clone(&self.status),
+            replica: Arc::clone(&self.replica),
+            timeout: self.timeout,
+        }
+    }
+}
+
+impl<M> fmt::Debug for Replicated<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replicated")
+            .field("host", &self.host)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<M: Machine> Replicated<M> {
+    pub(super) fn new(
+        host: Arc<Host>,
+        target: Target,
+        status: Arc<Mutex<GroupStatus>>,
+        room: Arc<Semaphore>,
+        replica: Arc<SharedReplica<M>>,
+    ) -> Self {
+        Self {
+            host,
+            target,
+            room,
+            status,
+            replica,
+            timeout: None,
+        }
+    }
+
+    /// Creates the handle of the first group of an engine. Its calls arrive in the mailbox. This is not part of the API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_engine((engine, replica): Started<M>) -> (Self, Engine, Mailbox) {
+        let (mailbox, published) = (Mailbox::new(), engine.published());
+        let status = Arc::clone(&published.first);
+        let room = Arc::new(Semaphore::new(QUEUE_BYTES));
+        let host = Host {
+            engine: mailbox.address(),
+            published,
+            kinds: engine.kinds(),
+            thread: Mutex::default(),
+        };
+        (
+            Self::new(Arc::new(host), None, status, room, replica),
+            engine,
+            mailbox,
+        )
+    }
+
+    /// Applies a command to the state machine on all hosts. Returns the result of the command.
+    ///
+    /// You can call this on every host, not only on the leader. The call waits while the cluster has no leader, while its log is
+    /// full, or while too many other writes are unfinished.
+    ///
+    /// The command is applied only once, even if a host or a connection fails meanwhile. If you drop
+    /// the future, the command may still be applied.
+    ///
+    /// Polling the future can wake the tasks of other writes. As with a channel, do not hold a lock meanwhile that their wakers need.
+    ///
+    /// # Errors
+    ///
+    /// If the command is too large, the disk of this host is full, the result is lost, or this host stops.
+    /// [`WriteError::may_be_applied`] returns whether the command may have had an effect.
+    pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
+        const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
+        self.write_bytes(command.into(), true).await
+    }
+
+    /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if too many other writes are unfinished. Otherwise, the call
+    /// waits for a leader and for the result, as `write` does.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`write`](Self::write), and [`WriteError::Busy`].
+    pub async fn try_write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
+        const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
+        self.write_bytes(command.into(), false).await
+    }
+
+    /// Like [`write`](Self::write), but blocks the thread until the result is there. So the thread stays blocked while the
+    /// cluster has no leader. Use this in programs without `async`.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`write`](Self::write).
+    pub fn write_blocking(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
+        block_on(self.write(command))
+    }
+
+    /// Calls `read` with the state machine, and returns the result. The state contains every command whose write had returned on
+    /// any host before this call.
+    ///
+    /// You can call this on every host, not only on the leader. The call waits while the cluster has no leader.
+    ///
+    /// The closure runs on the caller's thread. It should be short, because no command can be applied while it runs. It must not
+    /// wait for any group of this host. Groups share threads, so the closure could wait for its own end.
+    ///
+    /// # Errors
+    ///
+    /// If this host stops, or if it lacks the latest writes because its disk is full.
+    pub async fn read<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
+        self.read_when_ready(false, read).await
+    }
+
+    /// Like [`read`](Self::read), but a majority of the hosts confirms each read, even if
+    /// [`lease_reads`](crate::HostBuilder::lease_reads) is enabled. So the result does not depend on the clocks of the hosts.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`read`](Self::read).
+    pub async fn read_confirmed<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
+        self.read_when_ready(true, read).await
+    }
+
+    /// Waits until the state contains all writes that have returned.
+    pub(super) async fn confirm(&self, needs_majority: bool) -> Result<(), ReadError> {
+        let ready = self
+            .host
+            .ask(|reader| Request::Read(self.target, needs_majority, reader));
+        ready.await.unwrap_or(Err(ReadError::STOPPED))
+    }
+
+    /// Returns the error for a state that cannot be read.
+    pub(super) fn unreadable(&self) -> ReadError {
+        match self.status_is(|it| matches!(it.state, State::Paused(_))) {
+            true => ReadError::PAUSED,
+            false => ReadError::STOPPED,
+        }
+    }
+
+    pub(super) fn status_is(&self, condition: impl FnOnce(&GroupStatus) -> bool) -> bool {
+        condition(&self.status.lock())
+    }
+
+    async fn read_when_ready<R>(
+        &self,
+        needs_majority: bool,
+        read: impl FnOnce(&M) -> R,
+    ) -> Result<R, ReadError> {
+        let stopwatch = Stopwatch::start(histogram!("almadia_read_seconds"));
+        let read = async {
+            self.confirm(needs_majority).await?;
+            self.replica
+                .read_async(read)
+                .await
+                .ok_or_else(|| self.unreadable())
+        };
+        let result = self.in_time(pin!(read), ReadError::TIMED_OUT).await;
+        stopwatch.stop(match result {
+            Ok(_) => counter!("almadia_reads", "outcome" => "ok"),
+            Err(_) => counter!("almadia_reads", "outcome" => "failed"),
+        });
+        result
+    }
+
+    /// Like [`read`](Self::read), but blocks the thread until the result is there. So the thread stays blocked while the cluster
+    /// has no leader. Use this in programs without `async`.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`read`](Self::read).
+    pub fn read_blocking<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
+        block_on(self.read(read))
+    }
+
+    /// Calls `read` with the current state on this host, without asking other hosts. This state may lack commands that other hosts
+    /// have already applied. Blocks the thread while the state machine applies commands. The closure must not use this handle.
+    ///
+    /// # Errors
+    ///
+    /// If the state machine has panicked, has diverged or could not be restored, or if the group was closed.
+    pub fn read_stale<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
+        self.replica.read(read).ok_or_else(|| self.unreadable())
+    }
+
+    /// Writes the whole state of the group into a file, while the cluster continues to work. The file contains all commands whose
+    /// writes had returned before this call. Blocks the thread. [`HostBuilder::restore`](crate::HostBuilder::restore) starts a
+    /// new cluster with the file.
+    ///
+    /// # Errors
+    ///
+    /// If this host stops, or the file cannot be written. In both cases, an existing file with this name stays unchanged.
+    pub fn backup(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        let path = path.as_ref();
+        with_large_stack(|| backup::write(&mut block_on(self.backup_content())?, path))
+    }
+
+    /// Returns the content of a backup, without its checksum. This is not part of the API.
+    ///
+    /// # Errors
+    ///
+    /// If this host stops, or the state machine cannot create a snapshot.
+    #[doc(hidden)]
+    pub async fn backup_content(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.read(|_| ()).await.map_err(io::Error::other)?;
+        Ok(self.replica.copy()?.1)
+    }
+
+    /// Compares the whole states of all replicas at one index, while the group continues to work.
+    ///
+    /// The hosts compare the results of commands all the time. This call also finds differences that no result has shown yet. A replica
+    /// that differs from a majority then acts as [`on_divergence`](crate::HostBuilder::on_divergence) says.
+    ///
+    /// Each host takes a snapshot. A [`Service`](crate::Service) keeps it in memory, and fetches those with other bytes to compare the
+    /// decoded states. For other state machines, the bytes of the snapshots must be equal.
+    ///
+    /// # Errors
+    ///
+    /// If this host does not compare replicas, is paused or stops, or if a member runs a release without this call.
+    pub async fn verify(&self) -> Result<Verification, WriteError> {
+        let verified = self.host.ask(|caller| Request::Verify(self.target, caller));
+        let verified = async { verified.await.unwrap_or(Err(WriteError::Stopped)) };
+        self.in_time(pin!(verified), WriteError::TimedOut).await
+    }
+
+    /// Returns whether this host currently leads the group. This can change at any moment.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.status_is(|it| it.is_leader)
+    }
+
+    /// Returns whether this host currently knows the leader of the group. While it knows none, reads and writes wait. This call
+    /// is faster than [`status`](Self::status).
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
+        self.status_is(|it| matches!(it.leader, Leader::Known(_)))
+    }
+
+    /// Returns the current status of this host and of this group.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let (group, published) = (self.status.lock().clone(), &self.host.published);
+        let host = published.host.lock().clone();
+        group.complete(&published.hosts.lock(), host)
+    }
+}

@@ -1,0 +1,88 @@
+//! The calls of a typed service.
+
+use bytes::Bytes;
+
+use super::Host;
+use super::builder::HostBuilder;
+use super::error::{CallError, OpenError, WriteError};
+use super::replicated::Replicated;
+use crate::runtime::block_on;
+use crate::service::{Key, Served, Service, decode_reply, encode_call};
+
+/// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of [`Replicated`], except for `write`.
+pub type ServiceHandle<S> = Replicated<Served<S>>;
+
+impl Host {
+    pub(super) fn key(&self, name: &[u8]) -> Key {
+        let (time, max_bytes) = self.published.key_limits;
+        Key {
+            name: Bytes::copy_from_slice(name),
+            keep_milliseconds: time.as_millis().try_into().unwrap_or(u64::MAX),
+            max_bytes,
+        }
+    }
+}
+
+impl HostBuilder {
+    /// Starts the host with a service. Pass the first state of the service, which must be the same on all hosts. The host restores later
+    /// states from its directory.
+    ///
+    /// Like [`open`](Self::open), this returns without waiting for the other hosts. [`Replicated::ready`] waits for them.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`open`](Self::open). Also if the group has a later [version](Service::VERSION), or if this replica has
+    /// [diverged](crate::Problem::Diverged).
+    pub fn serve<S: Service>(self, service: S) -> Result<ServiceHandle<S>, OpenError> {
+        self.open(Served::new(service))
+    }
+}
+
+impl<S: Service> ServiceHandle<S> {
+    /// Applies a command on all hosts, and returns its reply.
+    ///
+    /// You can call this on every host. The call waits like [`write`](Self::write). The command is applied only once, even if a host
+    /// or a connection fails meanwhile. If you drop the future, the command may still be applied.
+    ///
+    /// # Errors
+    ///
+    /// [`CallError::may_be_applied`] returns whether the command may have had an effect.
+    pub async fn call(&self, command: S::Command) -> Result<S::Reply, CallError> {
+        decode_reply::<S>(&self.begin_call(command, None)?.await?)
+    }
+
+    /// Like [`call`](Self::call), but applies only the first command with this key. Later calls with the key return the first reply, on
+    /// any host, even if their command differs. So a client can repeat a call after any error.
+    ///
+    /// The key is a request id of the client, with 1 to 1,024 bytes. [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call`](Self::call). They describe only this call, and not earlier ones with the key.
+    pub async fn call_once(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: S::Command,
+    ) -> Result<S::Reply, CallError> {
+        let key = self.host.key(key.as_ref());
+        decode_reply::<S>(&self.begin_call(command, Some(key))?.await?)
+    }
+
+    /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call`](Self::call).
+    pub fn call_blocking(&self, command: S::Command) -> Result<S::Reply, CallError> {
+        block_on(self.call(command))
+    }
+
+    fn begin_call(
+        &self,
+        command: S::Command,
+        key: Option<Key>,
+    ) -> Result<impl Future<Output = Result<Bytes, WriteError>>, CallError> {
+        let bytes = encode_call::<S>(&command, key.as_ref())?;
+        Ok(self.write_bytes(bytes, true))
+    }
+}

@@ -1,0 +1,227 @@
+//! The settings of a host, as the engine needs them.
+
+use core::net::SocketAddr;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::membership::features::Features;
+use crate::node::tuning::ELECTION_TICKS;
+use crate::storage::log::Options;
+use crate::storage::snapshots::SYNC_BYTES;
+
+/// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach them too.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The number of sleeping groups that wake at the same time for the same kind of reason.
+    pub turns: usize,
+    /// Regular work for all groups becomes rarer with each of these numbers of groups, so that its cost stays the same.
+    pub groups_for_period: usize,
+    /// The number of groups without any state that are opened at the same time.
+    pub openings: usize,
+    /// The number of groups that a position lists. A longer list has its own file.
+    pub listed_groups: usize,
+    /// The log grows in steps of this size. All writers wait while the zeros of a step are written.
+    pub allocation_bytes: u64,
+    /// One cleaning begins no further kept file after it has kept this number of bytes.
+    pub kept_bytes: u64,
+    /// The size of the steps in which a snapshot is made durable.
+    pub step_bytes: u64,
+    /// A paced replica gains at least this number of bytes on its leader in a tick.
+    pub gain_bytes: u64,
+    /// The size of all frames that wait in one lane. Further frames with users' data are dropped.
+    pub queued_bytes: u64,
+    /// A message with more entries than this, in bytes, is not repeated while it waits in a lane.
+    pub large_bytes: u64,
+    /// The number of incoming connections.
+    pub accepted: usize,
+    /// The number of snapshots that arrive at the same time, and of the interrupted ones that are kept.
+    pub receiving: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            turns: 256,
+            groups_for_period: 2000,
+            openings: 256,
+            listed_groups: 32,
+            allocation_bytes: 256 << 10,
+            kept_bytes: 32 << 20,
+            step_bytes: SYNC_BYTES,
+            gain_bytes: 1 << 20,
+            queued_bytes: 64 << 20,
+            large_bytes: 1 << 20,
+            accepted: 1024,
+            receiving: 16,
+        }
+    }
+}
+
+impl Limits {
+    /// Returns whether work for this number of groups is due. With few groups, it has this period in ticks.
+    pub(crate) const fn is_time_for(&self, groups: usize, period: u64, tick: u64) -> bool {
+        tick % (period * (1 + groups / self.groups_for_period) as u64) == 0
+    }
+}
+
+/// What a host does about replicas whose results differ. See [`HostBuilder::on_divergence`](crate::HostBuilder::on_divergence).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Divergence {
+    /// The host compares nothing.
+    #[serde(alias = "Ignore", alias = "IGNORE")]
+    Ignore,
+    /// The host reports differences in its [status](crate::Status::problems), and continues.
+    #[serde(alias = "Report", alias = "REPORT")]
+    Report,
+    /// The host also pauses its replica if that differs from a majority.
+    #[serde(alias = "Stop", alias = "STOP")]
+    Stop,
+}
+
+impl Divergence {
+    pub(crate) fn chosen(setting: Option<Self>, is_service: bool) -> Self {
+        setting.unwrap_or(if is_service { Self::Stop } else { Self::Report })
+    }
+}
+
+/// Returns the milliseconds since 1970 that the clock of the machine shows. The argument is the current time of the engine.
+#[derive(Clone)]
+pub struct WallClock(pub Arc<dyn Fn(Instant) -> u64 + Send + Sync>);
+
+impl fmt::Debug for WallClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WallClock")
+    }
+}
+
+/// The settings that [`HostBuilder`](crate::HostBuilder) collects.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The path of the directory, only for messages.
+    pub(crate) directory: PathBuf,
+    /// The address at which the host listens.
+    pub listening: Option<SocketAddr>,
+    pub(crate) cluster: Vec<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) advertised: Option<String>,
+    pub(crate) only_joins: bool,
+    pub(crate) election_timeout: Duration,
+    pub(crate) replace_after: Duration,
+    /// The limit of the log in bytes. The sizes of log files, messages and pieces of snapshots follow it.
+    pub max_log_bytes: u64,
+    pub(crate) snapshot_bytes_per_second: u64,
+    pub(crate) has_leases: bool,
+    pub(crate) may_poll: bool,
+    pub(crate) zone: String,
+    pub(crate) repair_after: Duration,
+    pub(crate) max_moves: usize,
+    pub(crate) min_free_bytes: Option<u64>,
+    /// Whether the connections use TLS, whose files can change.
+    pub has_tls: bool,
+    pub(crate) divergence: Option<Divergence>,
+    pub(crate) max_clock_offset: Duration,
+    /// The time for which the keys of calls are kept, and their memory in bytes.
+    pub(crate) key_limits: (Duration, u64),
+    /// The clock for the stamps of services.
+    pub clock: WallClock,
+    /// The features that the host announces and uses.
+    pub features: Features,
+    /// The limits that users cannot change.
+    pub limits: Limits,
+    /// The seed of all random numbers of the engine.
+    pub seed: u64,
+}
+
+impl Settings {
+    /// The default of `keep_keys`.
+    pub const KEY_TIME: Duration = Duration::from_secs(600);
+
+    pub(crate) fn new(directory: PathBuf) -> Self {
+        Self {
+            directory,
+            listening: None,
+            cluster: Vec::new(),
+            name: None,
+            advertised: None,
+            only_joins: false,
+            election_timeout: Duration::from_secs(1),
+            replace_after: Duration::from_secs(30),
+            max_log_bytes: Options::default().max_bytes,
+            snapshot_bytes_per_second: 128 << 20,
+            has_leases: false,
+            may_poll: true,
+            zone: String::new(),
+            repair_after: Duration::from_secs(300),
+            max_moves: 16,
+            min_free_bytes: None,
+            has_tls: false,
+            divergence: None,
+            max_clock_offset: Duration::from_secs(1),
+            key_limits: (Self::KEY_TIME, 64 << 20),
+            clock: WallClock(Arc::new(|_| 0)),
+            features: Features::ALL,
+            limits: Limits::default(),
+            seed: 0,
+        }
+    }
+
+    pub(crate) fn tick(&self) -> Duration {
+        self.election_timeout / ELECTION_TICKS as u32
+    }
+
+    /// Returns the number of ticks after which a silent member can be replaced.
+    pub(crate) fn replace_ticks(&self) -> u64 {
+        self.replace_after.div_duration_f64(self.tick()) as u64
+    }
+
+    pub(crate) fn repair_ticks(&self) -> u64 {
+        ELECTION_TICKS.max(self.repair_after.div_duration_f64(self.tick()) as u64)
+    }
+
+    /// Returns the address at which other hosts can reach this one, if the settings show it.
+    pub(crate) fn address(&self) -> Option<String> {
+        let listening = self.listening.filter(|it| !it.ip().is_unspecified());
+        self.advertised
+            .clone()
+            .or_else(|| listening.map(|it| it.to_string()))
+    }
+
+    /// Returns the listed addresses that are not known to be those of this host.
+    pub(crate) fn others(&self) -> impl Iterator<Item = &String> {
+        let own = [
+            self.advertised.clone(),
+            self.listening.map(|it| it.to_string()),
+        ];
+        self.cluster
+            .iter()
+            .filter(move |&listed| !own.iter().flatten().any(|own| own == listed))
+    }
+
+    pub(crate) fn log_options(&self, salt: u64) -> Options {
+        let default = Options::default();
+        let segment_bytes = default.segment_bytes.min(self.max_log_bytes / 4);
+        Options {
+            segment_bytes,
+            max_bytes: self.max_log_bytes,
+            allocation_bytes: self.limits.allocation_bytes.min(segment_bytes / 4),
+            salt,
+        }
+    }
+
+    /// Returns the size of the entries in one message, in bytes. A follower accepts whole messages, so they must be small
+    /// compared to its log.
+    pub(crate) fn max_message_bytes(&self) -> u64 {
+        (self.max_log_bytes / 8).min(1 << 20)
+    }
+
+    /// Returns the size of the entries by which a paced replica gains on its leader in a tick. A byte of an entry costs several times as
+    /// much as one of a snapshot.
+    pub(crate) fn gain_bytes(&self) -> u64 {
+        let of_snapshots = self.snapshot_bytes_per_second as f64 * self.tick().as_secs_f64();
+        (of_snapshots as u64 / 4).max(self.limits.gain_bytes)
+    }
+}

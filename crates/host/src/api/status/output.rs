@@ -1,0 +1,139 @@
+//! The status as text and as data, with names in place of the ids of replicas.
+
+use std::fmt;
+
+use serde::ser::{Serialize, SerializeStruct, Serializer};
+
+use super::Status;
+use crate::api::problem::Problem;
+
+impl Status {
+    /// Returns the name of the member to which a replica belongs, for example that of the [`leader`](Self::leader).
+    #[must_use]
+    pub fn name_of(&self, replica: u64) -> Option<&str> {
+        let voter = || {
+            self.members
+                .iter()
+                .find(|it| *it.1 == replica)
+                .map(|it| it.0)
+        };
+        voter()
+            .or_else(|| self.replicas.get(&replica).map(|it| &it.name))
+            .map(String::as_str)
+    }
+}
+
+#[derive(serde::Serialize)]
+struct Explained<'a> {
+    #[serde(flatten)]
+    problem: &'a Problem,
+    text: String,
+    remedy: &'static str,
+}
+
+#[derive(serde::Serialize)]
+struct Transfer<'a> {
+    group: u64,
+    member: Option<&'a str>,
+    is_sending: bool,
+    done_bytes: u64,
+    size_bytes: u64,
+}
+
+impl Serialize for Status {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let explain = |problem| Explained {
+            problem,
+            text: Problem::to_string(problem),
+            remedy: problem.remedy(),
+        };
+        let transfers = self.transfers.iter().map(|it| Transfer {
+            group: it.group,
+            member: self.name_of(it.replica),
+            is_sending: it.is_sending,
+            done_bytes: it.done_bytes,
+            size_bytes: it.size_bytes,
+        });
+        let mut out = serializer.serialize_struct("Status", 24)?;
+        out.serialize_field("name", &self.name_of(self.replica))?;
+        out.serialize_field("leader", &self.leader.and_then(|it| self.name_of(it)))?;
+        out.serialize_field("members", &Vec::from_iter(self.members.keys()))?;
+        out.serialize_field("replicas", &Vec::from_iter(self.replicas.values()))?;
+        out.serialize_field(
+            "problems",
+            &Vec::from_iter(self.problems.iter().map(explain)),
+        )?;
+        out.serialize_field("transfers", &Vec::from_iter(transfers))?;
+        macro_rules! fields {
+            ($($field:ident)*) => { $(out.serialize_field(stringify!($field), &self.$field)?;)* };
+        }
+        fields!(state version no_leader is_leader replica cluster term last_applied committed last_entry log_entries);
+        fields!(is_idle is_disk_hanging wanted_members learners pending_changes log_bytes max_log_bytes);
+        out.end()
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = |replica| self.name_of(replica).filter(|it| !it.is_empty());
+        writeln!(
+            f,
+            "{}: {}",
+            name(self.replica).unwrap_or("this host"),
+            self.state
+        )?;
+        match (self.leader, &self.no_leader) {
+            (Some(leader), _) => writeln!(
+                f,
+                "leader: {}, in term {}",
+                name(leader).unwrap_or("a host without a name"),
+                self.term
+            ),
+            (None, reason) => writeln!(f, "no leader: {}", reason.as_deref().unwrap_or_default()),
+        }?;
+        write!(
+            f,
+            "entries: {} applied, {} committed",
+            self.last_applied, self.committed
+        )?;
+        self.version
+            .iter()
+            .try_for_each(|version| write!(f, "\nversion: {version}"))?;
+        let mut replicas = Vec::from_iter(self.replicas.values().filter(|it| !it.name.is_empty()));
+        replicas.sort_by_key(|it| &it.name);
+        for replica in replicas {
+            let role = if replica.is_voter {
+                ""
+            } else if self.learners.contains(&replica.name) {
+                ", learner"
+            } else {
+                ", catches up"
+            };
+            let contact = if replica.is_reachable {
+                ""
+            } else {
+                ", does not answer"
+            };
+            write!(
+                f,
+                "\nmember: {} at {}{role}{contact}",
+                replica.name, replica.address
+            )?;
+        }
+        for change in &self.pending_changes {
+            let kind = if change.is_addition {
+                "addition"
+            } else {
+                "removal"
+            };
+            write!(
+                f,
+                "\nthe {kind} of {} waits: {}",
+                change.name, change.obstacle
+            )?;
+        }
+        self.problems
+            .iter()
+            .try_for_each(|it| write!(f, "\nproblem: {it}. {}", it.remedy()))
+    }
+}

@@ -1,0 +1,226 @@
+//! The parts from which a handle puts a [`Status`] together.
+//!
+//! The part of a group is small, and contains nothing about other hosts. So the engine need not look at it while the group sleeps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use almadia::NoLeader;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
+use crate::api::problem::Problem;
+use crate::membership::identity::ReplicaId;
+use crate::membership::members::Members;
+use crate::membership::placed::host_of;
+
+/// The fields of [`Status`] that belong to one group.
+#[derive(Clone, Debug)]
+pub(crate) struct GroupStatus {
+    pub(crate) state: State,
+    pub(crate) leader: Leader,
+    pub(crate) is_leader: bool,
+    pub(crate) term: u64,
+    pub(crate) last_applied: u64,
+    pub(crate) committed: u64,
+    pub(crate) last_entry: u64,
+    pub(crate) log_entries: u64,
+    pub(crate) is_idle: bool,
+    pub(crate) is_disk_hanging: bool,
+    pub(crate) replicas: Vec<Replica>,
+    pub(crate) version: Option<u32>,
+    /// The time of the last update. It counts only after the group has ended.
+    pub(crate) updated: Instant,
+}
+
+/// The leader of a group, or the reason why none is known.
+#[derive(Clone, Debug)]
+pub(crate) enum Leader {
+    Known(u64),
+    Unknown(Box<NoLeader>),
+    /// The Raft node does not run.
+    NotAsked(&'static str),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replica {
+    pub(crate) id: u64,
+    pub(crate) is_voter: bool,
+    pub(crate) last_entry: Option<u64>,
+}
+
+/// The facts about this host and the other ones that can change at any tick.
+#[derive(Clone, Debug)]
+pub(crate) struct Hosts {
+    pub(crate) replica: u64,
+    pub(crate) cluster: Option<u64>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) contacts: BTreeMap<u64, Contact>,
+    pub(crate) is_disk_hanging: bool,
+    pub(crate) updated: Instant,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Contact {
+    pub(crate) address: String,
+    pub(crate) is_reachable: bool,
+    pub(crate) problem: Option<String>,
+}
+
+/// The other fields of [`Status`] that are the same for all groups of a host.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HostStatus {
+    pub(crate) problems: Vec<Problem>,
+    pub(crate) wanted_members: BTreeSet<String>,
+    pub(crate) learners: BTreeSet<String>,
+    pub(crate) pending_changes: Vec<PendingChange>,
+    pub(crate) transfers: Vec<SnapshotTransfer>,
+    pub(crate) log_bytes: u64,
+    pub(crate) max_log_bytes: u64,
+}
+
+impl Hosts {
+    pub(crate) fn new(replica: u64, updated: Instant) -> Self {
+        Self {
+            replica,
+            cluster: None,
+            members: Arc::default(),
+            contacts: BTreeMap::new(),
+            is_disk_hanging: false,
+            updated,
+        }
+    }
+
+    pub(crate) fn name(&self, replica: u64) -> Option<String> {
+        let member = self.members.known.get(&ReplicaId(replica))?;
+        Some(member.name.clone())
+    }
+
+    fn describe(&self, replica: &Replica) -> (u64, ReplicaStatus) {
+        let contact = self.contacts.get(&replica.id).cloned().unwrap_or_default();
+        let status = ReplicaStatus {
+            name: self.name(replica.id).unwrap_or_default(),
+            address: contact.address,
+            is_voter: replica.is_voter,
+            is_reachable: contact.is_reachable,
+            last_entry: replica.last_entry,
+            problem: contact.problem,
+        };
+        (replica.id, status)
+    }
+}
+
+impl GroupStatus {
+    /// Returns the first status of the first group.
+    pub(crate) fn new(updated: Instant) -> Self {
+        Self {
+            state: State::Waiting("the host has just started".to_owned()),
+            leader: Leader::NotAsked("this host does not take part in a cluster yet"),
+            is_leader: false,
+            term: 0,
+            last_applied: 0,
+            committed: 0,
+            last_entry: 0,
+            log_entries: 0,
+            is_idle: false,
+            is_disk_hanging: false,
+            replicas: Vec::new(),
+            version: None,
+            updated,
+        }
+    }
+
+    /// Returns the first status of another group on the same host. The group has no leader and no entries yet.
+    pub(crate) fn of_new_group(&self, now: Instant) -> Self {
+        let reason = "the group was just opened";
+        Self {
+            state: State::Waiting(reason.to_owned()),
+            leader: Leader::NotAsked(reason),
+            replicas: self.replicas.clone(),
+            ..Self::new(now)
+        }
+    }
+
+    /// Records that the group no longer runs on this host.
+    pub(crate) fn end(&mut self, state: State) {
+        self.state = state;
+        // The group no longer learns which replica leads it.
+        self.leader = Leader::NotAsked("the group does not run on this host");
+        self.is_leader = false;
+    }
+
+    /// Replaces the ids of placed replicas by those of their hosts.
+    pub(crate) fn with_host_ids(mut self) -> Self {
+        self.replicas
+            .iter_mut()
+            .for_each(|it| it.id = host_of(it.id));
+        if let Leader::Known(id) = &mut self.leader {
+            *id = host_of(*id);
+        }
+        self
+    }
+
+    pub(crate) fn voters(&self) -> impl Iterator<Item = u64> {
+        self.replicas
+            .iter()
+            .filter(|it| it.is_voter)
+            .map(|it| it.id)
+    }
+
+    pub(crate) fn complete(self, hosts: &Hosts, host: HostStatus) -> Status {
+        let (leader, no_leader) = match &self.leader {
+            Leader::Known(id) => (Some(*id), None),
+            Leader::Unknown(reason) => (None, Some(reason.to_string())),
+            Leader::NotAsked(reason) => (None, Some((*reason).to_owned())),
+        };
+        let updated = match self.state {
+            State::Waiting(_) | State::Running | State::Paused(_) => hosts.updated,
+            State::Removed | State::Outdated | State::Failed(_) | State::Closed => self.updated,
+        };
+        let named = |id| Some((hosts.name(id)?, id));
+        Status {
+            replica: hosts.replica,
+            cluster: hosts.cluster,
+            leader,
+            no_leader,
+            members: self.voters().filter_map(named).collect(),
+            is_leader: self.is_leader,
+            term: self.term,
+            last_applied: self.last_applied,
+            committed: self.committed,
+            last_entry: self.last_entry,
+            log_entries: self.log_entries,
+            is_idle: self.is_idle,
+            is_disk_hanging: self.is_disk_hanging || hosts.is_disk_hanging,
+            updated: updated.max(self.updated),
+            replicas: self.replicas.iter().map(|it| hosts.describe(it)).collect(),
+            problems: host.problems,
+            wanted_members: host.wanted_members,
+            learners: host.learners,
+            pending_changes: host.pending_changes,
+            transfers: host.transfers,
+            log_bytes: host.log_bytes,
+            max_log_bytes: host.max_log_bytes,
+            version: self.version,
+            state: self.state,
+        }
+    }
+}
+
+/// What the engine publishes for the handles.
+pub(crate) struct Published {
+    /// The status of the first group.
+    pub(crate) first: Arc<Mutex<GroupStatus>>,
+    pub(crate) hosts: Mutex<Hosts>,
+    pub(crate) host: Mutex<HostStatus>,
+    /// The groups in the directory or in the list of the cluster, without the first one.
+    pub(crate) groups: Mutex<BTreeSet<u64>>,
+    /// Wakes the callers that wait for a status, at each tick and at the end.
+    pub(crate) ticked: Notify,
+    pub(crate) key_limits: (Duration, u64),
+    /// Whether `groups` contains the catalog, which users do not see.
+    pub(crate) has_catalog: AtomicBool,
+}

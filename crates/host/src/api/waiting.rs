@@ -1,0 +1,159 @@
+//! The calls that wait for a condition, and the time limit of calls.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_timer::Delay;
+
+use super::error::ReadError;
+use super::replicated::Replicated;
+use super::status::{State, Status};
+use crate::machine::Machine;
+
+/// Returns the result of the future that ends first.
+pub(super) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
+    let (mut first, mut second) = (pin!(first), pin!(second));
+    poll_fn(|context| match first.as_mut().poll(context) {
+        Poll::Pending => second.as_mut().poll(context),
+        ready @ Poll::Ready(_) => ready,
+    })
+    .await
+}
+
+/// Ends a call with the error `late` after this time.
+pub(super) fn within<T, E: Clone + Unpin, F: Future<Output = Result<T, E>> + Unpin>(
+    timeout: Option<Duration>,
+    mut call: F,
+    late: E,
+) -> impl Future<Output = Result<T, E>> + Unpin {
+    // The timer adds this to the current time.
+    let mut limit = timeout.map(|it| Delay::new(it.min(Duration::from_secs(u32::MAX.into()))));
+    poll_fn(
+        move |context| match (Pin::new(&mut call).poll(context), &mut limit) {
+            (Poll::Pending, Some(limit)) => {
+                Pin::new(limit).poll(context).map(|()| Err(late.clone()))
+            }
+            (polled, _) => polled,
+        },
+    )
+}
+
+/// Returns whether a group has ended for good on this host.
+const fn has_ended(state: &State) -> bool {
+    match state {
+        State::Waiting(_) | State::Running | State::Paused(_) => false,
+        State::Removed | State::Outdated | State::Failed(_) | State::Closed => true,
+    }
+}
+
+impl<M: Machine> Replicated<M> {
+    /// Returns a handle whose calls end with an error after this time. This needs no particular runtime.
+    ///
+    /// The limit applies to each write, call, read, verification and wait, except for [`stopped`](Self::stopped). It does not apply to
+    /// changes of the members and of the groups.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        let mut handle = self.clone();
+        handle.timeout = Some(timeout);
+        handle
+    }
+
+    /// Runs a call within the time limit of this handle.
+    ///
+    /// The call is pinned by the caller, because a future that is moved into another one takes its memory twice.
+    pub(super) fn in_time<T, E: Copy + Unpin, F: Future<Output = Result<T, E>> + Unpin>(
+        &self,
+        call: F,
+        late: E,
+    ) -> impl Future<Output = Result<T, E>> + Unpin + use<M, T, E, F> {
+        within(self.timeout, call, late)
+    }
+
+    /// Waits until `condition` returns a value for the state, and returns this value. Use this for long polling.
+    ///
+    /// The first state is that of a [`read`](Self::read). The call then tests the state of this host again after each batch of
+    /// commands, so it can miss a state that lasts only for a moment.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`read`](Self::read).
+    pub async fn wait_until<R>(
+        &self,
+        mut condition: impl FnMut(&M) -> Option<R>,
+    ) -> Result<R, ReadError> {
+        let wait = async {
+            self.confirm(false).await?;
+            loop {
+                let (applied, ticked) = (
+                    self.replica.changed.notified(),
+                    self.host.published.ticked.notified(),
+                );
+                if let Some(found) = self
+                    .replica
+                    .read_async(&mut condition)
+                    .await
+                    .ok_or_else(|| self.unreadable())?
+                {
+                    return Ok(found);
+                }
+                if self.status_is(|it| has_ended(&it.state) || matches!(it.state, State::Paused(_)))
+                {
+                    return Err(self.unreadable());
+                }
+                race(applied, ticked).await;
+            }
+        };
+        self.in_time(pin!(wait), ReadError::TIMED_OUT).await
+    }
+
+    /// Waits until `condition` is true for the [status](Self::status), and returns this status. For example, wait for a change of the
+    /// leader. The call tests the status 20 times in each election timeout.
+    ///
+    /// # Errors
+    ///
+    /// If the group ends on this host first.
+    pub async fn wait_for_status(
+        &self,
+        condition: impl FnMut(&Status) -> bool,
+    ) -> Result<Status, ReadError> {
+        self.in_time(pin!(self.watch(condition)), ReadError::TIMED_OUT)
+            .await
+    }
+
+    async fn watch(&self, mut condition: impl FnMut(&Status) -> bool) -> Result<Status, ReadError> {
+        loop {
+            let (ticked, status) = (self.host.published.ticked.notified(), self.status());
+            if condition(&status) {
+                return Ok(status);
+            }
+            if has_ended(&status.state) {
+                return Err(ReadError::STOPPED);
+            }
+            ticked.await;
+        }
+    }
+
+    /// Waits until this host takes part in the group, and has applied everything that was committed before the call. With
+    /// [`with_timeout`](Self::with_timeout), this is the check for a readiness route.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`read`](Self::read).
+    pub async fn ready(&self) -> Result<(), ReadError> {
+        let wait = async {
+            self.watch(|it| !matches!(it.state, State::Waiting(_)))
+                .await?;
+            self.confirm(false).await
+        };
+        self.in_time(pin!(wait), ReadError::TIMED_OUT).await
+    }
+
+    /// Waits until the group has ended on this host, and returns the reason. A [paused](State::Paused) replica has not ended, because it
+    /// still votes.
+    pub async fn stopped(&self) -> State {
+        let ended = self.watch(|it| has_ended(&it.state)).await;
+        ended.map_or(State::Closed, |it| it.state)
+    }
+}

@@ -1,0 +1,3 @@
+//! The bootstrap of a new cluster.
+
+pub(crate) mod agreement;

@@ -1,0 +1,218 @@
+//! Conversations with other hosts before the engine runs: asking for greetings, and fetching log entries for a recovery.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use almadia::{Body, Message, NodeId};
+use bytes::BytesMut;
+
+use crate::api::error::OpenError;
+use crate::api::settings::Settings;
+use crate::clock::Clock;
+use crate::membership::identity::Greeting;
+use crate::membership::key::FIRST_GROUP;
+use crate::membership::members::Members;
+use crate::storage::host::HostDirectory;
+use crate::storage::reach::{reaches, take_over};
+use crate::transport::net::{Link, NetEffect, NetEvent};
+use crate::transport::wire::{Frame, MAX_FRAME_BYTES, read_frame, write_json};
+use crate::transport::{MAX_TRANSPORT_TICK, Report, Survey, Transport};
+
+/// A host that sends none of the requested entries for this time counts as unreachable.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An exchange with other hosts. It needs only the network and the time.
+pub trait Conversation: Send {
+    /// Processes a report of the network.
+    fn handle(&mut self, event: NetEvent);
+
+    /// Returns the next work for the network.
+    fn poll(&mut self, now: Instant) -> Option<NetEffect>;
+
+    /// Returns the time at which `poll` has work without any event.
+    fn next_deadline(&self) -> Instant;
+
+    /// Returns whether the conversation has ended.
+    fn is_finished(&self) -> bool;
+}
+
+/// Carries out conversations.
+pub trait Network {
+    /// Returns the current time.
+    fn time(&self) -> Instant;
+
+    /// Drives a conversation until it is finished.
+    ///
+    /// # Errors
+    ///
+    /// If the system cannot provide what the conversation needs.
+    fn converse(&mut self, conversation: &mut dyn Conversation) -> Result<(), OpenError>;
+}
+
+struct Asking(Survey, Clock);
+
+impl Conversation for Asking {
+    fn handle(&mut self, event: NetEvent) {
+        self.0.handle(event);
+    }
+
+    fn poll(&mut self, now: Instant) -> Option<NetEffect> {
+        if self.1.ticks(now) > 0 {
+            self.0.tick(self.1.tick);
+        }
+        self.0.next_effect()
+    }
+
+    fn next_deadline(&self) -> Instant {
+        self.1.next
+    }
+
+    fn is_finished(&self) -> bool {
+        self.0.is_finished()
+    }
+}
+
+/// Asks each address for its greeting at least once, and repeats this for `duration`. Returns the last answers.
+pub(crate) fn ask(
+    network: &mut dyn Network,
+    addresses: impl Iterator<Item = String>,
+    duration: Duration,
+) -> Result<BTreeMap<String, Greeting>, OpenError> {
+    let mut asking = Asking(
+        Survey::new(addresses, duration),
+        Clock::new(network.time(), MAX_TRANSPORT_TICK, false),
+    );
+    if !asking.is_finished() {
+        network.converse(&mut asking)?;
+    }
+    Ok(asking.0.greetings)
+}
+
+/// How an attempt to fetch entries has failed.
+pub(crate) enum FetchError {
+    Unreachable,
+    /// The directory of this host is an old copy.
+    Outdated,
+    /// The other host has already removed entries that this host lacks.
+    Compacted,
+    Other(OpenError),
+}
+
+struct Fetching<'a> {
+    directory: &'a mut HostDirectory,
+    transport: Transport,
+    link: Link,
+    clock: Clock,
+    /// The time since the last bytes have arrived.
+    silence: Duration,
+    effects: VecDeque<NetEffect>,
+    result: Option<Result<(), FetchError>>,
+}
+
+impl Fetching<'_> {
+    fn take_reports(&mut self) {
+        while let Some(report) = self
+            .transport
+            .next_report(&|_| false)
+            .filter(|_| self.result.is_none())
+        {
+            if let Report::Fetched(is_open) = report {
+                self.silence = Duration::ZERO;
+                self.result = if is_open {
+                    self.take_entries().transpose()
+                } else {
+                    Some(Err(FetchError::Unreachable))
+                };
+            } else if matches!(report, Report::Outdated) {
+                self.result = Some(Err(FetchError::Outdated));
+            }
+        }
+    }
+
+    /// Writes the entries that have arrived to the log. Returns `None` if further ones follow.
+    fn take_entries(&mut self) -> Result<Option<()>, FetchError> {
+        loop {
+            let buffer = self
+                .transport
+                .buffer(self.link)
+                .ok_or(FetchError::Unreachable)?;
+            let frame =
+                match read_frame(buffer, MAX_FRAME_BYTES).map_err(|_| FetchError::Unreachable)? {
+                    None => return Ok(None),
+                    Some(frame) if frame.is_empty() => return Ok(Some(())),
+                    Some(frame) => Frame::decode(frame),
+                };
+            let Ok(Frame::Message(
+                group,
+                Message {
+                    body: Body::AppendEntries(entries),
+                    ..
+                },
+            )) = frame
+            else {
+                return Err(FetchError::Unreachable);
+            };
+            let log = &mut self.directory.log;
+            let batch = take_over(&log.group(group), &entries).ok_or(FetchError::Compacted)?;
+            planted!(RecoveryAlone => continue);
+            log.write(&batch)
+                .map_err(|error| FetchError::Other(error.into()))?;
+        }
+    }
+}
+
+impl Conversation for Fetching<'_> {
+    fn handle(&mut self, event: NetEvent) {
+        self.transport.handle(event);
+        self.take_reports();
+    }
+
+    fn poll(&mut self, now: Instant) -> Option<NetEffect> {
+        if self.clock.ticks(now) > 0 {
+            self.transport.tick(self.clock.tick, &|_| false);
+            self.silence += self.clock.tick;
+        }
+        self.take_reports();
+        if self.silence > FETCH_TIMEOUT {
+            self.result.get_or_insert(Err(FetchError::Unreachable));
+        }
+        self.effects.extend(self.transport.effects());
+        self.effects.pop_front()
+    }
+
+    fn next_deadline(&self) -> Instant {
+        self.clock.next
+    }
+
+    fn is_finished(&self) -> bool {
+        self.result.is_some()
+    }
+}
+
+/// Adds the entries that another replica has and this host lacks to the logs of this host.
+pub(crate) fn fetch(
+    network: &mut dyn Network,
+    (settings, directory): (&Settings, &mut HostDirectory),
+    (from, members): (NodeId, &Members),
+) -> Result<(), FetchError> {
+    let mut transport = Transport::new(settings, directory);
+    transport.cluster = directory.about.identity.plan.as_ref().map(|it| it.cluster);
+    transport.learn(members);
+    let mut request = BytesMut::new();
+    let reaches = reaches(&directory.log.group(FIRST_GROUP));
+    write_json(
+        &mut request,
+        &reaches.map_err(|error| FetchError::Other(error.into()))?,
+    );
+    let mut fetching = Fetching {
+        link: transport.fetch(from, request.freeze()),
+        directory,
+        transport,
+        clock: Clock::new(network.time(), MAX_TRANSPORT_TICK, false),
+        silence: Duration::ZERO,
+        effects: VecDeque::new(),
+        result: None,
+    };
+    network.converse(&mut fetching).map_err(FetchError::Other)?;
+    fetching.result.unwrap_or(Err(FetchError::Unreachable))
+}

@@ -1,0 +1,220 @@
+//! The ways in which a host begins: with its directory, with a backup, or with a state that another program has replicated.
+//!
+//! Each of them prepares the directory, before the engine runs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use almadia::{Entry, LogIndex, NodeId, Payload};
+
+use super::inquiry::{Network, ask};
+use crate::api::error::OpenError;
+use crate::api::settings::Settings;
+use crate::machine::Machine;
+use crate::machine::opening::Backup;
+use crate::machine::recovery::{begin_with_state, replace_log};
+use crate::machine::replica::Replica;
+use crate::machine::state::Owner;
+use crate::membership::identity::{ClusterId, Identity, Member, Plan, ReplicaId};
+use crate::membership::key::FIRST_GROUP;
+use crate::storage::files::AnyFiles;
+use crate::storage::group::{
+    is_placed, read_diverged, write_diverged, write_first_voters, write_to_recover,
+};
+use crate::storage::host::HostDirectory;
+use crate::storage::log::{Batch, GroupLog};
+use crate::storage::reach::entries_from;
+
+/// Opens the directory. A host without a list of other hosts forms a cluster with only itself.
+pub(crate) fn open(settings: &Settings, files: AnyFiles) -> Result<HostDirectory, OpenError> {
+    let mut directory = HostDirectory::open(files, settings)?;
+    if settings.cluster.is_empty()
+        && !settings.only_joins
+        && directory.about.identity.plan.is_none()
+    {
+        let plan = alone(settings, &mut directory, settings.name.clone())?;
+        directory.about.is_alone = true;
+        join(&mut directory, plan, Batch::default())?;
+    }
+    Ok(directory)
+}
+
+/// Begins a new cluster with the data of a backup.
+pub(crate) fn restore<M: Machine>(
+    settings: &Settings,
+    files: AnyFiles,
+    (backup, machine): (Backup, M),
+    network: &mut dyn Network,
+) -> Result<(HostDirectory, M), OpenError> {
+    let mut directory = HostDirectory::open(files, settings)?;
+    if directory.about.identity.plan.is_some() {
+        return Err(OpenError::NotEmpty(settings.directory.clone()));
+    }
+    let backup = backup()?;
+    let greetings = ask(network, settings.others().cloned(), Duration::ZERO)?;
+    if let Some((address, _)) = greetings
+        .into_iter()
+        .find(|(_, it)| it.identity.has_started && !planted!(SecondCluster))
+    {
+        return Err(OpenError::OtherCluster(address));
+    }
+    let plan = alone(settings, &mut directory, settings.name.clone())?;
+    let mut replica = first_replica(machine, plan.cluster, &[]);
+    replica.restore_backup(backup).map_err(OpenError::State)?;
+    replica.forget_cluster();
+    begin_cluster(&mut directory, &mut replica, plan)?;
+    Ok((directory, replica.into_machine()))
+}
+
+/// Begins a cluster whose hosts have the same state, unless the directory already belongs to one.
+pub(crate) fn found<M: Machine>(
+    settings: &Settings,
+    files: AnyFiles,
+    (plan, me, machine): (Plan, ReplicaId, M),
+) -> Result<(HostDirectory, M), OpenError> {
+    let mut directory = HostDirectory::open(files, settings)?;
+    if directory.about.identity.plan.is_some() {
+        return Ok((directory, machine));
+    }
+    if NodeId::new(me.0).is_none() || !plan.members.contains_key(&me) {
+        return Err(OpenError::Identity);
+    }
+    let mut replica = first_replica(machine, plan.cluster, &[]);
+    replica.continue_in(&plan);
+    let batch = begin_with_state(
+        &mut replica,
+        &directory.log.group(FIRST_GROUP),
+        &directory.snapshots,
+    );
+    directory.about.identity.replica = me;
+    join(&mut directory, plan, batch.map_err(OpenError::State)?)?;
+    Ok((directory, replica.into_machine()))
+}
+
+/// Returns the cluster of a listed host that was founded with one of the `known` members.
+///
+/// # Errors
+///
+/// If the network cannot be used.
+pub fn find_cluster(
+    listed: &[String],
+    known: &BTreeMap<u64, String>,
+    network: &mut dyn Network,
+) -> Result<Option<u64>, OpenError> {
+    let greetings = ask(network, listed.iter().cloned(), Duration::ZERO)?;
+    let identities = listed
+        .iter()
+        .filter_map(|it| Some(&greetings.get(it)?.identity));
+    let mut plans = identities
+        .filter(|it| it.has_started)
+        .filter_map(|it| it.plan.as_ref());
+    let is_known = |plan: &&Plan| {
+        plan.members
+            .iter()
+            .any(|(id, member)| known.get(&id.0) == Some(&member.address))
+    };
+    Ok(plans.find(is_known).map(|plan| plan.cluster.0))
+}
+
+pub(crate) fn first_replica<M: Machine>(
+    machine: M,
+    cluster: ClusterId,
+    former_clusters: &[u64],
+) -> Replica<M> {
+    let mut replica = Replica::new(machine);
+    replica.set_owner(
+        Owner {
+            cluster: cluster.0,
+            group: FIRST_GROUP.0,
+        },
+        former_clusters,
+    );
+    replica
+}
+
+/// Plans a new cluster with only this host.
+pub(crate) fn alone(
+    settings: &Settings,
+    directory: &mut HostDirectory,
+    name: Option<String>,
+) -> Result<Plan, OpenError> {
+    let is_named = name.is_some() || settings.advertised.is_some();
+    if !is_named
+        && settings
+            .listening
+            .is_some_and(|it| it.ip().is_unspecified())
+    {
+        return Err(OpenError::NoName);
+    }
+    let address = settings
+        .advertised
+        .clone()
+        .or(settings.listening.map(|it| it.to_string()))
+        .unwrap_or_default();
+    let name = name.unwrap_or_else(|| address.clone());
+    Ok(Plan {
+        cluster: ClusterId(directory.random.id()),
+        members: BTreeMap::from([(directory.about.identity.replica, Member { name, address })]),
+    })
+}
+
+/// Stores that the directory belongs to the cluster of this plan, in one write with `batch`.
+fn join(directory: &mut HostDirectory, plan: Plan, batch: Batch) -> Result<(), OpenError> {
+    directory.about.identity = Identity {
+        plan: Some(plan),
+        has_started: true,
+        ..directory.about.identity
+    };
+    Ok(directory.store(batch)?)
+}
+
+/// Makes the directory belong to a new cluster that begins with the state of `replica`. Marks all other groups with data, so that
+/// each of them is recovered when it is opened.
+pub(crate) fn begin_cluster<M: Machine>(
+    directory: &mut HostDirectory,
+    replica: &mut Replica<M>,
+    plan: Plan,
+) -> Result<(), OpenError> {
+    replica.continue_in(&plan);
+    let batch = replace_log(
+        replica,
+        &directory.log.group(FIRST_GROUP),
+        &directory.snapshots,
+    );
+    let mut batch = batch.map_err(OpenError::State)?;
+    for group in directory.log.groups() {
+        // No majority is left from which this replica could differ.
+        if read_diverged(&directory.log.group(group)).is_some() {
+            write_diverged(&mut batch, group, None);
+        }
+    }
+    for group in directory
+        .log
+        .groups()
+        .into_iter()
+        .filter(|&it| it > FIRST_GROUP && !is_placed(&directory.log.group(it)))
+    {
+        if directory.log.group(group).last_index() == LogIndex::ZERO {
+            // The new cluster does not have this group, so this host must not list it.
+            batch.remove(group);
+            continue;
+        }
+        write_to_recover(&mut batch, group, true);
+        // The new cluster has other first voters.
+        write_first_voters(&mut batch, group, &[]);
+    }
+    directory.about.is_alone = false;
+    join(directory, plan, batch)
+}
+/// Returns whether this log contains a membership change.
+pub(crate) fn has_changes(log: &GroupLog<AnyFiles>) -> Result<bool, OpenError> {
+    for entries in entries_from(log, log.first_index()) {
+        if entries?
+            .iter()
+            .any(|entry: &Entry| matches!(entry.payload, Payload::Change(_)))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,124 @@
+//! The job that opens a group: it restores the state, and starts the Raft node.
+//!
+//! The lasting memory of a group is then not mixed with the buffers of the engine, whose allocation would become slow.
+
+use std::sync::Arc;
+
+use almadia::{Config, LogId, NodeId};
+use parking_lot::Mutex;
+
+use super::raft::Group;
+use super::running::RunningGroup;
+use crate::api::error::OpenError;
+use crate::api::settings::Settings;
+use crate::api::status::published::GroupStatus;
+use crate::machine::applier::Applier;
+use crate::machine::callers::Callers;
+use crate::machine::opening::{Beginning, Opening};
+use crate::machine::results::Origin;
+use crate::machine::shared::{AnyReplica, Summary};
+use crate::membership::key::{FIRST_GROUP, ReplicaKey};
+use crate::node::tuning::ELECTION_TICKS;
+use crate::service::consistency::Checks;
+
+/// One group that has to be opened.
+pub(crate) struct Opener {
+    pub(crate) key: ReplicaKey,
+    pub(crate) replica: Arc<dyn AnyReplica>,
+    pub(crate) opening: Opening,
+    pub(crate) seed: u64,
+}
+
+impl Opener {
+    pub(crate) fn open(
+        self,
+        settings: &Settings,
+        status: GroupStatus,
+    ) -> Result<(Box<RunningGroup>, Summary), OpenError> {
+        let Self {
+            key,
+            replica,
+            mut opening,
+            seed,
+        } = self;
+        let placed = opening.beginning.placed();
+        let campaigns = placed.map(|it| it.campaigns);
+        if let Some(placed) = placed {
+            (opening.origin.replica, opening.voters) = (placed.replica, placed.founders.clone());
+        }
+        let is_derived = matches!(opening.beginning, Beginning::Derived(_));
+        let is_catalog = matches!(opening.beginning, Beginning::Catalog);
+        let is_to_lead = campaigns.unwrap_or_else(|| is_to_lead(&opening));
+        let (origin, divergence, snapshots) = (
+            opening.origin,
+            opening.divergence,
+            Arc::clone(&opening.snapshots),
+        );
+
+        let (storage, mut summary) = replica.open(opening)?;
+        let config = config(settings, origin, summary.last_applied, seed)?;
+        let (me, members) = (config.id(), Arc::clone(&summary.members));
+        let mut raft = Group::open(config, storage, origin, members, settings.replace_ticks())?;
+        if key.group != FIRST_GROUP && !settings.has_leases {
+            // A lease counts the ticks of all hosts of the group, so the clock must not rest.
+            raft = raft.resting_when_idle();
+        }
+        if is_derived {
+            raft = raft.with_first_state();
+        }
+        let lacks_state = is_derived && raft.node().last_log() == LogId::ZERO;
+        if campaigns.is_some() {
+            raft.set_directed(summary.directed.clone().unwrap_or_default());
+        }
+        // So a host that restarts knows its replicas and its routes without a leader.
+        raft.stores_commits = is_catalog;
+        if is_to_lead && !lacks_state {
+            raft.campaign();
+        }
+
+        let applier = Applier::new(key, replica, Callers::new(origin), snapshots);
+        let mut group = RunningGroup::new(raft, applier, Arc::new(Mutex::new(status)));
+        let rules = summary.rules.take().map(|it| *it);
+        group.is_service = rules.is_some();
+        group.checks = Checks::new(
+            (me, key.start),
+            rules,
+            (settings, divergence),
+            summary.last_applied.index.0,
+        )
+        .map(Box::new);
+        group.is_checking = group.checks.is_some();
+        Ok((Box::new(group), summary))
+    }
+}
+
+fn config(
+    settings: &Settings,
+    origin: Origin,
+    applied: LogId,
+    seed: u64,
+) -> Result<Config, OpenError> {
+    let node = NodeId::new(origin.replica).ok_or(OpenError::Identity)?;
+    let ticks = ELECTION_TICKS as u32;
+    Config::builder(node)
+        .heartbeat_interval_ticks(ticks / 10)
+        .election_timeout_ticks(ticks)
+        .max_election_timeout_ticks(2 * ticks)
+        .max_message_bytes(settings.max_message_bytes())
+        .lease_reads(settings.has_leases)
+        .incarnation(origin.start)
+        .applied(applied)
+        .seed(seed)
+        .build()
+        .map_err(|_| OpenError::Identity)
+}
+
+/// Returns whether this host starts an election at once, so that a new group does not wait for an election timeout. For each
+/// group, exactly one of its first voters does this. The groups are distributed evenly among the voters.
+fn is_to_lead(opening: &Opening) -> bool {
+    let voters = &opening.voters.voters;
+    let position = opening.log.id().0.wrapping_sub(FIRST_GROUP.0) as usize % voters.len().max(1);
+    voters
+        .get(position)
+        .is_some_and(|it| it.get() == opening.origin.replica)
+}

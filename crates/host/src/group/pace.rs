@@ -1,0 +1,66 @@
+//! The slower clock of idle groups.
+//!
+//! The Raft node of an idle group gets only some of the ticks, so that thousands of idle groups cost little. But then the node
+//! would notice the failure of its leader too late. So each host regularly sends a keepalive message to the other hosts. If these
+//! messages from the host of a leader stop, the group gets every tick again.
+//!
+//! This code does not access the Raft nodes.
+
+/// A group becomes idle after this number of ticks without requests and without messages other than heartbeats.
+const IDLE_AFTER: u64 = 60;
+
+/// The Raft node of an idle group gets only one of this number of ticks.
+const SLOWNESS: u64 = 10;
+
+/// The clock speed of one group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pace {
+    busy_until: u64,
+    /// A number that differs between groups, so that the nodes of idle groups get different ticks and do not all work at the same
+    /// time.
+    offset: u64,
+}
+
+impl Pace {
+    pub(crate) const fn new(offset: u64) -> Self {
+        Self {
+            busy_until: IDLE_AFTER,
+            offset,
+        }
+    }
+
+    /// Records a request or a message, so that the group is not idle for the next ticks.
+    pub(crate) const fn wake(&mut self, now: u64) {
+        self.busy_until = now + IDLE_AFTER;
+    }
+
+    /// Returns whether the group is idle, because it has had no requests and no messages except heartbeats for some time.
+    pub(crate) const fn is_idle(&self, now: u64) -> bool {
+        now > self.busy_until
+    }
+
+    /// Returns whether the Raft node of this group receives the current tick. `now` is the number of this tick. An idle group
+    /// skips most ticks.
+    pub(crate) const fn is_due(&self, now: u64) -> bool {
+        !self.is_idle(now) || now.wrapping_add(self.offset) % SLOWNESS == 0
+    }
+
+    /// Returns the number of ticks until the next one that an idle node receives.
+    pub(crate) const fn until_due(&self, now: u64) -> u64 {
+        SLOWNESS - now.wrapping_add(self.offset) % SLOWNESS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_group_gets_few_ticks() {
+        let mut pace = Pace::new(3);
+        pace.wake(100);
+        let due = |from: u64| (from..from + 50).filter(|&now| pace.is_due(now)).count();
+        assert_eq!(due(100), 50);
+        assert_eq!(due(1000), 5);
+    }
+}

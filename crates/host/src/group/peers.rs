@@ -1,0 +1,111 @@
+//! The information that the leader of a group has about the other replicas.
+//!
+//! Contains the time of the last message from each replica, and the replicas that ask to become members. The decisions that use
+//! this information are in `members.rs` and `group/leadership.rs`.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use almadia::{ConfState, LogIndex, NodeId};
+use litemap::LiteMap;
+
+use crate::membership::identity::{Member, ReplicaId};
+
+/// A replica that wants to become a member repeatedly asks the leader for this. The leader forgets the replica when its last
+/// request is older than this number of ticks.
+const FRESH_TICKS: u64 = 100;
+
+/// A replica has caught up if it lacks only entries that were committed within the last few ticks. This constant is the number of
+/// these ticks.
+const CAUGHT_UP_TICKS: usize = 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    /// The tick at which the last message from each member arrived. For a member that has sent nothing yet, the tick at which the
+    /// leader began to wait for it.
+    heard: LiteMap<NodeId, u64>,
+    candidates: BTreeMap<ReplicaId, (Member, u64)>,
+    /// The commit index at each of the last ticks, with the oldest tick first.
+    commits: VecDeque<LogIndex>,
+}
+
+impl Peers {
+    pub(crate) fn heard(&mut self, peer: NodeId, now: u64) {
+        if let Some(heard) = self.heard.get_mut(&peer) {
+            *heard = now;
+        }
+    }
+
+    /// Records that a peer was there until the tick `until`, and has to answer again. It has been silent because it slept.
+    pub(crate) fn doubt(&mut self, peer: NodeId, until: u64) {
+        if let Some(heard) = self.heard.get_mut(&peer) {
+            *heard = until;
+        }
+    }
+
+    pub(crate) fn candidate(&mut self, replica: ReplicaId, member: Member, now: u64) {
+        self.candidates.insert(replica, (member, now));
+    }
+
+    /// Records the commit index at the tick `now`, and updates the list of members. Only the leader calls this.
+    pub(crate) fn tick(&mut self, replicas: &ConfState, commit_index: LogIndex, now: u64) {
+        let ConfState {
+            voters,
+            learners,
+            voters_outgoing,
+            ..
+        } = replicas;
+        let members = || voters.iter().chain(learners).chain(voters_outgoing);
+        self.heard.retain(|id, _| members().any(|it| it == id));
+        for &member in members() {
+            self.heard.entry(member).or_insert(now);
+        }
+        if self.commits.len() > CAUGHT_UP_TICKS {
+            self.commits.pop_front();
+        }
+        self.commits.push_back(commit_index);
+    }
+
+    /// Deletes all information about the members, because this node is not the leader. The members send messages only to the
+    /// leader, so the information would become outdated.
+    pub(crate) fn forget(&mut self) {
+        self.heard.clear();
+        self.commits.clear();
+    }
+
+    /// Returns whether this node has been the leader for long enough to know which members are running.
+    pub(crate) fn are_known(&self) -> bool {
+        self.commits.len() > CAUGHT_UP_TICKS
+    }
+
+    /// Returns whether a message from this member has arrived within the last `ticks` ticks. Right after an election, the new
+    /// leader does not know this yet, and the result is false.
+    pub(crate) fn is_there(&self, peer: NodeId, now: u64, ticks: u64) -> bool {
+        self.are_known() && !self.is_silent(peer, now, ticks)
+    }
+
+    /// Returns whether no message from this member has arrived for at least `ticks` ticks.
+    pub(crate) fn is_silent(&self, peer: NodeId, now: u64, ticks: u64) -> bool {
+        let heard = self.heard.get(&peer);
+        heard.is_some_and(|heard| now - heard >= ticks)
+    }
+
+    /// Returns whether a replica that has all entries up to `match_index` has caught up. It may lack only entries that were
+    /// committed within the last few ticks.
+    pub(crate) fn has_caught_up(&self, match_index: LogIndex) -> bool {
+        self.are_known()
+            && self
+                .commits
+                .front()
+                .is_some_and(|&commit| match_index >= commit)
+    }
+
+    /// Returns the replicas that have recently asked to become members.
+    pub(crate) fn candidates(&mut self, now: u64) -> BTreeMap<ReplicaId, Member> {
+        self.candidates
+            .retain(|_, (_, asked)| now - *asked <= FRESH_TICKS);
+        let candidates = self.candidates.iter();
+        candidates
+            .map(|(&id, (member, _))| (id, member.clone()))
+            .collect()
+    }
+}

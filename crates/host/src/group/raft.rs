@@ -1,0 +1,567 @@
+//! One Raft group on one host: its Raft node, and the unfinished writes and reads of callers.
+//!
+//! This file passes ticks and messages to the Raft node, and collects its output. The submodules decide about requests, members,
+//! leadership, compaction and sleep. The state machine is not part of this code, because another thread applies the entries: see
+//! `replica.rs`.
+
+mod compaction;
+mod leadership;
+mod membership;
+mod placed;
+mod requests;
+mod sleep;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use almadia::{
+    AcknowledgeError, Body, ChangeError, Config, Entry, Halted, LogId, LogIndex, Message, NodeId,
+    Payload, RawNode, Ready, RoleKind, SnapshotStatus, StartError, StepError, Storage, Term,
+};
+use bytes::{Bytes, BytesMut};
+
+use self::placed::Placed;
+use self::requests::{Forwarded, Stamping};
+use self::sleep::News;
+use super::pace::Pace;
+use super::peers::Peers;
+use super::pipeline::{Pipeline, Work};
+use super::reads::Reads;
+use super::writes::Writes;
+use crate::machine::command::is_write;
+use crate::machine::replica::Applied;
+use crate::machine::results::Origin;
+use crate::membership::identity::Member;
+use crate::membership::liveness::Liveness;
+use crate::membership::members::Members;
+use crate::membership::roles::Roles;
+use crate::storage::group::GroupStorage;
+use crate::storage::log::{Batch, Directory, Files};
+
+/// A leader assumes that a replica is running if a message from it has arrived within this number of ticks.
+const MOMENT: u64 = 10;
+
+/// After a request from another host, the leader sends each new commit index immediately for this number of ticks. So the caller
+/// on that host gets its result without waiting for the next heartbeat.
+const REQUESTED: u64 = 20;
+
+/// A Raft group on one host.
+#[derive(Debug)]
+// Each tick reads the fields up to `node`, of thousands of groups. So they are next to each other.
+#[repr(C)]
+pub struct Group<F: Files = Directory> {
+    /// The number of ticks since this group was opened.
+    now: u64,
+    pace: Pace,
+    /// Whether the Raft node gets fewer ticks while the group is idle.
+    rests: bool,
+    /// Whether the disk of the leader is full. Such a leader accepts no new commands, and replicates only entries that are
+    /// already in its log. This node stores these entries even if its own disk is full too. For this, it uses its reserved disk
+    /// space.
+    is_leader_full: bool,
+    /// Whether this replica cannot work, for example because its state machine fails.
+    is_unfit: bool,
+    /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
+    is_leaving: bool,
+    /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
+    is_removed: bool,
+    news: News,
+    /// The number of rivals to which this replica does not yield, because it was chosen to replace a leader.
+    precedence: u8,
+    /// The tick at which this replica has learned of its leader.
+    led_since: u64,
+    /// The number of ticks that this follower has had since it has heard a leader, or has searched for one.
+    unheard_ticks: u32,
+    /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
+    supporters: Option<Vec<NodeId>>,
+    /// The tick from which leases are valid. The Raft node has missed ticks, so it would overestimate an earlier lease.
+    leases_from: u64,
+    /// A leader does not sleep before this tick.
+    awake_until: u64,
+    writes: Writes,
+    forwarded: Option<Box<Forwarded>>,
+    reads: Reads,
+    pipeline: Pipeline,
+    node: RawNode<GroupStorage<F>>,
+    /// A block of memory for the encoded commands of the next writes.
+    chunk: BytesMut,
+    /// The leader to which the writes were sent last, and its term.
+    sent_to: Option<(NodeId, Term)>,
+    applied: LogIndex,
+    /// The wanted members of the cluster, and the names of its replicas.
+    members: Arc<Members>,
+    /// The replicas that have ever been members of this group, including removed ones.
+    past: Arc<Members>,
+    /// The number of the last `Ready` that has committed a membership change, until its commit index is durable.
+    unstored_change: Option<u64>,
+    /// A member can be replaced after it has sent nothing for this number of ticks.
+    replace_after: u64,
+    peers: Peers,
+    /// Until this tick, the leader sends each new commit index immediately, because callers on other hosts may wait for it.
+    /// Afterwards, it sends the commit index only with entries or heartbeats, which saves half of all messages.
+    requested_until: u64,
+    /// The last entry in the latest snapshot that [`compact`](Self::compact) has used to shorten the log. If `compact` later
+    /// receives an older snapshot, it ignores that snapshot. The group stores this entry itself, because the storage returns a
+    /// new snapshot only after the snapshot is durable. [`compact_durable`](Self::compact_durable) treats its position like a
+    /// snapshot.
+    saved: LogId,
+    /// The work that the next call of [`work`](Self::work) returns.
+    work: Option<Box<Work>>,
+    /// Whether the disk of this host is full. The log then has only its reserved space, for elections and for compaction.
+    is_disk_full: bool,
+    /// Whether the group began with data that no log entry contains, for example a part of the state of another group.
+    has_first_state: bool,
+    /// Whether each new commit index is made durable.
+    pub(crate) stores_commits: bool,
+    stamping: Stamping,
+    /// The replicas that must not become the leader, and the tick until which this is assumed.
+    unfit_until: BTreeMap<NodeId, u64>,
+    /// The last entry that compaction may remove, while another replica catches up from a snapshot.
+    retained_after: Option<LogIndex>,
+    /// The name and the address that this replica has to record for itself.
+    renamed: Option<Box<Member>>,
+    roles: Option<Arc<Roles>>,
+    /// `None` for a group on all hosts.
+    placed: Option<Box<Placed>>,
+}
+
+impl<F: Files> Group<F> {
+    /// Starts the Raft node of a group.
+    ///
+    /// `members` are the members in the replicated state of the group. `origin` identifies this start of the host, so each start
+    /// needs a different one. A member can be replaced after it has sent nothing for `replace_after` ticks.
+    ///
+    /// # Errors
+    ///
+    /// If the storage cannot be read, or if its data is inconsistent.
+    pub fn open(
+        config: Config,
+        storage: GroupStorage<F>,
+        origin: Origin,
+        members: Arc<Members>,
+        replace_after: u64,
+    ) -> Result<Self, StartError> {
+        let id = storage.id();
+        let saved = storage.last_snapshot().ok().flatten();
+        let stored = storage.hard_state();
+        let mut node = RawNode::new(config, storage)?;
+        node.set_skip_commit_broadcast(true);
+        let pipeline = Pipeline::new(stored, node.commit_index());
+        let applied = node.last_applied();
+        Ok(Self {
+            node,
+            writes: Writes::new(origin),
+            chunk: BytesMut::new(),
+            reads: Reads::default(),
+            now: 0,
+            sent_to: None,
+            applied,
+            past: Arc::clone(&members),
+            members,
+            is_removed: false,
+            unstored_change: None,
+            replace_after,
+            pace: Pace::new(id.0),
+            rests: false,
+            news: News::ToAsk,
+            precedence: 0,
+            led_since: 0,
+            unheard_ticks: 0,
+            supporters: None,
+            leases_from: 0,
+            awake_until: 0,
+            peers: Peers::default(),
+            requested_until: 0,
+            pipeline,
+            saved: saved.map_or(LogId::ZERO, |it| it.last_included),
+            work: None,
+            is_disk_full: false,
+            is_leader_full: false,
+            is_leaving: false,
+            has_first_state: false,
+            stores_commits: false,
+            forwarded: None,
+            stamping: Stamping::default(),
+            is_unfit: false,
+            unfit_until: BTreeMap::new(),
+            retained_after: None,
+            renamed: None,
+            roles: None,
+            placed: None,
+        })
+    }
+
+    /// Reduces the number of ticks that the Raft node gets while the group is idle.
+    ///
+    /// All hosts of the group must have the same setting. Otherwise the rare heartbeats of an idle leader come too late for the
+    /// followers.
+    #[must_use]
+    pub const fn resting_when_idle(mut self) -> Self {
+        self.rests = true;
+        self
+    }
+
+    /// Records that the group began with an existing state, which no log entries can reproduce.
+    ///
+    /// A host with an empty log lacks this state, so it must not become the leader. This host therefore ignores vote requests
+    /// from such a host.
+    #[must_use]
+    pub const fn with_first_state(mut self) -> Self {
+        self.has_first_state = true;
+        self
+    }
+
+    /// Returns the Raft node, so that the caller can read its status.
+    pub const fn node(&self) -> &RawNode<GroupStorage<F>> {
+        &self.node
+    }
+
+    /// Returns the number of ticks since this group was opened.
+    #[must_use]
+    pub const fn now(&self) -> u64 {
+        self.now
+    }
+
+    /// Returns whether the group is idle: for some time, it has had no requests and no messages except heartbeats.
+    #[must_use]
+    pub const fn is_idle(&self) -> bool {
+        self.pace.is_idle(self.now)
+    }
+
+    /// Marks the group as busy for some time. The Raft node of a busy group gets every tick, but the node of an idle group skips
+    /// most ticks.
+    pub(crate) fn wake(&mut self) {
+        self.end_sleep();
+        // A group that is busy in each tick would otherwise sleep between its requests.
+        self.awake_until = self.awake_until.max(self.now + 2);
+        self.pace.wake(self.now);
+    }
+
+    /// Records that a caller on another host waits for a new commit index. For some time, the leader sends each new commit index
+    /// immediately.
+    fn requested(&mut self) {
+        if self.now >= self.requested_until {
+            self.node.set_skip_commit_broadcast(false);
+        }
+        self.requested_until = self.now + REQUESTED;
+    }
+
+    /// Records whether the disk of this host is full.
+    ///
+    /// While it is full, this host accepts no new commands, but its Raft node still votes and answers reads.
+    pub const fn set_disk_full(&mut self, is_disk_full: bool) {
+        self.is_disk_full = is_disk_full;
+    }
+
+    /// Returns whether the disk of this host is full.
+    #[must_use]
+    pub const fn is_disk_full(&self) -> bool {
+        self.is_disk_full
+    }
+
+    /// Returns the index of the last entry that was removed from the log, or 0 if no entry was removed.
+    #[must_use]
+    pub fn log_start(&self) -> u64 {
+        let first = self.node.storage().first_index();
+        first.map_or(0, |first| first.previous().0)
+    }
+
+    /// Advances the clock by `ticks`. Returns whether the group may have work to do. `hosts` shows which other hosts are running,
+    /// and which of their disks are full.
+    ///
+    /// Normally, pass 1, even if the process was paused and has missed several ticks. With all missed ticks at once, this replica
+    /// could start an election although unread messages from the leader have already arrived. With
+    /// [leases](almadia::ConfigBuilder::lease_reads), pass the number of all ticks since the last call instead. A lease can
+    /// expire while the process is paused, so the missed ticks count too.
+    ///
+    /// # Errors
+    ///
+    /// If the storage cannot be read.
+    pub fn tick(&mut self, ticks: u32, hosts: &Liveness) -> Result<bool, Halted> {
+        self.now += u64::from(ticks);
+        self.is_leader_full = self.node.leader().is_some_and(|it| hosts.is_full(it));
+        if !self.is_due(hosts) {
+            return Ok(false);
+        }
+        if self.now >= self.requested_until && !self.node.config().skip_commit_broadcast() {
+            self.node.set_skip_commit_broadcast(true);
+        }
+        // While this node leads, the entries in its own log are not lost.
+        match self.node.role() {
+            RoleKind::Leader => {
+                self.note_unfit_hosts(hosts);
+                self.change_members();
+                self.yield_leadership();
+            }
+            RoleKind::Follower | RoleKind::PreCandidate | RoleKind::Candidate => {
+                if self.node.leader().is_some() {
+                    self.writes.tick(self.now);
+                }
+                self.peers.forget();
+            }
+        }
+        self.node.tick_many(ticks)?;
+        self.note_silence();
+        Ok(true)
+    }
+
+    /// Returns whether the Raft node gets the current tick. An idle group skips most ticks.
+    fn is_due(&mut self, hosts: &Liveness) -> bool {
+        if self.is_asleep() {
+            if self.node.role() != RoleKind::Leader || !self.has_to_yield() {
+                self.miss_ticks();
+                return false;
+            }
+            self.wake();
+        }
+        if !self.rests {
+            return true;
+        }
+        let (is_busy, is_due) = (self.is_busy(), self.pace.is_due(self.now));
+        // The clock of the leader limits how fast the members change.
+        if is_busy || is_due && self.node.role() == RoleKind::Leader && !self.is_complete() {
+            self.wake();
+        }
+        // A silent leader does not wake the group. It may only have paused, and its next heartbeat can be far away.
+        is_busy || is_due || self.has_lost_leader(hosts)
+    }
+
+    /// Returns whether the group lacks a leader, or has unfinished work.
+    fn is_busy(&self) -> bool {
+        self.node.leader().is_none()
+            || self.has_writes()
+            || !(self.reads.is_empty() && self.pipeline.is_empty())
+    }
+
+    fn has_lost_leader(&self, hosts: &Liveness) -> bool {
+        self.node
+            .leader()
+            .is_some_and(|it| it != self.node.id() && hosts.is_silent(it))
+    }
+
+    /// Returns the number of ticks until [`tick`](Self::tick) has work, if the group is idle and nothing else happens.
+    pub(crate) fn rest(&self, hosts: &Liveness) -> Option<u64> {
+        let is_idle =
+            self.rests && self.is_idle() && !self.is_busy() && !self.has_lost_leader(hosts);
+        is_idle.then(|| self.pace.until_due(self.now))
+    }
+
+    /// Advances the clock by ticks for which the group has [rested](Self::rest).
+    pub(crate) fn skip(&mut self, ticks: u64) {
+        self.now += ticks;
+        self.miss_ticks();
+    }
+
+    fn miss_ticks(&mut self) {
+        self.leases_from = self.now + u64::from(self.node.config().election_timeout_ticks());
+    }
+
+    /// Processes a message from another node.
+    ///
+    /// # Errors
+    ///
+    /// If the storage cannot be read. A rejected message changes nothing, and is not an error.
+    pub fn step(&mut self, message: Message) -> Result<(), Halted> {
+        self.note_news(&message);
+        self.peers.heard(message.from, self.now);
+        if self.has_first_state && is_empty_candidate(&message) {
+            return Ok(());
+        }
+        if self.is_disk_full && !self.is_leader_full && write_bytes(&message) > 0 {
+            // The leader sends these entries again.
+            return Ok(());
+        }
+        if !matches!(
+            message.body,
+            Body::Heartbeat(_) | Body::HeartbeatResponse(_)
+        ) {
+            self.wake();
+        }
+        if matches!(message.body, Body::TransferLeader { transferee } if !self.can_pass_leadership(transferee))
+        {
+            // The sender asks again. An idle leader receives too few messages to know whether the other node runs. It has woken
+            // up now.
+            return Ok(());
+        }
+        if self.outranks(&message) {
+            self.campaign();
+            return self.halted();
+        }
+        if matches!(message.body, Body::ReadIndex(_)) {
+            self.requested();
+        }
+        let leader = self.node.leader();
+        let refused = self.node.step(message).err();
+        if self.node.leader() != leader {
+            self.led_since = self.now;
+        }
+        let reply = refused.and_then(StepError::into_reply);
+        if let Some(reply) = reply {
+            self.work.get_or_insert_default().messages.push(reply);
+        }
+        self.is_removed &= self.node.leader().is_none();
+        self.halted()
+    }
+
+    /// Records whether the node `to` has received a snapshot. The leader sends no entries to that node until this call, or until
+    /// the node itself acknowledges the snapshot.
+    pub fn snapshot_sent(&mut self, to: NodeId, status: SnapshotStatus) {
+        self.node.report_snapshot(to, status);
+    }
+
+    /// Returns the work that is due now, and adds the changes of the log to `batch`.
+    ///
+    /// If each call gets a new batch, write these batches to the disk in the order of the calls.
+    ///
+    /// # Errors
+    ///
+    /// If the storage cannot be read.
+    pub fn work(&mut self, batch: &mut Batch) -> Result<Work, Halted> {
+        self.work_within(batch, &mut { u64::MAX })
+    }
+
+    /// Like [`work`](Self::work), but appends or forwards users' writes only while `room` is above zero. Subtracts their bytes from `room`.
+    pub(crate) fn work_within(
+        &mut self,
+        batch: &mut Batch,
+        room: &mut u64,
+    ) -> Result<Work, Halted> {
+        let mut work = self.work.take().map(|it| *it).unwrap_or_default();
+        loop {
+            self.send_writes(&mut work, room);
+            let (node, has_no_lease) = (&mut self.node, self.now < self.leases_from);
+            self.reads.request(|number, needs_majority| {
+                let context = number.to_le_bytes().to_vec();
+                match needs_majority || has_no_lease && !planted!(SleepLease) {
+                    true => node.read_index(context).is_ok(),
+                    false => node.lease_read(context).is_ok(),
+                }
+            });
+            let Some(mut ready) = self.node.ready()? else {
+                break;
+            };
+            for read in &ready.read_states {
+                if let Ok(number) = (*read.context).try_into() {
+                    let index = read.outcome.as_ref().ok().copied();
+                    self.reads.answered(u64::from_le_bytes(number), index);
+                }
+            }
+            let number = ready.number;
+            if self.apply_changes(&ready)? {
+                // Without this commit index, a host that restarts would ask the former members for votes, and these may be gone.
+                (ready.must_sync, self.unstored_change) = (true, Some(number));
+            }
+            ready.must_sync |= self.stores_commits && ready.hard_state.is_some();
+            let out = (self.node.storage().id(), &mut *batch);
+            let has_to_wait = self.pipeline.begin(ready, self.now, out, &mut work);
+            match has_to_wait {
+                true => work.written = Some(number),
+                false => self.finish(number, &mut work)?,
+            }
+        }
+        work.reads = self.reads.take_ready(self.applied);
+        Ok(work)
+    }
+
+    /// Records that changes of the log are durable. `number` is the value of [`Work::written`] that was returned together with
+    /// these changes.
+    ///
+    /// The next call of [`work`](Self::work) returns the work that had to wait for them.
+    ///
+    /// # Errors
+    ///
+    /// If the storage cannot be read.
+    pub fn written(&mut self, number: u64) -> Result<(), Halted> {
+        let mut work = self.work.take().unwrap_or_default();
+        let finished = self.finish(number, &mut work);
+        self.work = Some(work);
+        finished
+    }
+
+    fn finish(&mut self, number: u64, work: &mut Work) -> Result<(), Halted> {
+        // This can only fail because the node has halted, since the number comes from a `Ready`.
+        drop(self.node.persisted(number));
+        self.unstored_change.take_if(|it| *it <= number);
+        while let Some(ready) = self.pipeline.written(number, work) {
+            self.node.recycle(ready);
+        }
+        self.halted()
+    }
+
+    fn halted(&self) -> Result<(), Halted> {
+        self.node
+            .halted()
+            .map_or(Ok(()), |halted| Err(halted.clone()))
+    }
+
+    /// Applies the membership changes among the committed entries. Returns whether there were any.
+    fn apply_changes(&mut self, ready: &Ready) -> Result<bool, Halted> {
+        let mut has_changes = false;
+        for entry in ready.committed_entries.iter().flatten() {
+            if let Payload::Change(change) = &entry.payload {
+                has_changes = true;
+                // Any other error means that the change is impossible on every node, so it has no effect.
+                if let Err(ChangeError::Halted(halted)) = self.node.apply_conf_change(change) {
+                    return Err(halted);
+                }
+                // If this leader fails before the others know the change, they may need members that are gone.
+                self.requested();
+            }
+        }
+        Ok(has_changes)
+    }
+
+    /// Records that messages to this node cannot be delivered now.
+    pub fn unreachable(&mut self, node: NodeId) {
+        self.node.report_unreachable(node);
+    }
+
+    /// Records that the state machine has applied all entries up to `index`. Returns the numbers and results of the writes for
+    /// which callers on this host wait.
+    ///
+    /// `writes` contains the outcomes of all writes that were applied since the last call. `members` contains all replicas that
+    /// have ever been members of the group.
+    ///
+    /// # Errors
+    ///
+    /// If the Raft node has not returned the entry at `index` yet, or if the storage cannot be read.
+    pub fn applied(
+        &mut self,
+        index: LogIndex,
+        writes: Vec<Applied>,
+        members: &Arc<Members>,
+    ) -> Result<Vec<(u64, Option<Bytes>)>, AcknowledgeError> {
+        self.node.applied(index.max(self.node.last_applied()))?;
+        self.applied = self.applied.max(index);
+        self.past = Arc::clone(members);
+        let now = self.now;
+        let finished = writes
+            .into_iter()
+            .filter(|write| self.writes.finish(write.id, now));
+        Ok(finished
+            .map(|write| (write.id.number, write.result))
+            .collect())
+    }
+}
+
+fn is_empty_candidate(message: &Message) -> bool {
+    let (Body::PreVote(vote) | Body::RequestVote(vote)) = &message.body else {
+        return false;
+    };
+    vote.last_log == LogId::ZERO
+}
+
+/// Returns the size of the users' writes in a message, in bytes.
+///
+/// A node with a full disk or a full log rejects only messages with such writes. Elections and membership changes also need log
+/// entries, but small ones, for which there is reserved space.
+pub(crate) fn write_bytes(message: &Message) -> u64 {
+    let Body::AppendEntries(append) = &message.body else {
+        return 0;
+    };
+    let bytes = |entry: &Entry| match &entry.payload {
+        Payload::Data(data) if is_write(data) => data.len() as u64,
+        Payload::Data(_) | Payload::Change(_) => 0,
+    };
+    append.entries.iter().map(bytes).sum()
+}

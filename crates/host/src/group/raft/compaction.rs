@@ -1,0 +1,138 @@
+//! The compaction of the log of a group.
+//!
+//! Decides which entries can be removed from the log, because a snapshot or the state machine itself has stored their effects.
+
+use almadia::{LogId, LogIndex, NodeId, Purpose, Snapshot, Storage, StorageError};
+
+use super::Group;
+use crate::storage::group::{write_durable, write_snapshot};
+use crate::storage::log::{Batch, Files};
+
+impl<F: Files> Group<F> {
+    /// Adds a new snapshot of the state machine to `batch`, and removes entries from the log that the snapshot contains. Returns
+    /// false if the snapshot is not needed, because there is a newer one.
+    ///
+    /// Entries that other nodes still need stay in the log. But if the log is full, at least the older half of the entries is
+    /// removed.
+    ///
+    /// # Errors
+    ///
+    /// If the log cannot be read.
+    pub fn compact(
+        &mut self,
+        batch: &mut Batch,
+        snapshot: &Snapshot,
+        is_log_full: bool,
+    ) -> Result<bool, StorageError> {
+        let last = self.node.storage().last_snapshot()?;
+        if last.is_some_and(|last| last.last_included >= snapshot.last_included) {
+            return Ok(false);
+        }
+        let Some(unneeded) = self.unneeded(batch, snapshot, is_log_full)? else {
+            return Ok(false);
+        };
+        let id = self.node.storage().id();
+        write_snapshot(batch, id, snapshot, unneeded);
+        Ok(true)
+    }
+
+    /// Removes entries from the log after a state machine with its own disk has made all changes up to `position` durable. Adds
+    /// the removal to `batch`. No snapshot is needed, because the state machine itself stores the state.
+    ///
+    /// Removes at least the older half of the entries up to `position`, even if other nodes still need them. Returns false and
+    /// removes nothing if there is a newer snapshot.
+    ///
+    /// # Errors
+    ///
+    /// If the log cannot be read.
+    pub fn compact_durable(
+        &mut self,
+        batch: &mut Batch,
+        position: &Snapshot,
+    ) -> Result<bool, StorageError> {
+        let Some(unneeded) = self.unneeded(batch, position, true)? else {
+            return Ok(false);
+        };
+        let id = self.node.storage().id();
+        write_durable(batch, id, unneeded);
+        Ok(true)
+    }
+
+    /// Returns the last entry that can be removed from the log as soon as the state in `snapshot` is durable. Returns `None` if
+    /// there is a newer snapshot.
+    fn unneeded(
+        &mut self,
+        batch: &mut Batch,
+        snapshot: &Snapshot,
+        is_log_full: bool,
+    ) -> Result<Option<LogId>, StorageError> {
+        let storage = self.node.storage();
+        let last = snapshot.last_included.index;
+        let first = storage.first_index()?;
+        let is_old = last.next() < first || snapshot.last_included < self.saved;
+        if is_old || self.pipeline.has_snapshot() {
+            // The newer snapshot may not be durable yet. Then the storage does not return it.
+            return Ok(None);
+        }
+        self.saved = snapshot.last_included;
+        let needed = self.node.needed_log_start().previous();
+        let middle = LogIndex(first.0.midpoint(last.0));
+        let unneeded = match is_log_full {
+            true => needed.max(middle).min(last),
+            false => needed.min(last).max(first.previous()),
+        };
+        self.prepare_cut(batch, unneeded).map(Some)
+    }
+
+    /// Returns the entry up to which the log can be cut, at most `index`. Adds to `batch` what must be written before the cut.
+    fn prepare_cut(&mut self, batch: &mut Batch, index: LogIndex) -> Result<LogId, StorageError> {
+        let storage = self.node.storage();
+        let index = index.min(self.retained_after.unwrap_or(index));
+        let mut index = index.max(storage.first_index()?.previous());
+        let term = loop {
+            match storage.term(index) {
+                // Another thread has just written an earlier cut.
+                Err(StorageError::Compacted) => {
+                    index = index.max(storage.first_index()?.previous())
+                }
+                term => break term?,
+            }
+        };
+        if let Some(hard_state) = self.pipeline.take_deferred() {
+            // The log must not begin after the commit index.
+            if !planted!(CommitBehind) {
+                batch.set_hard_state(storage.id(), hard_state);
+            }
+        }
+        Ok(LogId { term, index })
+    }
+
+    /// Removes the entries up to `index` from the log, if the last saved state contains them. Returns false if the state has to
+    /// be saved again first.
+    pub(crate) fn cut(&mut self, batch: &mut Batch, index: LogIndex) -> Result<bool, StorageError> {
+        if self.saved.index < index && !planted!(UnsavedCut) || self.pipeline.has_snapshot() {
+            return Ok(false);
+        }
+        let last = self.prepare_cut(batch, index)?;
+        batch.cut(self.node.storage().id(), last);
+        Ok(true)
+    }
+
+    /// Keeps the entries after `index` in the log, because another replica needs them after its snapshot. `None` ends this.
+    pub(crate) const fn retain_after(&mut self, index: Option<LogIndex>) {
+        self.retained_after = index;
+    }
+
+    /// Until the next call, reads only the entries before the given index from the disk for each of these replicas. Returns whether
+    /// an earlier limit has ended.
+    pub(crate) fn send_only_before(&mut self, ends: Box<[(NodeId, LogIndex)]>) -> bool {
+        if ends == self.node.storage().ends {
+            return false;
+        }
+        let earlier = std::mem::replace(&mut self.node.storage_mut().ends, ends);
+        for &(to, _) in &earlier {
+            self.node.on_entries_fetched(Purpose::Send(to));
+        }
+        !earlier.is_empty()
+    }
+}

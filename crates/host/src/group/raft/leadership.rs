@@ -1,0 +1,136 @@
+//! Elections and transfers of leadership in a group.
+//!
+//! Decides when this replica tries to become the leader, and when it transfers leadership to another replica.
+
+use almadia::{LogIndex, NodeId, Progress, RoleKind};
+
+use super::{Group, MOMENT};
+use crate::membership::liveness::Liveness;
+use crate::storage::log::Files;
+
+/// A report that a replica cannot lead is valid for this number of ticks. The replica repeats it earlier.
+const UNFIT_TICKS: u64 = 30;
+
+impl<F: Files> Group<F> {
+    /// Starts an election immediately. Does nothing if this node must not become the leader now, for example because it is not a
+    /// voter.
+    pub fn campaign(&mut self) {
+        drop(self.node.campaign());
+    }
+
+    /// Requests that the replica `to` becomes the leader.
+    ///
+    /// The transfer can fail, or be impossible now. So repeat this call until `to` is the leader.
+    pub fn transfer_leader(&mut self, to: NodeId) {
+        self.wake();
+        if self.can_pass_leadership(to) {
+            drop(self.node.transfer_leader(to));
+        }
+    }
+
+    /// Returns whether a transfer of leadership to the replica `to` would probably succeed immediately.
+    ///
+    /// During a transfer, a leader accepts no commands and no membership changes. So it starts a transfer only if `to` is running
+    /// and has almost the whole log. Only the leader knows whether this is the case. On all other nodes, the result is always
+    /// true.
+    pub(super) fn can_pass_leadership(&self, to: NodeId) -> bool {
+        if self.node.role() != RoleKind::Leader {
+            return true;
+        }
+        let stored = self.node.progress(to).map(Progress::match_index);
+        self.peers.is_there(to, self.now, MOMENT)
+            && self.can_lead(to)
+            && stored.is_some_and(|index| self.peers.has_caught_up(index))
+    }
+
+    /// Returns whether a replica with all entries up to `stored` lacks only those that were committed within the last few ticks.
+    pub(crate) fn has_caught_up(&self, stored: LogIndex) -> bool {
+        self.peers.has_caught_up(stored)
+    }
+
+    /// Makes this replica transfer its leadership to another replica, now or when it becomes the leader. Call this when the host
+    /// is about to stop.
+    pub fn leave(&mut self) {
+        self.wake();
+        self.is_leaving = true;
+    }
+
+    /// Returns whether this host can stop without an election in this group. This is the case if another replica leads, if this
+    /// replica was removed, or if there is no other voter.
+    #[must_use]
+    pub fn is_led_elsewhere(&self) -> bool {
+        let is_other = |leader| leader != self.node.id();
+        let is_alone = self.node.membership().voters().len() < 2;
+        is_alone || self.is_removed || self.node.leader().is_some_and(is_other)
+    }
+
+    /// Returns whether a write to the log hangs: it is still unfinished after an election timeout.
+    #[must_use]
+    pub fn is_disk_hanging(&self) -> bool {
+        let limit = self.node.config().election_timeout_ticks().into();
+        let since = self.pipeline.waits_since();
+        since.is_some_and(|since| self.now - since >= limit)
+    }
+
+    /// Records whether this replica cannot work. Such a replica passes its leadership on.
+    pub(crate) const fn set_unfit(&mut self, is_unfit: bool) {
+        self.is_unfit = is_unfit;
+    }
+
+    /// Returns whether this replica has a reason to pass its leadership on that concerns only this group.
+    pub(crate) const fn declines_leadership(&self) -> bool {
+        self.is_unfit || self.is_leaving
+    }
+
+    /// Lets the Raft node continue as if the state machine had applied the entries up to `index`. Otherwise a node whose state
+    /// machine is stuck before a membership change could not be elected, even if no other node can. Reads still wait for the state
+    /// machine.
+    pub(crate) fn follow_without_machine(&mut self, index: LogIndex) {
+        drop(self.node.applied(index));
+    }
+
+    /// Records that another replica would pass the leadership on.
+    pub(crate) fn note_unfit(&mut self, replica: NodeId) {
+        self.unfit_until.insert(replica, self.now + UNFIT_TICKS);
+    }
+
+    /// Records the voters whose whole host cannot lead, until the next tick.
+    pub(super) fn note_unfit_hosts(&mut self, hosts: &Liveness) {
+        self.unfit_until.retain(|_, until| *until > self.now);
+        for host in hosts.unable_to_lead() {
+            let replica = self.replica_on(host);
+            self.unfit_until.entry(replica).or_insert(self.now + 1);
+        }
+    }
+
+    pub(super) fn can_lead(&self, replica: NodeId) -> bool {
+        !self.unfit_until.contains_key(&replica)
+    }
+
+    pub(super) fn has_to_yield(&self) -> bool {
+        self.declines_leadership() || self.is_disk_full || self.is_disk_hanging()
+    }
+
+    /// Transfers leadership to another replica if this one is about to stop or cannot work. With such a leader, callers would
+    /// have to wait.
+    pub(super) fn yield_leadership(&mut self) {
+        if !self.has_to_yield() {
+            return;
+        }
+        let leader = self.node.id();
+        let voters = self.node.membership().voters();
+        if voters.len() > 1 {
+            // An idle leader receives too few messages to know which replicas run.
+            self.wake();
+        }
+        let others = voters
+            .into_iter()
+            .filter(|&it| it != leader && self.can_lead(it));
+        let there = others.filter(|&it| self.peers.is_there(it, self.now, MOMENT));
+        let best = there.max_by_key(|&it| self.node.progress(it).map(Progress::match_index));
+        if let Some(best) = best {
+            // A transfer that is under way already goes on.
+            drop(self.node.transfer_leader(best));
+        }
+    }
+}

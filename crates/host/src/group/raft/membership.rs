@@ -1,0 +1,195 @@
+//! The members of a group on one host.
+//!
+//! Collects the information from which `members.rs` chooses the next change, and proposes this change.
+
+use std::sync::Arc;
+
+use almadia::{MemberChange, NodeId, RoleKind};
+
+use super::{Group, MOMENT};
+use crate::membership::identity::{Member, ReplicaId};
+use crate::membership::members::Members;
+use crate::membership::placed::known_host;
+use crate::membership::roles::{NO_ROLES, Roles};
+use crate::membership::steps::{Step, View, naming};
+use crate::storage::log::Files;
+
+impl<F: Files> Group<F> {
+    /// Replaces the wanted members of the cluster and the names of its replicas.
+    pub fn set_members(&mut self, members: &Arc<Members>) {
+        if !Arc::ptr_eq(&self.members, members) {
+            self.members = Arc::clone(members);
+            if !self.is_placed() {
+                self.wake();
+            }
+        }
+    }
+
+    /// The roles change only together with the [members](Self::set_members).
+    pub(crate) fn set_roles(&mut self, roles: Option<&Arc<Roles>>) {
+        self.roles = roles.cloned();
+    }
+
+    fn roles(&self) -> &Roles {
+        self.roles.as_deref().unwrap_or(&NO_ROLES)
+    }
+
+    /// Returns whether a replica votes, or follows the group as a member that is not meant to vote.
+    pub(crate) fn takes_part(&self, id: NodeId) -> bool {
+        let members = self.node.membership();
+        members.is_voter(id)
+            || members.contains(id)
+                && self
+                    .name(id)
+                    .is_some_and(|it| self.roles().learners.contains(&it))
+    }
+
+    /// Records that a replica is running and wants to be a member of the group.
+    ///
+    /// Returns true if the group has removed this replica and does not want it back. In this case, the caller has to tell the
+    /// replica that it was removed, because the members no longer send it messages. Only the leader returns true.
+    pub fn candidate(&mut self, replica: ReplicaId, member: Member) -> bool {
+        let name = member.name.clone();
+        self.peers.candidate(replica, member, self.now);
+        let Some(id) = NodeId::new(replica.0) else {
+            return false;
+        };
+        let is_member = self.node.membership().contains(id);
+        let was_member = self.past.known.contains_key(&replica);
+        let is_stored = self.has_stored_members() || planted!(RemovalUnstored);
+        let is_gone = was_member && !is_member && is_stored;
+        self.node.role() == RoleKind::Leader && is_gone && !self.has_place(&name)
+    }
+
+    /// Returns whether this replica would still know its current members after a crash. Until then, it may need the former ones.
+    pub(crate) const fn has_stored_members(&self) -> bool {
+        self.unstored_change.is_none()
+    }
+
+    /// Returns whether this replica is or was a member of the group, as far as it knows.
+    pub(crate) fn was_member(&self) -> bool {
+        self.is_member()
+            || self
+                .past
+                .known
+                .contains_key(&ReplicaId(self.node.id().get()))
+    }
+
+    /// Returns whether a wanted member with this name has no replica that takes part.
+    fn has_place(&self, name: &str) -> bool {
+        let has_name = |id| self.takes_part(id) && self.name(id).is_some_and(|it| it == name);
+        self.members.wanted.contains(name)
+            && !self.node.membership().members().into_iter().any(has_name)
+    }
+
+    /// Records that the group has removed this replica. Drops all unfinished writes and reads, because this replica no longer
+    /// receives their results.
+    pub fn removed(&mut self) {
+        self.is_removed = true;
+        self.give_up();
+    }
+
+    /// Returns whether the leader has reported that this replica was removed.
+    #[must_use]
+    pub const fn is_removed(&self) -> bool {
+        self.is_removed
+    }
+
+    /// Returns whether this replica is a member of the group, as far as it knows.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        !self.is_removed && self.node.membership().contains(self.node.id())
+    }
+
+    /// Returns whether this replica has to ask the group to make it a member.
+    ///
+    /// A replica asks if it is not a member. It also asks if it knows no leader, because the group has possibly removed it. A
+    /// removed member learns about its removal only from the answer.
+    #[must_use]
+    pub fn asks_for_admission(&self) -> bool {
+        !self.is_placed() && (!self.is_member() || self.node.leader().is_none())
+    }
+
+    /// Returns the name and the replica id of each voter.
+    pub fn voters(&self) -> impl Iterator<Item = (String, u64)> {
+        let voters = self.node.membership().voters().into_iter();
+        voters.filter_map(|id| Some((self.name(id)?, id.get())))
+    }
+
+    /// Returns the name of the host to which a replica belongs, if the name is known.
+    #[must_use]
+    pub fn name(&self, of: NodeId) -> Option<String> {
+        let member = |id: &NodeId| self.members.known.get(&ReplicaId(id.get()));
+        member(&known_host(of, |it| member(it).is_some())).map(|member| member.name.clone())
+    }
+
+    /// Returns whether the voters of the group are exactly the wanted members, so that no change is left to do.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        match &self.placed {
+            Some(placed) => self.is_in_place(placed),
+            None => self.members.is_complete_with(
+                &self.node.membership().to_conf_state(),
+                &self.roles().learners,
+            ),
+        }
+    }
+
+    /// Starts the next step that is needed to reach the wanted members: a membership change, or a transfer of leadership.
+    pub(super) fn change_members(&mut self) {
+        let replicas = self.node.membership().to_conf_state();
+        self.peers
+            .tick(&replicas, self.node.commit_index(), self.now);
+        // A new leader does not know yet which members are running.
+        if self.node.has_pending_conf_change() || !self.peers.are_known() {
+            return;
+        }
+        if self.is_placed() {
+            let step = self.next_placed_step();
+            return self.take_step(step);
+        }
+        let candidates = self.peers.candidates(self.now);
+        let has_caught_up = |peer| {
+            let progress = self.node.progress(peer);
+            progress.is_some_and(|it| self.peers.has_caught_up(it.match_index()))
+        };
+        let leader = self.node.id();
+        let view = View {
+            leader,
+            members: &self.members,
+            learners: &self.roles().learners,
+            now: &replicas,
+            candidates: &candidates,
+            is_silent: &|peer| {
+                peer != leader && self.peers.is_silent(peer, self.now, self.replace_after)
+            },
+            is_there: &|peer| peer == leader || self.peers.is_there(peer, self.now, MOMENT),
+            has_caught_up: &has_caught_up,
+            can_lead: &|peer| self.can_lead(peer),
+        };
+        let renamed = self.renamed.as_deref();
+        let step = match renamed.filter(|it| self.name(leader).as_ref() != Some(&it.name)) {
+            Some(member) if self.members.wanted.contains(&member.name) => {
+                naming(MemberChange::AddVoter, leader, member)
+            }
+            Some(_) => None,
+            None => view.next_step(),
+        };
+        self.take_step(step);
+    }
+
+    fn take_step(&mut self, step: Option<Step>) {
+        match step {
+            // If this is refused, the next tick tries it again.
+            Some(Step::Change(change)) => drop(self.node.propose_conf_change("", change)),
+            Some(Step::Transfer(to)) => drop(self.node.transfer_leader(to)),
+            None => {}
+        }
+    }
+
+    /// Makes this replica record a new name for itself as soon as it leads, and as soon as the name is wanted. Until then, it
+    /// proposes no other membership change.
+    pub(crate) fn rename(&mut self, member: Member) {
+        self.renamed = Some(Box::new(member));
+    }
+}

@@ -1,0 +1,218 @@
+//! A replica of a placed group: how its leader carries out the decisions of the catalog.
+//!
+//! The copy of the catalog on a host can be old. So the leader first appends a target to the log of the group, and changes the members
+//! only for the newest target in that log. Once the members equal this target, they stay so until the next one.
+
+use std::sync::Arc;
+
+use almadia::{LogId, NodeId, RoleKind};
+use bytes::Bytes;
+
+use super::{Group, MOMENT};
+use crate::machine::command::LogCommand;
+use crate::membership::liveness::Liveness;
+use crate::membership::moves::Mover;
+use crate::membership::placed::{Directed, Directive, Split, Target, host_node};
+use crate::membership::steps::Step;
+use crate::node::tuning::ELECTION_TICKS;
+use crate::storage::log::Files;
+
+/// The number of ticks between two transfers to the wanted leader. That replica may be unable to keep the leadership.
+const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS;
+
+#[derive(Debug, Default)]
+pub(super) struct Placed {
+    directed: Arc<Directed>,
+    /// The target of the current move and the wanted leader, as this host has them from the catalog.
+    target: Option<Target>,
+    leader: u64,
+    last_directive: LogId,
+    next_transfer: u64,
+    /// The command that waits for the stamp of a service.
+    thaw: Option<Bytes>,
+}
+
+impl<F: Files> Group<F> {
+    pub(crate) const fn is_placed(&self) -> bool {
+        self.placed.is_some()
+    }
+
+    /// Returns whether the goal is new.
+    pub(crate) fn set_goal(&mut self, target: Option<&Target>, leader: u64) -> bool {
+        let placed = self.placed.get_or_insert_default();
+        let is_new = (placed.target.as_ref(), placed.leader) != (target, leader);
+        if is_new {
+            (placed.target, placed.leader) = (target.cloned(), leader);
+        }
+        is_new
+    }
+
+    /// Takes over what the state machine has applied. Returns whether a split has reached another stage.
+    pub(crate) fn set_directed(&mut self, directed: Arc<Directed>) -> bool {
+        let has_changed = self.split() != directed.split;
+        self.placed.get_or_insert_default().directed = directed;
+        if has_changed {
+            // A frozen group skips writes.
+            self.send_again();
+        }
+        has_changed
+    }
+
+    pub(crate) fn split(&self) -> Option<Split> {
+        self.placed.as_ref()?.directed.split
+    }
+
+    pub(crate) fn frozen(&self) -> Option<Split> {
+        self.placed.as_ref()?.directed.frozen()
+    }
+
+    /// Returns the id of the replica that this group has on a host.
+    pub(crate) fn replica_on(&self, host: NodeId) -> NodeId {
+        if !self.is_placed() {
+            return host;
+        }
+        let mut replicas = self
+            .node
+            .leader()
+            .into_iter()
+            .chain(self.node.membership().members());
+        replicas.find(|&it| host_node(it) == host).unwrap_or(host)
+    }
+
+    fn has_only(&self, target: &Target) -> bool {
+        let members = self.node.membership();
+        let voters = members.incoming();
+        !members.is_joint()
+            && members.learners().is_empty()
+            && voters.len() == target.voters.len()
+            && voters.iter().all(|it| target.voters.contains(&it.get()))
+    }
+
+    /// Returns whether this replica would know even after a crash that the group has reached a target.
+    pub(crate) fn has_reached(&self, target: &Target) -> bool {
+        let is_assigned = self
+            .placed
+            .as_ref()
+            .is_some_and(|it| !it.directed.is_older_than(target));
+        is_assigned
+            && (self.has_only(target) || planted!(PlacedEarlyConfirm))
+            && self.has_stored_members()
+            && !self.pipeline.has_snapshot()
+    }
+
+    pub(super) fn is_in_place(&self, placed: &Placed) -> bool {
+        placed
+            .target
+            .as_ref()
+            .is_none_or(|it| !placed.directed.is_older_than(it))
+            && placed
+                .directed
+                .target
+                .as_ref()
+                .is_none_or(|it| self.has_only(&it.0))
+    }
+
+    /// Returns whether this replica leads, and has applied all directives in its log.
+    fn may_direct(&self) -> bool {
+        let term = self.node.current_term();
+        let applied = LogId {
+            term,
+            index: self.applied,
+        };
+        self.node.role() == RoleKind::Leader
+            && self
+                .node
+                .term(self.applied)
+                .is_ok_and(|it| it == Some(term))
+            && self
+                .placed
+                .as_ref()
+                .is_some_and(|it| it.last_directive <= applied)
+    }
+
+    /// Appends a directive if this is possible now. Repeat the call until the state shows its effect.
+    pub(crate) fn direct(&mut self, directive: &Directive) {
+        self.wake();
+        self.append_directive(&LogCommand::directive(directive));
+    }
+
+    /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split.
+    pub(crate) fn thaw(&mut self, child: u64, command: &[u8]) {
+        self.wake();
+        self.placed.get_or_insert_default().thaw = Some(LogCommand::thaw(child, command));
+    }
+
+    pub(super) fn append_thaw(&mut self) {
+        if let Some(command) = self.placed.as_mut().and_then(|it| it.thaw.take()) {
+            self.append_directive(&command);
+        }
+    }
+
+    fn append_directive(&mut self, command: &Bytes) {
+        if self.may_direct() && self.stamping.append(&mut self.node, command) {
+            self.placed.get_or_insert_default().last_directive = self.node.last_log();
+            self.requested();
+        }
+    }
+
+    fn wanted_leader(&self) -> Option<NodeId> {
+        let wanted = NodeId::new(self.placed.as_ref()?.leader)?;
+        (wanted != self.node.id() && self.node.membership().is_voter(wanted)).then_some(wanted)
+    }
+
+    /// Returns whether this leader must stay awake, to pass its leadership to one of these replicas.
+    pub(super) fn awaits_successor(&self, replicas: &[NodeId], hosts: &Liveness) -> bool {
+        self.wanted_leader().is_some_and(|it| {
+            replicas.contains(&it) && hosts.unable_to_lead().all(|host| host != host_node(it))
+        })
+    }
+
+    /// Returns the next step to the target, or else to the wanted leader.
+    pub(super) fn next_placed_step(&mut self) -> Option<Step> {
+        let placed = self.placed.as_deref().filter(|_| self.may_direct())?;
+        if let Some(target) = placed
+            .target
+            .as_ref()
+            .filter(|it| placed.directed.is_older_than(it))
+        {
+            self.direct(&Directive::Assign(target.clone()));
+            return None;
+        }
+        if let Some((target, index)) = placed
+            .directed
+            .target
+            .as_ref()
+            .filter(|it| !self.has_only(&it.0))
+        {
+            let leader = self.node.id();
+            let has_log = |peer| {
+                let stored = self.node.progress(peer).map(almadia::Progress::match_index);
+                stored.is_some_and(|it| it.0 >= *index && self.peers.has_caught_up(it))
+            };
+            let mover = Mover {
+                leader,
+                members: self.node.membership(),
+                target: &target.voters,
+                successor: placed.leader,
+                is_complete: &|it| {
+                    it == leader
+                        || self.peers.is_there(it, self.now, MOMENT)
+                            && self.can_lead(it)
+                            && has_log(it)
+                },
+            };
+            return mover.next_step();
+        }
+        let is_due = self.now >= placed.next_transfer;
+        let successor = self.wanted_leader()?;
+        if self.is_idle() && !self.peers.is_silent(successor, self.now, TRANSFER_TICKS) {
+            // An idle leader receives too few messages to know which replicas run.
+            self.wake();
+        }
+        if !is_due || !self.can_pass_leadership(successor) {
+            return None;
+        }
+        self.placed.as_mut()?.next_transfer = self.now + TRANSFER_TICKS;
+        Some(Step::Transfer(successor))
+    }
+}

@@ -1,0 +1,302 @@
+//! The writes and reads of callers in a group.
+//!
+//! Decides to which node a write is sent, and which commands the leader appends while its log has little room.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use almadia::{RawNode, RoleKind, Term};
+use bytes::Bytes;
+
+use super::Group;
+use crate::group::pipeline::Work;
+use crate::machine::Stamp;
+use crate::machine::command::{Decoded, LogCommand, is_routed, is_thaw, is_write};
+use crate::machine::results::RequestId;
+use crate::membership::members::NamesChange;
+use crate::membership::roles::ClusterChange;
+use crate::storage::group::GroupStorage;
+use crate::storage::log::{Files, GroupId};
+
+/// The maximum size of the commands of other hosts that wait for room in the log of the leader, in bytes.
+const MAX_FORWARDED_BYTES: usize = 64 << 20;
+
+/// Writes of callers on other hosts that the leader has not appended yet.
+#[derive(Debug, Default)]
+pub(super) struct Forwarded {
+    commands: VecDeque<(RequestId, Bytes)>,
+    /// Hosts repeat the writes that wait for long. Their copies would make all later writes wait even longer.
+    ids: BTreeSet<RequestId>,
+    bytes: usize,
+    /// Whether these writes come before those of this host. This alternates, so that both get a share of the room.
+    goes_first: bool,
+}
+
+impl Forwarded {
+    pub(super) fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    fn push(&mut self, id: RequestId, command: Bytes) {
+        if self.bytes < MAX_FORWARDED_BYTES && self.ids.insert(id) {
+            self.bytes += command.len();
+            self.commands.push_back((id, command));
+        }
+    }
+
+    fn pop(&mut self) {
+        if let Some((id, command)) = self.commands.pop_front() {
+            self.bytes -= command.len();
+            self.ids.remove(&id);
+        }
+    }
+}
+
+/// The stamp that the leader of a service puts on its next write.
+#[derive(Debug, Default)]
+pub(super) struct Stamping(Option<Box<Stamps>>);
+
+#[derive(Debug, Default)]
+struct Stamps {
+    /// Whether writes wait, because the stamp is not known.
+    waits: bool,
+    next: Option<Stamp>,
+    /// The term of this leader, and the moment up to which its appended stamps have counted the time.
+    counted: Option<(Term, Instant)>,
+}
+
+impl Stamping {
+    fn waits(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.waits)
+    }
+
+    /// Appends a command. Returns false if the node refuses it.
+    pub(super) fn append<F: Files>(
+        &mut self,
+        node: &mut RawNode<GroupStorage<F>>,
+        command: &Bytes,
+    ) -> bool {
+        let Some(stamps) = &mut self.0 else {
+            return node.propose(Bytes::new(), command.clone()).is_ok();
+        };
+        let stamp = stamps
+            .next
+            .filter(|_| is_write(command) || is_thaw(command));
+        let context = stamp.map(Stamp::encode).unwrap_or_default();
+        let is_appended = node.propose(context, command.clone()).is_ok();
+        let used = stamps.next.take_if(|_| is_appended && stamp.is_some());
+        if let Some((stamp, (_, counted))) = used.zip(stamps.counted.as_mut()) {
+            *counted += Duration::from_millis(stamp.passed);
+        }
+        is_appended
+    }
+}
+
+impl<F: Files> Group<F> {
+    /// Sets the stamp for the writes that the next call of [`work_within`](Self::work_within) appends. With `None`, they wait.
+    pub(crate) fn set_stamp(&mut self, stamp: Option<Stamp>, now: Instant) {
+        let term = self.node.current_term();
+        let stamps = self.stamping.0.get_or_insert_default();
+        // Other leaders have counted the time before this election.
+        let counted = stamps.counted.filter(|it| it.0 == term);
+        let counted = counted.or(stamp.map(|_| (term, now)));
+        let passed = counted.map_or(0, |it| {
+            now.saturating_duration_since(it.1).as_millis() as u64
+        });
+        **stamps = Stamps {
+            waits: stamp.is_none(),
+            next: stamp.map(|it| Stamp { passed, ..it }),
+            counted,
+        };
+    }
+
+    /// Adds a request to compare the states, and returns its number. The result is the index of its entry.
+    pub(crate) fn verify(&mut self) -> Option<u64> {
+        self.wake();
+        self.writes.add(LogCommand::verify, self.now)
+    }
+
+    /// Drops all unfinished writes and reads of this host.
+    pub(crate) fn give_up(&mut self) {
+        self.writes.give_up();
+        self.reads.retain(|_| false);
+    }
+
+    /// Adds a write of a caller, and returns its number. Returns `None` if too many writes are unfinished.
+    ///
+    /// The group sends the write to the leader, and sends it again to each new leader until there is a result.
+    /// [`applied`](Self::applied) returns the number together with the result.
+    pub fn write(&mut self, data: &[u8]) -> Option<u64> {
+        self.wake();
+        let chunk = &mut self.chunk;
+        let encode = |id, oldest| LogCommand::write(chunk, id, oldest, data);
+        self.writes.add(encode, self.now)
+    }
+
+    /// Adds a request to add, remove or replace a member, and returns the number of the request. Returns `None` if too many
+    /// requests are unfinished. The request is processed like a [`write`](Self::write).
+    pub fn change_names(&mut self, change: &NamesChange) -> Option<u64> {
+        let encode = |id, oldest| LogCommand::change_names(id, oldest, change);
+        self.writes.add(encode, self.now)
+    }
+
+    /// Adds a request to create another group, and returns its number. The request is processed like a [`write`](Self::write).
+    ///
+    /// The result contains the first voters of the other group, also if that group exists already. Decode it with
+    /// [`first_voters`](crate::engine::replica::first_voters).
+    pub fn create_group(&mut self, group: GroupId) -> Option<u64> {
+        let encode = |id, oldest| LogCommand::create_group(id, oldest, group);
+        self.writes.add(encode, self.now)
+    }
+
+    /// Drops the unfinished reads for which `has_caller` returns false, because no caller waits for them any more.
+    pub fn retain_reads(&mut self, has_caller: impl Fn(u64) -> bool) {
+        self.reads.retain(has_caller);
+    }
+
+    /// Adds a linearizable read of a caller, and returns its number. When the read can be answered, [`Work::reads`] contains this
+    /// number.
+    pub fn read(&mut self) -> u64 {
+        self.wake();
+        self.note_read();
+        self.reads.add()
+    }
+
+    /// Adds a read like [`read`](Self::read), but without the use of leases: a majority always confirms that the leader still
+    /// leads.
+    pub fn read_confirmed(&mut self) -> u64 {
+        self.wake();
+        self.reads.add_confirmed()
+    }
+
+    /// Adds a request to delete another group, and returns its number. The result is false if there is no such group.
+    pub(crate) fn delete_group(&mut self, group: GroupId) -> Option<u64> {
+        let encode = |id, oldest| LogCommand::delete_group(id, oldest, group);
+        self.writes.add(encode, self.now)
+    }
+
+    pub(crate) fn change_cluster(&mut self, change: &ClusterChange) -> Option<u64> {
+        let encode = |id, oldest| LogCommand::change_cluster(id, oldest, change);
+        self.writes.add(encode, self.now)
+    }
+
+    /// Sends all unfinished writes to the leader again, because they or their results were probably lost.
+    pub(crate) const fn send_again(&mut self) {
+        self.writes.begin_again(self.now);
+    }
+
+    /// Appends the commands of callers on another host to the log, if this node is the leader.
+    ///
+    /// If this node cannot append all commands, it drops the rest. The other host sends them again later.
+    pub fn propose(&mut self, commands: Vec<Bytes>) {
+        self.forward(commands);
+        self.append_forwarded(&mut if self.is_disk_full { 0 } else { u64::MAX });
+    }
+
+    /// Like [`propose`](Self::propose), but the writes wait until [`work_within`](Self::work_within) has room for them.
+    pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
+        self.wake();
+        // The leader itself sends the results of routed writes.
+        if !commands.first().is_some_and(|it| is_routed(it)) {
+            self.requested();
+        }
+        if self.node.role() != RoleKind::Leader {
+            return;
+        }
+        // A command of a later release would stop every replica.
+        for (id, command) in commands
+            .into_iter()
+            .map_while(|it| Some((Decoded::of(&it)?.id, it)))
+        {
+            if !is_write(&command) {
+                drop(self.node.propose("", command));
+            } else if !self.is_disk_full {
+                self.forwarded.get_or_insert_default().push(id, command);
+            }
+        }
+    }
+
+    fn append_forwarded(&mut self, room: &mut u64) {
+        while let Some(forwarded) = self.forwarded.as_mut().filter(|_| *room > 0) {
+            let Some((_, command)) = forwarded.commands.front() else {
+                return;
+            };
+            let (bytes, is_routed) = (command.len(), is_routed(command));
+            if !self.stamping.append(&mut self.node, command) {
+                return;
+            }
+            *room = room.saturating_sub(bytes as u64);
+            forwarded.pop();
+            if !is_routed {
+                self.requested();
+            }
+        }
+    }
+
+    fn append_own(&mut self, room: &mut u64) {
+        let node = &mut self.node;
+        self.writes.send(|command| {
+            let is_appended = *room > 0 && self.stamping.append(node, command);
+            if is_appended {
+                *room = room.saturating_sub(command.len() as u64);
+            }
+            is_appended
+        });
+        if *room == 0 {
+            self.writes
+                .overtake(|command| node.propose("", command.clone()).is_ok());
+        }
+    }
+
+    /// Appends the waiting writes to the log if this node leads, or adds them to `work` for the leader. `room` is the number of
+    /// bytes that the log or the connection to the leader still accepts. The last command can exceed it.
+    pub(super) fn send_writes(&mut self, work: &mut Work, room: &mut u64) {
+        let leadership = self.node.leader().map(|it| (it, self.node.current_term()));
+        if self.node.role() != RoleKind::Leader {
+            // The other hosts send their writes to the next leader.
+            self.forwarded = None;
+        }
+        let Some((leader, _)) = leadership else {
+            return;
+        };
+        if self.sent_to != leadership {
+            self.sent_to = leadership;
+            self.writes.begin_again(self.now);
+        }
+        if leader == self.node.id() {
+            if !self.stamping.waits() {
+                self.append_thaw();
+            }
+            let room = if self.is_disk_full || self.stamping.waits() || self.frozen().is_some() {
+                &mut 0
+            } else {
+                room
+            };
+            let had_room = *room > 0;
+            if self.forwarded.as_ref().is_some_and(|it| it.goes_first) {
+                self.append_forwarded(room);
+            }
+            self.append_own(room);
+            self.append_forwarded(room);
+            if let Some(forwarded) = &mut self.forwarded {
+                forwarded.goes_first ^= had_room && *room == 0;
+            }
+            return;
+        }
+        let mut commands = Vec::new();
+        self.writes.send(|command| {
+            let has_room = *room > 0;
+            *room = room.saturating_sub(command.len() as u64);
+            commands.extend(has_room.then(|| command.clone()));
+            has_room
+        });
+        if !commands.is_empty() {
+            work.forwarded.push((leader, commands));
+        }
+    }
+
+    /// Returns whether writes of this host or of other hosts have no result yet.
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.writes.is_empty() || self.forwarded.as_ref().is_some_and(|it| !it.is_empty())
+    }
+}

@@ -1,0 +1,369 @@
+//! When the Raft node of a group gets no ticks at all.
+//!
+//! A leader falls asleep when a majority has its whole log and all other replicas are absent. It then tells this majority, its
+//! *supporters*, to sleep too. A follower never falls asleep by itself. So a replica that has missed something keeps its ticks, and
+//! asks for news. Every request and every message wakes a replica, except for late answers to heartbeats.
+
+use almadia::{Body, Message, NodeId, RoleKind, Token};
+use bytes::BytesMut;
+
+use super::{Group, MOMENT};
+use crate::membership::liveness::Liveness;
+use crate::node::tuning::ELECTION_TICKS;
+use crate::storage::log::Files;
+use crate::transport::wire::Lull;
+
+/// After a read, a leader with leases stays awake for this number of ticks, so that further reads can use the lease.
+const LEASE_TICKS: u64 = 60;
+/// A leader sleeps without a replica that has not answered for this number of ticks.
+const ABSENT_TICKS: u64 = 2 * MOMENT;
+/// A follower that is awake asks its leader for news after this number of ticks without any.
+const ASK_TICKS: u32 = 6;
+/// After this number of such ticks, it asks all hosts. It may know no leader or a former one, and may be unable to campaign.
+const SEARCH_TICKS: u32 = ELECTION_TICKS as u32;
+
+/// For this number of ticks, the signs of a new leader can be from before its election. Its entries use another connection.
+const OVERTAKEN_TICKS: u64 = 4;
+/// How often a chosen successor asks for votes again instead of supporting a rival. It may be unable to win.
+const PRECEDENCE: u8 = 3;
+
+/// Whether a replica knows what the other replicas do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum News {
+    Known,
+    ToAsk,
+    /// Any host can be the leader.
+    ToSearch,
+    Asked,
+}
+
+impl<F: Files> Group<F> {
+    pub(crate) const fn is_asleep(&self) -> bool {
+        self.supporters.is_some()
+    }
+
+    pub(crate) fn supporters(&self) -> &[NodeId] {
+        self.supporters.as_deref().unwrap_or_default()
+    }
+
+    /// Lets the Raft node get ticks again.
+    pub(super) fn end_sleep(&mut self) {
+        for supporter in self.supporters.take().into_iter().flatten() {
+            self.peers.doubt(supporter, self.now.saturating_sub(MOMENT));
+        }
+    }
+
+    /// Returns the state of this replica, if its whole log is committed and it has no work.
+    pub(crate) fn lull(&self) -> Option<Lull> {
+        let (term, last) = (self.node.current_term(), self.node.last_log().index);
+        (self.node.commit_index() == last && !self.is_busy()).then_some(Lull { term, last })
+    }
+
+    /// Makes this node sleep if it leads, and needs no ticks. Returns what its [supporters](Self::supporters) have to learn after its
+    /// last heartbeats, which contain the commit index.
+    pub(crate) fn sleep_as_leader(&mut self, hosts: &Liveness) -> Option<Lull> {
+        let is_calm = self.node.role() == RoleKind::Leader
+            && !self.is_asleep()
+            && self.now >= self.awake_until
+            && !self.has_to_yield();
+        let lull = self
+            .lull()
+            .filter(|it| is_calm && it.last == self.applied)?;
+        let (me, members) = (self.node.id(), self.node.membership());
+        let mut supporters = Vec::new();
+        for &peer in members
+            .incoming()
+            .iter()
+            .chain(members.learners())
+            .filter(|&&it| it != me)
+        {
+            let has_all = self.node.progress(peer)?.match_index() == lull.last;
+            if hosts.is_lost(peer) || self.peers.is_silent(peer, self.now, ABSENT_TICKS) {
+                continue;
+            }
+            if !has_all || self.peers.is_silent(peer, self.now, MOMENT) {
+                return None;
+            }
+            supporters.push(peer);
+        }
+        if !self.has_quorum(&supporters) || self.node.status().transferee.is_some() {
+            return None;
+        }
+        if self.awaits_successor(&supporters, hosts) {
+            return None;
+        }
+        self.node.ping();
+        self.sleep(supporters);
+        Some(lull)
+    }
+
+    /// Makes this node sleep if `from` is its leader, and has the same state.
+    pub(crate) fn sleep_as_follower(&mut self, from: NodeId, lull: Lull) {
+        if self.node.leader() == Some(from) && self.lull() == Some(lull) {
+            self.sleep(Vec::new());
+        }
+    }
+
+    fn sleep(&mut self, supporters: Vec<NodeId>) {
+        (self.supporters, self.news) = (Some(supporters), News::Known);
+    }
+
+    pub(super) fn note_read(&mut self) {
+        if self.node.config().lease_reads() {
+            self.awake_until = self.now + LEASE_TICKS;
+        }
+    }
+
+    /// Frees the memory that a sleeping group does not need.
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.chunk = BytesMut::new();
+        self.node.shrink_to_fit();
+        self.writes.shrink_to_fit();
+        self.reads.shrink_to_fit();
+        self.pipeline.shrink_to_fit();
+        self.forwarded.take_if(|it| it.is_empty());
+    }
+
+    fn has_quorum(&self, supporters: &[NodeId]) -> bool {
+        let is_there = |id| id == self.node.id() || supporters.contains(&id);
+        self.node.membership().has_quorum(is_there)
+    }
+
+    fn is_late_answer(&self, message: &Message) -> bool {
+        matches!(message.body, Body::HeartbeatResponse(_))
+            && self.supporters().contains(&message.from)
+            && message.term == self.node.current_term()
+    }
+
+    /// Returns whether this is the answer to the last heartbeat of a sleeping leader, and no read waits for it.
+    pub(crate) fn is_needless(&self, message: &Message) -> bool {
+        matches!(&message.body, Body::HeartbeatResponse(it) if it.token == Token::None)
+            && self.is_late_answer(message)
+    }
+
+    /// Notes a message before the Raft node gets it.
+    pub(super) fn note_news(&mut self, message: &Message) {
+        if !self.is_late_answer(message) {
+            self.end_sleep();
+        }
+        if matches!(message.body, Body::Heartbeat(_) | Body::AppendEntries(_))
+            && message.term >= self.node.current_term()
+        {
+            self.unheard_ticks = 0;
+        }
+        self.news = News::Known;
+    }
+
+    /// Makes a follower ask for news if it has heard no leader for some time. That leader may sleep.
+    pub(super) fn note_silence(&mut self) {
+        if self.node.role() != RoleKind::Follower || self.is_removed {
+            self.unheard_ticks = 0;
+            return;
+        }
+        self.unheard_ticks += 1;
+        if self.unheard_ticks == SEARCH_TICKS {
+            (self.news, self.unheard_ticks) = (News::ToSearch, 0);
+        } else if self.unheard_ticks % ASK_TICKS == 0 && self.node.leader().is_some() {
+            self.news = News::ToAsk;
+        }
+    }
+
+    /// Returns the replicas that have to learn now that this one is awake. A leader sends heartbeats instead.
+    pub(crate) fn take_askees(&mut self, hosts: &Liveness) -> Vec<NodeId> {
+        let mut askees = match (self.news, self.node.leader()) {
+            (News::Known | News::Asked, _) => return Vec::new(),
+            (News::ToAsk, Some(leader)) => vec![leader],
+            (News::ToAsk, None) => self.node.membership().voters(),
+            (News::ToSearch, _) => hosts.running().collect(),
+        };
+        let is_alone = self.node.membership().incoming() == [self.node.id()];
+        self.news = if is_alone { News::Known } else { News::Asked };
+        self.node.ping();
+        askees.retain(|&it| it != self.node.id());
+        askees
+    }
+
+    /// Returns whether this replica has unfinished work, or waits for a sign of the others.
+    pub(crate) fn is_occupied(&self) -> bool {
+        self.is_busy() || self.news != News::Known
+    }
+
+    /// Notes that another replica is awake, and waits for a leader. Returns whether this replica has to act.
+    pub(crate) fn answer_awake(&mut self, from: NodeId) -> bool {
+        match self.node.role() {
+            _ if !self.node.membership().contains(from) => return false,
+            RoleKind::Leader => self.node.ping(),
+            // The other replica may have missed the request for its vote.
+            RoleKind::PreCandidate => self.campaign(),
+            RoleKind::Follower | RoleKind::Candidate => return false,
+        }
+        self.wake();
+        true
+    }
+
+    /// Stops relying on the replica of another host, which may have ended. Returns whether this has woken the node.
+    pub(crate) fn doubt(&mut self, host: NodeId) -> bool {
+        let Some(supporters) = &mut self.supporters else {
+            return false;
+        };
+        if let Some(at) = supporters.iter().position(|&it| it == host) {
+            supporters.remove(at);
+            self.peers.doubt(host, self.now.saturating_sub(MOMENT));
+        }
+        let wakes = match self.node.role() == RoleKind::Leader {
+            true => !self.has_quorum(self.supporters()),
+            false => self.node.leader() == Some(host),
+        };
+        if wakes {
+            self.wake();
+            self.news = News::ToAsk;
+        }
+        wakes
+    }
+
+    /// Forgets the leader if this is the replica `gone`. Exactly one of the other voters then starts an election at once, if they
+    /// agree on which hosts run. Returns whether `gone` was the leader.
+    pub(crate) fn replace_leader(&mut self, gone: NodeId, hosts: &Liveness) -> bool {
+        let me = self.node.id();
+        if gone == me || self.node.leader() != Some(gone) {
+            return false;
+        }
+        self.wake();
+        if self.now < self.led_since + OVERTAKEN_TICKS && !hosts.is_lost(gone) {
+            // This replica asks again if the leader stays silent.
+            return true;
+        }
+        if !self.node.forget_leader() {
+            // Its lease may be valid.
+            return true;
+        }
+        self.news = News::ToAsk;
+        let mut voters = self.node.membership().voters();
+        voters.retain(|&it| it == me || it != gone && !hosts.is_lost(it));
+        let position = self.node.storage().id().0.checked_rem(voters.len() as u64);
+        if position.is_some_and(|at| voters[at as usize] == me) {
+            self.campaign();
+            self.precedence = PRECEDENCE;
+        }
+        true
+    }
+
+    /// Returns whether this is a pre-vote of a rival whose timeout has ended in the same moment. Granting it would split the votes.
+    pub(super) fn outranks(&mut self, message: &Message) -> bool {
+        if self.node.role() != RoleKind::PreCandidate {
+            self.precedence = 0;
+        }
+        let outranks = self.precedence > 0
+            && matches!(&message.body, Body::PreVote(it) if it.last_log <= self.node.last_log());
+        self.precedence -= u8::from(outranks);
+        outranks
+    }
+
+    /// Replaces a leader whose whole host has been silent for an election timeout.
+    pub(crate) fn replace_lost_leader(&mut self, hosts: &Liveness) -> bool {
+        let lost = self.node.leader().filter(|&it| hosts.is_lost(it));
+        lost.is_some_and(|it| self.replace_leader(it, hosts))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use almadia::{ConfState, Config};
+
+    use super::*;
+    use crate::machine::results::Origin;
+    use crate::storage::group::GroupStorage;
+    use crate::storage::log::{Batch, Directory, GroupId, Log, Options};
+
+    fn open(me: NodeId, members: ConfState) -> Group {
+        let directory = tempfile::tempdir().unwrap();
+        let log = Log::open(
+            Directory::open(directory.path()).unwrap(),
+            Options::default(),
+        )
+        .unwrap();
+        let storage = GroupStorage::new(log.group(GroupId(2)), members);
+        let origin = Origin {
+            replica: me.get(),
+            start: 1,
+        };
+        Group::open(
+            Config::builder(me).build().unwrap(),
+            storage,
+            origin,
+            Arc::default(),
+            100,
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn a_chosen_successor_does_not_split_the_votes() {
+        let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+        let [mut chosen, mut rival] = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
+        chosen.precedence = PRECEDENCE;
+        chosen.campaign();
+        rival.campaign();
+        let sent = |group: &mut Group, to| {
+            let mut messages = group.work(&mut Batch::default()).unwrap().messages;
+            messages.retain(|it| it.to == to);
+            messages
+        };
+        for _ in 0..2 {
+            let (there, back) = (sent(&mut chosen, ids[1]), sent(&mut rival, ids[0]));
+            there.into_iter().for_each(|it| rival.step(it).unwrap());
+            back.into_iter().for_each(|it| chosen.step(it).unwrap());
+        }
+        assert_eq!(
+            [chosen, rival].map(|it| it.node.role()),
+            [RoleKind::Candidate, RoleKind::PreCandidate]
+        );
+    }
+
+    #[test]
+    fn a_sign_from_before_an_election_does_not_replace_the_winner() {
+        let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+        let mut groups = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
+        groups[0].campaign();
+        for from in [0, 1].repeat(8) {
+            let work = groups[from].work(&mut Batch::default()).unwrap();
+            work.written
+                .into_iter()
+                .for_each(|it| groups[from].written(it).unwrap());
+            let messages = work.messages.into_iter().filter(|it| it.to != ids[2]);
+            messages.for_each(|it| groups[1 - from].step(it).unwrap());
+            if groups[1].node.leader().is_some() {
+                break;
+            }
+        }
+        let mut hosts = Liveness::default();
+        hosts.heard(ids[0]);
+        for expected in [Some(ids[0]), None] {
+            assert!(groups[1].replace_leader(ids[0], &hosts));
+            assert_eq!(groups[1].node.leader(), expected);
+            groups[1].skip(OVERTAKEN_TICKS);
+        }
+    }
+
+    /// Its membership is outdated: it has become a voter, and the leader is a replica that it does not know.
+    #[test]
+    fn a_replica_that_cannot_campaign_keeps_asking_all_hosts() {
+        let [me, former, leader] = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+        let members = ConfState {
+            voters: vec![former],
+            learners: vec![me],
+            ..ConfState::default()
+        };
+        let mut group = open(me, members);
+        let mut hosts = Liveness::default();
+        hosts.heard(leader);
+        let mut asked = group.take_askees(&hosts);
+        for _ in 0..2 * SEARCH_TICKS {
+            group.tick(1, &hosts).unwrap();
+            asked.extend(group.take_askees(&hosts));
+        }
+        assert_eq!(asked, [former, leader, leader]);
+    }
+}

@@ -1,0 +1,478 @@
+//! One group that runs on this host: its Raft node, its callers, and the condition of its state machine.
+
+mod activity;
+mod retention;
+mod services;
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use almadia::{LogId, LogIndex, NoLeader, NodeId, RoleKind, Term};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot::Sender;
+
+pub(crate) use self::activity::{Activity, Line, Rest};
+use self::retention::Retention;
+use self::services::Duty;
+pub(crate) use self::services::{Pause, Verifying};
+use super::raft::Group;
+use crate::api::error::{ReadError, WriteError};
+use crate::api::problem::{Operation, Problem};
+use crate::api::status::State;
+use crate::api::status::published::GroupStatus;
+use crate::jobs::reply;
+use crate::machine::applier::{Applier, Purpose};
+use crate::machine::callers::Caller;
+use crate::membership::key::ReplicaKey;
+use crate::node::tuning::ELECTION_TICKS;
+use crate::service::consistency::Checks;
+use crate::storage::files::AnyFiles;
+
+type Reply<E> = Sender<Result<(), E>>;
+
+/// The number of ticks before a state machine whose disk fails gets its task again.
+const RETRY_TICKS: u64 = 4;
+/// A state machine hangs if it finishes no task for this number of ticks.
+pub(crate) const HANGING_TICKS: u64 = 5 * ELECTION_TICKS;
+/// After this number of failed attempts to save its state, a replica passes its leadership on.
+const MAX_SAVE_FAILURES: u32 = 5;
+
+/// An operation of the state machine that has failed, and will be tried again.
+pub(crate) struct Failure {
+    operation: Operation,
+    error: String,
+    count: u32,
+    /// The tick of the next attempt.
+    retry_at: u64,
+}
+
+/// Each tick reads the fields before `group`, of thousands of groups. So they are small, and next to each other.
+#[repr(C)]
+pub(crate) struct RunningGroup {
+    /// The tick of the engine up to which the clock of the group has advanced.
+    ticked: u64,
+    /// The last tick of the engine that the group has not had.
+    rested: u64,
+    pub(crate) activity: Activity,
+    /// Whether `checks` needs ticks.
+    pub(crate) is_checking: bool,
+    pub(crate) is_service: bool,
+    /// The last entry that the state machine has received, and the last one that it has applied.
+    pub(crate) handed: LogIndex,
+    pub(crate) applied: LogIndex,
+    /// The tick at which the state machine has last finished a task, or has had none.
+    progressed: u64,
+    /// The tick at which the group has last served a caller of this host, or has had none.
+    served: u64,
+    apply_failure: Option<Box<Failure>>,
+    save_failure: Option<Box<(Failure, Purpose)>>,
+    /// The last error of reading the log, and its tick.
+    read_failure: Option<Box<(String, u64)>>,
+    pause: Option<Box<Pause>>,
+    /// The tick since which the disk is full.
+    full_since: Option<u64>,
+    /// The callers of the reads by their numbers, and the tick at which each began to wait.
+    readers: BTreeMap<u64, (Reply<ReadError>, u64)>,
+    /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
+    transfers: Vec<(String, Reply<WriteError>, u64)>,
+    /// Whether the last snapshot file is missing or damaged, and must not be sent.
+    pub(crate) has_bad_snapshot: bool,
+    /// Whether the group is in the queue of those that wait for room in the log.
+    pub(crate) is_queued: bool,
+    /// The indexes between which this replica has begun to differ from a majority.
+    pub(crate) diverged: Option<(u64, u64)>,
+    pub(crate) verifying: Vec<Verifying>,
+    pub(crate) status: Arc<Mutex<GroupStatus>>,
+    /// The term and the leader in the status.
+    pub(crate) shown: Cell<(Term, Option<NodeId>)>,
+    pub(crate) group: Group<AnyFiles>,
+    pub(crate) applier: Arc<Applier>,
+    /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
+    waiting: VecDeque<(Bytes, Caller)>,
+    retentions: BTreeMap<NodeId, Retention>,
+    pub(crate) checks: Option<Box<Checks>>,
+    duty: Option<Box<Duty>>,
+}
+
+impl RunningGroup {
+    pub(crate) fn new(
+        group: Group<AnyFiles>,
+        applier: Applier,
+        status: Arc<Mutex<GroupStatus>>,
+    ) -> Self {
+        let applied = group.node().last_applied();
+        Self {
+            group,
+            applier: Arc::new(applier),
+            status,
+            waiting: VecDeque::new(),
+            readers: BTreeMap::new(),
+            transfers: Vec::new(),
+            full_since: None,
+            handed: applied,
+            applied,
+            progressed: 0,
+            served: 0,
+            apply_failure: None,
+            save_failure: None,
+            read_failure: None,
+            has_bad_snapshot: false,
+            retentions: BTreeMap::new(),
+            is_queued: false,
+            checks: None,
+            shown: Cell::default(),
+            ticked: 0,
+            rested: 0,
+            activity: Activity::Asleep,
+            is_checking: false,
+            is_service: false,
+            pause: None,
+            diverged: None,
+            duty: None,
+            verifying: Vec::new(),
+        }
+    }
+
+    pub(crate) fn key(&self) -> ReplicaKey {
+        self.applier.key
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.group.node().role() == RoleKind::Leader
+    }
+
+    /// Returns whether the status has the current term and leader.
+    pub(crate) fn shows_leader(&self) -> bool {
+        let node = self.group.node();
+        self.shown.get() == (node.current_term(), node.leader())
+    }
+
+    /// Returns the last entry in the snapshot to which the log refers.
+    pub(crate) fn last_snapshot(&self) -> Option<LogId> {
+        Some(
+            self.group
+                .node()
+                .storage()
+                .last_snapshot()
+                .ok()??
+                .last_included,
+        )
+    }
+
+    /// Returns the leader, if it is another replica.
+    pub(crate) fn other_leader(&self) -> Option<NodeId> {
+        self.group.node().leader().filter(|_| !self.is_leader())
+    }
+
+    /// Returns whether no read waits, and only the entries of the next write wait for their commit.
+    pub(crate) fn has_single_batch(&self) -> bool {
+        let node = self.group.node();
+        let is_alone = self.is_leader() && node.persisted_index() <= node.commit_index();
+        (is_alone || node.last_log().index <= node.commit_index().next()) && self.readers.is_empty()
+    }
+
+    /// Returns whether this replica leads, and its followers are a majority.
+    pub(crate) fn commits_without_own_disk(&self) -> bool {
+        let node = self.group.node();
+        self.is_leader() && node.membership().has_quorum(|it| it != node.id())
+    }
+
+    /// Returns whether another host leads the group, and no caller of this host waits.
+    pub(crate) fn has_time(&self) -> bool {
+        self.other_leader().is_some() && self.readers.is_empty() && !self.group.has_writes()
+    }
+
+    /// Returns the numbers of the callers that wait for writes and for reads.
+    pub(crate) fn waiting_callers(&self) -> (usize, usize) {
+        let writes = if self.group.has_writes() {
+            self.applier.callers.count()
+        } else {
+            0
+        };
+        (writes + self.waiting.len(), self.readers.len())
+    }
+
+    pub(crate) fn write(&mut self, command: Bytes, caller: Caller) {
+        if self.group.is_removed() {
+            return;
+        }
+        if self.is_paused() {
+            return reply(caller.result, Err(WriteError::Paused));
+        }
+        if self.group.is_disk_full() {
+            return reply(caller.result, Err(WriteError::DiskFull));
+        }
+        match self.group.write(&command) {
+            Some(number) => self.applier.callers.add(number, caller),
+            // One unfinished write can block the numbers of many later ones that are finished.
+            None => self.waiting.push_back((command, caller)),
+        }
+    }
+
+    pub(crate) fn read(&mut self, needs_majority: bool, reader: Sender<Result<(), ReadError>>) {
+        if self.group.is_removed() {
+            return;
+        }
+        if self.is_paused() {
+            return reply(reader, Err(ReadError::PAUSED));
+        }
+        let number = match needs_majority {
+            true => self.group.read_confirmed(),
+            false => self.group.read(),
+        };
+        self.readers.insert(number, (reader, self.group.now()));
+    }
+
+    pub(crate) fn answer_reads(&mut self, reads: &[u64]) {
+        for (reader, _) in reads.iter().filter_map(|read| self.readers.remove(read)) {
+            self.served = self.group.now();
+            reply(reader, Ok(()));
+        }
+    }
+
+    /// Begins to transfer leadership to the member with this name.
+    pub(crate) fn transfer(&mut self, to: String, caller: Sender<Result<(), WriteError>>) {
+        if !self.group.is_removed() {
+            self.transfers.push((to, caller, self.group.now()));
+            self.continue_transfers();
+        }
+    }
+
+    /// Requests all unfinished transfers of leadership again, because the leader may have changed or given up. Answers the callers
+    /// whose transfer has succeeded or has become impossible.
+    fn continue_transfers(&mut self) {
+        for (name, caller, since) in std::mem::take(&mut self.transfers) {
+            let voters: BTreeMap<String, u64> = self.group.voters().collect();
+            match voters.get(&name).copied().and_then(NodeId::new) {
+                None => reply(caller, Err(WriteError::NoSuchMember)),
+                Some(replica) if self.shows_leader() && self.shown.get().1 == Some(replica) => {
+                    reply(caller, Ok(()))
+                }
+                Some(_) if caller.is_closed() => {}
+                Some(replica) => {
+                    self.group.transfer_leader(replica);
+                    self.transfers.push((name, caller, since));
+                }
+            }
+        }
+    }
+
+    pub(crate) fn set_disk_full(&mut self, is_full: bool) {
+        self.group.set_disk_full(is_full);
+        self.full_since = is_full.then(|| self.group.now());
+        self.retry_waiting();
+    }
+
+    fn retry_waiting(&mut self) {
+        for (command, caller) in std::mem::take(&mut self.waiting) {
+            self.write(command, caller);
+        }
+    }
+
+    /// Records that this replica is no longer a member of the group, and ends all calls.
+    pub(crate) fn removed(&mut self) {
+        self.group.removed();
+        self.applier.callers.fail(WriteError::Stopped);
+        self.waiting.clear();
+        self.readers.clear();
+        self.transfers.clear();
+        (self.duty, self.verifying) = (None, Vec::new());
+    }
+
+    /// Stops the group on this host, and ends all calls. Returns the applier, which still has the state machine.
+    pub(crate) fn end(self, state: State) -> Arc<Applier> {
+        self.applier.stop();
+        self.status.lock().end(state);
+        self.applier.callers.fail(WriteError::Stopped);
+        self.applier
+    }
+
+    /// Records that the state machine has applied all entries up to `index`.
+    pub(crate) fn applied(&mut self, index: LogIndex) {
+        (self.applied, self.progressed, self.apply_failure) = (index, self.group.now(), None);
+        self.served = self.progressed;
+        self.retry_waiting();
+    }
+
+    pub(crate) fn apply_failed(&mut self, operation: Operation, error: String) {
+        self.progressed = self.group.now();
+        let retry_at = self.group.now() + RETRY_TICKS;
+        self.apply_failure = Some(Box::new(Failure {
+            operation,
+            error,
+            count: 1,
+            retry_at,
+        }));
+    }
+
+    /// Returns whether a state machine whose disk has failed has to get its task again now.
+    pub(crate) fn takes_retry(&mut self) -> bool {
+        let due = self
+            .apply_failure
+            .as_mut()
+            .filter(|it| self.group.now() >= it.retry_at);
+        due.map(|failure| failure.retry_at = u64::MAX).is_some()
+    }
+
+    pub(crate) fn save_succeeded(&mut self, is_file: bool) {
+        self.save_failure
+            .take_if(|it| is_file || it.1 == Purpose::Log);
+        self.has_bad_snapshot &= !is_file;
+    }
+
+    pub(crate) fn save_failed(&mut self, purpose: Purpose, operation: Operation, error: String) {
+        let (count, earlier) = self
+            .save_failure
+            .as_deref()
+            .map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
+        // The first attempts follow at once, because the log grows meanwhile.
+        let retry_at = self.group.now() + ((1 << count.min(9)) / 8);
+        let failure = Failure {
+            operation,
+            error,
+            count: count + 1,
+            retry_at,
+        };
+        self.save_failure = Some(Box::new((failure, purpose.max(earlier))));
+    }
+
+    /// Returns whether the state may be saved now. After a failure, there is a pause.
+    pub(crate) fn may_save(&self) -> bool {
+        let failure = self.save_failure.as_deref();
+        !self.is_sealed() && failure.is_none_or(|(it, _)| self.group.now() >= it.retry_at)
+    }
+
+    /// Returns the purpose for which an earlier attempt has left the state unsaved.
+    pub(crate) fn unsaved(&self) -> Option<Purpose> {
+        let failed = self.save_failure.as_deref().map(|(_, purpose)| *purpose);
+        failed.max(self.has_bad_snapshot.then_some(Purpose::Host))
+    }
+
+    /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.
+    ///
+    /// `may_lead` is false if the engine knows another reason why this replica cannot do the work of a leader.
+    pub(crate) fn supervise(&mut self, may_lead: bool) {
+        let now = self.group.now();
+        if self.readers.is_empty() && !self.group.has_writes() || self.is_machine_stuck() {
+            self.served = now;
+        }
+        let full_for = |ticks| self.full_since.is_some_and(|since| now - since >= ticks);
+        if full_for(ELECTION_TICKS) {
+            // The remaining writes may have to wait for a long time.
+            self.applier.callers.fail(WriteError::DiskHasFilled);
+        }
+        let lacks_entries = full_for(ELECTION_TICKS) && self.other_leader().is_some();
+        let is_over = |(reader, since): &(Sender<_>, u64)| {
+            reader.is_closed() || lacks_entries && now - since >= 2 * ELECTION_TICKS
+        };
+        if !self.readers.is_empty() && self.readers.values().any(is_over) {
+            let (over, others) = std::mem::take(&mut self.readers)
+                .into_iter()
+                .partition(|(_, it)| is_over(it));
+            self.readers = others;
+            over.into_values()
+                .for_each(|(reader, _)| reply(reader, Err(ReadError::DISK_FULL)));
+            self.group
+                .retain_reads(|read| self.readers.contains_key(&read));
+        }
+        if !self.transfers.is_empty() {
+            self.continue_transfers();
+        }
+        if self.group.is_asleep() && self.group.node().commit_index() > self.handed {
+            // The Raft node needs ticks to read the committed entries again.
+            self.group.wake();
+        }
+        if self.applied >= self.handed {
+            self.progressed = now;
+        }
+        self.read_failure
+            .take_if(|it| now - it.1 > 2 * ELECTION_TICKS);
+        let cannot_save = self
+            .save_failure
+            .as_deref()
+            .is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
+        let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || cannot_save;
+        self.group.set_unfit(is_unfit || !may_lead);
+        if self.is_machine_stuck() {
+            self.group.follow_without_machine(self.handed);
+        }
+    }
+
+    pub(crate) fn note_read_failure(&mut self) {
+        if let Some(error) = self.group.node().storage().take_failure() {
+            self.read_failure = Some(Box::new((error, self.group.now())));
+        }
+    }
+
+    pub(crate) const fn is_machine_stuck(&self) -> bool {
+        self.apply_failure.is_some() || self.is_paused() || self.is_machine_hanging()
+    }
+
+    /// Returns whether only a new replica can help, if this lasts.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.is_sealed() || self.apply_failure.is_some() || self.read_failure.is_some()
+    }
+
+    const fn is_machine_hanging(&self) -> bool {
+        !self.is_paused() && self.group.now() - self.progressed > HANGING_TICKS
+    }
+
+    /// Returns the names of the other voters for which the callers of this host wait.
+    fn awaited_members(&self) -> Vec<String> {
+        let node = self.group.node();
+        let is_awaited = |&id: &NodeId| match (node.progress(id), node.why_no_leader()) {
+            (Some(it), _) => it.match_index() < node.last_log().index || !it.recently_active(),
+            (None, Some(NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes))) => {
+                !votes.granted.contains(&id)
+            }
+            (None, _) => id != node.id() && node.leader().is_none_or(|leader| leader == id),
+        };
+        let voters = node.membership().voters().into_iter();
+        voters
+            .filter(is_awaited)
+            .filter_map(|id| self.group.name(id))
+            .collect()
+    }
+
+    pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
+        let (group, now) = (self.key().group.0, self.group.now());
+        let failures = self
+            .apply_failure
+            .as_deref()
+            .into_iter()
+            .chain(self.save_failure.iter().map(|it| &it.0));
+        let failures = failures.map(move |it| Problem::Machine {
+            group,
+            operation: it.operation,
+            error: it.error.clone(),
+        });
+        let unreadable = self.read_failure.as_deref().map(|(error, _)| Problem::Log {
+            error: error.clone(),
+        });
+        let slow = self
+            .transfers
+            .iter()
+            .filter(move |it| now - it.2 > 2 * ELECTION_TICKS);
+        let slow = slow.map(move |(to, ..)| Problem::LeadershipWaits {
+            group,
+            to: to.clone(),
+        });
+        let hanging = self
+            .is_machine_hanging()
+            .then_some(Problem::MachineHanging { group });
+        let members = (now - self.served > 2 * ELECTION_TICKS && !self.is_queued)
+            .then(|| self.awaited_members());
+        let waits = members
+            .filter(|it| !it.is_empty())
+            .map(|members| Problem::CallsWait { group, members });
+        self.problems_of_checks()
+            .into_iter()
+            .chain(failures)
+            .chain(unreadable)
+            .chain(slow)
+            .chain(hanging)
+            .chain(waits)
+    }
+}

@@ -1,0 +1,125 @@
+//! Which ticks a group needs.
+
+use std::collections::BTreeMap;
+
+use super::RunningGroup;
+use crate::membership::liveness::Liveness;
+use crate::service::consistency::Checks;
+
+/// A group that has woken for one request usually sleeps again within this number of ticks.
+const WOKEN_TICKS: u64 = 4;
+
+/// The place of a group in the timetable of the engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Activity {
+    /// The group gets every tick.
+    Awake,
+    /// The group gets some of the ticks.
+    Resting,
+    /// The Raft node sleeps. The group gets a tick only when it has to compare its results, which can take long.
+    Dozing,
+    /// The group gets no ticks.
+    Asleep,
+    /// The group gets no ticks until its turn.
+    InLine(Line),
+}
+
+/// The reason why a group has to wake up. The first one is more urgent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Line {
+    /// A caller waits.
+    Callers,
+    /// The group was opened, or a host has changed.
+    Host,
+}
+
+/// The time for which a group needs no tick.
+#[derive(Clone, Copy)]
+pub(crate) enum Rest {
+    Ticks(u64),
+    Sleep,
+}
+
+impl RunningGroup {
+    /// Returns `None` if the group needs the next tick.
+    pub(crate) fn rest(&self, hosts: &Liveness) -> Option<Rest> {
+        let checks = self.checks.as_deref().filter(|_| self.is_checking);
+        let rest = match self.group.is_asleep() {
+            true => checks.map_or(Rest::Sleep, |it| {
+                Rest::Ticks(it.until_due(self.group.now()))
+            }),
+            // The members cannot change during the rest.
+            false if self.activity != Activity::Resting && !self.group.is_member() => return None,
+            false => Rest::Ticks(self.group.rest(hosts)?),
+        };
+        self.is_well().then_some(rest)
+    }
+
+    /// Returns false if the group gets no ticks although it needs some.
+    pub(crate) fn may_stay_asleep(&self) -> bool {
+        let is_calm = || self.group.is_asleep() && self.is_well();
+        match self.activity {
+            Activity::Asleep => !self.is_checking && is_calm(),
+            Activity::Dozing => is_calm(),
+            Activity::Awake | Activity::Resting | Activity::InLine(_) => true,
+        }
+    }
+
+    /// Returns whether the group has no callers and no problems, and its state machine has no work.
+    fn is_well(&self) -> bool {
+        let has_callers =
+            !(self.readers.is_empty() && self.transfers.is_empty() && self.verifying.is_empty());
+        let has_failed =
+            self.save_failure.is_some() || self.read_failure.is_some() || self.has_bad_snapshot;
+        let is_alert = |it: &Checks| it.is_alert(self.is_leader(), self.group.now());
+        let is_alert = self.is_checking && self.checks.as_deref().is_some_and(is_alert);
+        let is_settled = !self.group.is_removed() && !self.group.declines_leadership();
+        let committed = self.group.node().commit_index();
+        let has_applied = self.applied >= self.handed.max(committed) && !self.is_machine_stuck();
+        is_settled
+            && has_applied
+            && !(has_callers || has_failed || is_alert)
+            && self.diverged.is_none()
+    }
+
+    /// Returns whether the group has rested a moment ago, and so probably gets no further work soon.
+    pub(crate) const fn has_just_woken(&self) -> bool {
+        self.ticked - self.rested <= WOKEN_TICKS
+    }
+
+    pub(crate) fn free_buffers(&mut self) {
+        self.group.shrink_to_fit();
+        self.waiting.shrink_to_fit();
+        self.applier.callers.shrink_to_fit();
+    }
+
+    /// Frees the memory that a sleeping group does not need.
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.free_buffers();
+        self.readers = BTreeMap::new();
+        if let Some(checks) = &mut self.checks {
+            checks.forget_if_done();
+        }
+    }
+
+    /// Starts the clock of a group at this tick of the engine.
+    pub(crate) const fn begin_at(&mut self, tick: u64) {
+        (self.ticked, self.rested) = (tick, tick);
+    }
+
+    /// Counts the ticks for which the group has rested, up to this tick of the engine.
+    pub(crate) fn catch_up(&mut self, tick: u64) {
+        if tick > self.ticked {
+            self.group.skip(tick - self.ticked);
+            self.rested = tick;
+            (self.ticked, self.served, self.progressed) =
+                (tick, self.group.now(), self.group.now());
+        }
+    }
+
+    /// Returns false if the group has had this tick of the engine.
+    pub(crate) fn begin_tick(&mut self, tick: u64) -> bool {
+        self.catch_up(tick - 1);
+        std::mem::replace(&mut self.ticked, tick) < tick
+    }
+}

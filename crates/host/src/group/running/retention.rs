@@ -1,0 +1,135 @@
+//! The entries that a leader keeps for replicas that catch up from a snapshot, and the pace at which it sends them.
+//!
+//! At full speed, these entries would occupy the engine, and the writers would get a fifth of their usual results. So while the group
+//! commits without such a replica, it gets only a little more than the new entries. It gains in each tick, however fast the writes are.
+
+use almadia::{LogIndex, NodeId};
+
+use super::RunningGroup;
+use crate::api::settings::Settings;
+use crate::api::status::SnapshotTransfer;
+use crate::node::tuning::ELECTION_TICKS;
+
+/// The leader stops keeping entries for a replica that makes no progress for this number of ticks.
+const RETENTION_TICKS: u64 = 30 * ELECTION_TICKS;
+
+pub(super) struct Retention {
+    /// The replica needs all entries after this index.
+    after: LogIndex,
+    /// The size of the snapshot, and the transferred part, in bytes.
+    size_bytes: u64,
+    done_bytes: u64,
+    /// The tick of the last progress.
+    progressed: u64,
+    /// The commit index at the last tick.
+    committed: LogIndex,
+}
+
+impl Retention {
+    /// Beyond this size of the kept entries, the writes are almost as fast as the link, and another snapshot is cheaper.
+    const fn affordable_bytes(&self, max_log_bytes: u64) -> u64 {
+        max_log_bytes
+            .saturating_mul(2)
+            .saturating_add(4 * self.size_bytes)
+    }
+
+    const fn is_cheap(&self, kept_bytes: u64, max_log_bytes: u64) -> bool {
+        kept_bytes <= self.affordable_bytes(max_log_bytes) / 2
+    }
+}
+
+impl RunningGroup {
+    /// Keeps the entries after a snapshot until the replica `to` has received the snapshot and these entries.
+    pub(crate) fn retain_for(&mut self, to: NodeId, after: LogIndex) {
+        let new = Retention {
+            after,
+            size_bytes: 0,
+            done_bytes: 0,
+            progressed: self.group.now(),
+            committed: self.group.node().commit_index(),
+        };
+        let retention = self.retentions.entry(to).or_insert(new);
+        retention.after = after;
+        self.group
+            .retain_after(self.retentions.values().map(|it| it.after).min());
+    }
+
+    /// Records the state of a transfer. Returns whether it has made progress. A transfer that waits behind such a one does so too.
+    pub(crate) fn note_transfer(
+        &mut self,
+        transfer: &SnapshotTransfer,
+        do_others_progress: bool,
+    ) -> bool {
+        let Some(retention) =
+            NodeId::new(transfer.replica).and_then(|to| self.retentions.get_mut(&to))
+        else {
+            return false;
+        };
+        // A receiver that has restarted begins at zero again.
+        let has_progressed = match transfer.done_bytes {
+            0 => do_others_progress,
+            done => done != std::mem::replace(&mut retention.done_bytes, done),
+        };
+        if has_progressed {
+            (retention.size_bytes, retention.progressed) = (
+                retention.size_bytes.max(transfer.size_bytes),
+                self.group.now(),
+            );
+        }
+        has_progressed
+    }
+
+    /// Ends the holds that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
+    pub(crate) fn review_retentions(&mut self, kept_bytes: u64, max_log_bytes: u64) {
+        let (node, now) = (self.group.node(), self.group.now());
+        self.retentions.retain(|&to, retention| {
+            let Some(stored) = node.progress(to).map(almadia::Progress::match_index) else {
+                return false;
+            };
+            if stored > retention.after {
+                (retention.after, retention.progressed) = (stored, now);
+            }
+            let is_affordable = kept_bytes <= retention.affordable_bytes(max_log_bytes);
+            !self.group.has_caught_up(stored)
+                && now - retention.progressed < RETENTION_TICKS
+                && is_affordable
+        });
+        self.group
+            .retain_after(self.retentions.values().map(|it| it.after).min());
+    }
+
+    /// Decides which entries the replicas get until the next tick. Returns whether the group may have further ones to send.
+    ///
+    /// A replica is not paced if the kept entries grow large, because it would then need another snapshot.
+    pub(crate) fn pace_retentions(
+        &mut self,
+        kept_bytes: u64,
+        max_log_bytes: u64,
+        settings: &Settings,
+    ) -> bool {
+        let node = self.group.node();
+        let ends = self.retentions.iter_mut().filter_map(|(&to, retention)| {
+            let earlier = std::mem::replace(&mut retention.committed, node.commit_index());
+            let new = retention.committed.0 - earlier.0;
+            let first = node.progress(to)?.next_index().max(retention.after.next());
+            let is_paced = new > 0 && retention.is_cheap(kept_bytes, max_log_bytes);
+            let end = node
+                .storage()
+                .index_after(LogIndex(first.0 + new), settings.gain_bytes())?;
+            is_paced.then_some((to, end))
+        });
+        let ends = ends.collect();
+        self.group.send_only_before(ends)
+    }
+
+    /// Returns whether the writers may soon make another snapshot necessary.
+    pub(crate) fn has_costly_retention(&self, kept_bytes: u64, max_log_bytes: u64) -> bool {
+        self.retentions
+            .values()
+            .any(|it| !it.is_cheap(kept_bytes, max_log_bytes))
+    }
+
+    pub(crate) fn is_retaining(&self) -> bool {
+        !self.retentions.is_empty()
+    }
+}

@@ -1,0 +1,339 @@
+//! The jobs of a state machine: applying entries, restoring snapshots, and saving the state.
+//!
+//! The engine adds tasks to an [`Applier`], and starts a job for them. The job sends the results directly to the callers. If the
+//! disk of the state machine fails, the task stays in the queue until the engine starts another attempt.
+
+use std::collections::VecDeque;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::time::{Duration, Instant};
+
+use almadia::{Entries, Payload, Snapshot};
+use parking_lot::Mutex;
+
+use super::callers::{Callers, answer};
+use super::command::is_verify;
+use super::replica::{Applied, Task};
+use super::saving::{Saving, Step};
+use super::shared::{AnyReplica, Summary, guarded};
+use crate::api::error::replica::ReplicaError;
+use crate::api::problem::Operation;
+use crate::membership::key::ReplicaKey;
+use crate::storage::files::AnyFiles;
+use crate::storage::snapshots::Snapshots;
+
+/// A state machine in memory gets as many entries at once as it applies in about this time. Readers and callers then do not wait
+/// for a whole backlog. A state machine on a disk gets all entries, because each transaction has a fixed cost.
+const SLICE_TIME: Duration = Duration::from_millis(20);
+/// For each such time that a task has taken, one more task has to be faster before a job is expected to be brief. A single late task
+/// is often no fault of the state machine: a caller that it has woken can take its processor.
+const INLINE_TIME: Duration = Duration::from_micros(200);
+const MAX_DOUBTS: u8 = 64;
+
+/// The result of a job of a state machine.
+pub(crate) enum MachineReport {
+    /// A task is done. The flag is true if it has restored a snapshot.
+    Applied(Vec<Applied>, Summary, bool),
+    /// The disk of the state machine fails, so its tasks wait.
+    Stuck(Operation, io::Error),
+    /// The state machine cannot continue.
+    Failed(ReplicaError),
+    /// A copy of the state needs a further step. The last one has taken this time.
+    Saving(Box<Saving>, Duration),
+    /// The state was saved, or could not be saved.
+    Saved(Result<Saved, (Operation, io::Error)>),
+    /// The state machine was dropped.
+    Released,
+}
+
+/// A saved state. It replaces all log entries up to its position.
+pub(crate) enum Saved {
+    /// The state is in a snapshot file.
+    File(Snapshot),
+    /// The state machine has stored the state on its own disk.
+    OnDisk(Snapshot),
+}
+
+/// The reason why the state of a group has to be saved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Purpose {
+    /// The log of this host has to become smaller.
+    Log,
+    /// Another host needs the state as a file. The file also makes the log smaller.
+    Host,
+}
+
+pub(crate) struct Applier {
+    pub(crate) key: ReplicaKey,
+    pub(crate) replica: Arc<dyn AnyReplica>,
+    pub(crate) callers: Callers,
+    snapshots: Arc<Snapshots<AnyFiles>>,
+    tasks: Mutex<VecDeque<Task>>,
+    progress: Mutex<Progress>,
+    is_stopped: AtomicBool,
+    /// Whether the replica applies nothing any more. It can still save its state.
+    is_paused: AtomicBool,
+    /// The number of further tasks that have to be brief, before this is expected of the next one.
+    doubts: AtomicU8,
+}
+
+struct Progress {
+    /// Whether the last attempt has failed, because the disk of the state machine does not work.
+    is_stuck: bool,
+    /// Whether the replica has taken entries whose commands the state machine still has to apply.
+    is_incomplete: bool,
+    /// The maximum number of entries in one call of the state machine.
+    slice: usize,
+}
+
+impl Applier {
+    pub(crate) fn new(
+        key: ReplicaKey,
+        replica: Arc<dyn AnyReplica>,
+        callers: Callers,
+        snapshots: Arc<Snapshots<AnyFiles>>,
+    ) -> Self {
+        let slice = if replica.has_disk() { usize::MAX } else { 1 };
+        Self {
+            key,
+            replica,
+            callers,
+            snapshots,
+            tasks: Mutex::default(),
+            progress: Mutex::new(Progress {
+                is_stuck: false,
+                is_incomplete: false,
+                slice,
+            }),
+            is_stopped: AtomicBool::new(false),
+            is_paused: AtomicBool::new(false),
+            doubts: AtomicU8::new(1),
+        }
+    }
+
+    pub(crate) fn add(&self, tasks: Vec<Task>) {
+        let mut waiting = self.tasks.lock();
+        for task in tasks {
+            match (waiting.back_mut(), task) {
+                (Some(Task::Apply(runs)), Task::Apply(more)) if are_few(runs) && are_few(&more) => {
+                    runs.extend(more)
+                }
+                (_, task) => waiting.push_back(task),
+            }
+        }
+    }
+
+    /// Returns whether the state machine is in memory, and has been fast recently.
+    pub(crate) fn is_fast(&self) -> bool {
+        self.doubts.load(Ordering::Relaxed) == 0
+    }
+
+    /// Makes all jobs end soon, without their remaining work.
+    pub(crate) fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+    }
+
+    /// Makes all jobs drop their tasks.
+    pub(crate) fn pause(&self) {
+        self.is_paused.store(true, Ordering::Relaxed);
+    }
+
+    /// Carries out the tasks that are waiting now. While the state machine is stuck, only a job with `is_retry` does anything.
+    pub(crate) fn run(
+        &self,
+        is_retry: bool,
+        clock: &dyn Fn() -> Instant,
+        report: &dyn Fn(MachineReport),
+    ) {
+        let mut progress = self.progress.lock();
+        if progress.is_stuck && !is_retry {
+            return;
+        }
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
+        while !self.is_stopped.load(Ordering::Relaxed)
+            && !self.is_paused.load(Ordering::Relaxed)
+            && (progress.is_incomplete || !tasks.is_empty())
+        {
+            let task = (!progress.is_incomplete)
+                .then(|| self.next_task(&mut tasks, progress.slice))
+                .flatten();
+            let start = clock();
+            match self.perform(task.as_ref(), report) {
+                Ok(()) => (progress.is_stuck, progress.is_incomplete) = (false, false),
+                Err(ReplicaError::Disk(error)) => {
+                    let restore = task.filter(|task| matches!(task, Task::Restore(_)));
+                    let operation = if restore.is_some() {
+                        Operation::Restore
+                    } else {
+                        Operation::Apply
+                    };
+                    (progress.is_stuck, progress.is_incomplete) = (true, restore.is_none());
+                    let mut waiting = self.tasks.lock();
+                    *waiting = restore
+                        .into_iter()
+                        .chain(tasks)
+                        .chain(waiting.drain(..))
+                        .collect();
+                    return report(MachineReport::Stuck(operation, error));
+                }
+                Err(error) => {
+                    self.stop();
+                    return report(MachineReport::Failed(error));
+                }
+            }
+            if let Some(Task::Apply(runs)) = task.filter(|_| !self.replica.has_disk()) {
+                let count: usize = runs.iter().map(Entries::len).sum();
+                let took = clock() - start;
+                let new = (took.div_duration_f64(INLINE_TIME) as u8).min(MAX_DOUBTS);
+                let doubts = self
+                    .doubts
+                    .load(Ordering::Relaxed)
+                    .saturating_sub(1)
+                    .max(new);
+                self.doubts.store(doubts, Ordering::Relaxed);
+                let fitting = count as f64 * SLICE_TIME.div_duration_f64(took);
+                progress.slice = (fitting as usize).clamp(1, progress.slice.max(2 * count));
+            }
+        }
+    }
+
+    /// Like [`next_task`], but ends the task at an entry at which the replicas compare their states.
+    fn next_task(&self, tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
+        let verify = match tasks.front()? {
+            Task::Apply(runs) => {
+                let mut entries = runs.iter().flatten().take(slice);
+                entries.position(|it| matches!(&it.payload, Payload::Data(data) if is_verify(data)))
+            }
+            Task::Restore(_) => None,
+        };
+        next_task(tasks, verify.map_or(slice, |at| at + 1))
+    }
+
+    fn perform(
+        &self,
+        task: Option<&Task>,
+        report: &dyn Fn(MachineReport),
+    ) -> Result<(), ReplicaError> {
+        let (group, mut writes) = (self.key.group, Vec::new());
+        let summary = self.replica.perform(
+            task,
+            (group, &self.snapshots),
+            (self.callers.origin, &mut writes),
+        )?;
+        let is_unknown = summary
+            .findings
+            .as_ref()
+            .is_some_and(|it| it.unknown.is_some());
+        if is_unknown {
+            self.pause();
+        }
+        let task = task.filter(|_| !is_unknown);
+        if let Some(Task::Restore(snapshot)) = task {
+            // The snapshot may contain writes of this host. Repeating them would make the log grow, and so need the next snapshot.
+            writes.extend(self.replica.results_of(self.callers.origin));
+            // The next snapshot also removes these files.
+            drop(
+                self.snapshots
+                    .remove_replaced(group, snapshot.last_included),
+            );
+        }
+        let taken = self.callers.take(&writes);
+        // The engine gets its report before any later call of these callers.
+        report(MachineReport::Applied(
+            writes,
+            summary,
+            matches!(task, Some(Task::Restore(_))),
+        ));
+        answer(taken);
+        Ok(())
+    }
+
+    /// Begins to save the state. For [`Purpose::Log`], a state machine with its own disk only makes its data durable.
+    pub(crate) fn save(&self, purpose: Purpose) -> MachineReport {
+        if purpose == Purpose::Log && self.replica.has_disk() {
+            match self.replica.flush() {
+                Ok(Some(position)) => return MachineReport::Saved(Ok(Saved::OnDisk(position))),
+                Ok(None) => {}
+                Err(error) => return MachineReport::Saved(Err((Operation::Flush, error))),
+            }
+        }
+        match self.replica.copy() {
+            Ok(copy) => MachineReport::Saving(Saving::new(copy), Duration::ZERO),
+            Err(error) => MachineReport::Saved(Err((Operation::Snapshot, error))),
+        }
+    }
+
+    fn check_running(&self) -> io::Result<()> {
+        match self.is_stopped.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("the group is stopping")),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the bytes that stand for a state in a comparison. Without a way to compare decoded states, a checksum is enough.
+    pub(crate) fn bytes_to_compare(
+        &self,
+        mut copy: Box<dyn Read + Send>,
+        is_decoded: bool,
+    ) -> io::Result<Vec<u8>> {
+        let (mut bytes, mut checksum) = (Vec::new(), crc32fast::Hasher::new());
+        let mut piece = vec![0; 64 << 10];
+        loop {
+            self.check_running()?;
+            match copy.read(&mut piece) {
+                Ok(0) if is_decoded => return Ok(bytes),
+                Ok(0) => return Ok(checksum.finalize().to_le_bytes().to_vec()),
+                Ok(length) if is_decoded => bytes.extend_from_slice(&piece[..length]),
+                Ok(length) => checksum.update(&piece[..length]),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Writes the next step of a copy, while further commands are applied. A slow state machine gets about the time `limit`.
+    pub(crate) fn write(
+        &self,
+        saving: Box<Saving>,
+        limit: Duration,
+        clock: &dyn Fn() -> Instant,
+    ) -> MachineReport {
+        let start = clock();
+        let step = guarded(|| {
+            self.check_running()?;
+            let is_over = || self.is_stopped.load(Ordering::Relaxed) || clock() - start >= limit;
+            saving.step((self.key.group, &self.snapshots), &is_over)
+        });
+        match step {
+            Ok(Step::Unfinished(saving)) => MachineReport::Saving(saving, clock() - start),
+            Ok(Step::Finished(snapshot)) => MachineReport::Saved(Ok(Saved::File(snapshot))),
+            Err(error) => MachineReport::Saved(Err((Operation::Snapshot, error))),
+        }
+    }
+}
+
+/// Returns whether these entries can share their transaction with further ones.
+fn are_few(runs: &[Entries]) -> bool {
+    runs.len() < 64 && runs.iter().map(Entries::size_bytes).sum::<u64>() < 256 << 10
+}
+
+/// Removes the next task from the queue. Takes at most `slice` entries, and leaves the rest there.
+fn next_task(tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
+    let mut task = tasks.pop_front()?;
+    if let Task::Apply(runs) = &mut task {
+        let mut room = slice;
+        let mut fits = |run: &Entries| {
+            room.checked_sub(run.len())
+                .map(|rest| room = rest)
+                .is_some()
+        };
+        if let Some(at) = runs.iter().position(|run| !fits(run)) {
+            let mut rest = runs.split_off(at);
+            runs.extend((room > 0).then(|| rest[0].slice(0, room)));
+            rest[0] = rest[0].slice(room, rest[0].len());
+            tasks.push_front(Task::Apply(rest));
+        }
+    }
+    Some(task)
+}

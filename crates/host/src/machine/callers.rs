@@ -1,0 +1,220 @@
+//! The callers on this host that wait for the results of their writes.
+//!
+//! Owns the mapping from writes to callers. The thread that applies a write also sends the result to the caller. So the
+//! result does not have to pass through another thread.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use super::replica::Applied;
+use super::results::{MAX_UNFINISHED, Origin};
+use crate::api::error::WriteError;
+use crate::jobs::reply;
+use crate::small::grow_queue;
+
+/// The memory that the host counts for an unfinished write in addition to its command, in bytes. So the number of unfinished
+/// writes is limited, even if the commands are empty.
+pub(crate) const WRITE_BYTES: usize = 1024;
+/// The maximum memory for all unfinished writes of a group on this host, in bytes. Further writes have to wait.
+pub(crate) const QUEUE_BYTES: usize = MAX_UNFINISHED as usize * WRITE_BYTES;
+
+/// A caller that waits for the result of a request.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    pub(crate) result: oneshot::Sender<Result<Delivery, WriteError>>,
+    /// The memory that is reserved for this request. When the permit is dropped, other writes can use that memory.
+    pub(crate) _permit: OwnedSemaphorePermit,
+}
+
+/// The callers on this host that wait for one group.
+#[derive(Debug)]
+pub(crate) struct Callers {
+    pub(crate) origin: Origin,
+    /// The memory that is left for unfinished writes. If the thread of a caller allocated it, it would lie between the short tasks of
+    /// that thread, and keep their memory from being used again.
+    pub(crate) room: Arc<Semaphore>,
+    waiting: Mutex<Waiting>,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    /// The number of the write to which the first caller in the list belongs.
+    first: u64,
+    /// The callers of the writes from number `first` on, in order. `None` for a caller that already has its result.
+    callers: VecDeque<Option<Caller>>,
+}
+
+impl Callers {
+    pub(crate) fn new(origin: Origin) -> Self {
+        Self {
+            origin,
+            room: Arc::new(Semaphore::new(QUEUE_BYTES)),
+            waiting: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn add(&self, number: u64, caller: Caller) {
+        let mut waiting = self.waiting.lock();
+        if waiting.callers.is_empty() {
+            waiting.first = number;
+        }
+        // The requests of the engine itself have numbers too, but no callers.
+        let position = (number - waiting.first) as usize;
+        waiting.callers.resize_with(position, || None);
+        grow_queue(&mut waiting.callers).push_back(Some(caller));
+    }
+
+    pub(crate) fn shrink_to_fit(&self) {
+        self.waiting.lock().callers.shrink_to_fit();
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.waiting.lock().callers.iter().flatten().count()
+    }
+
+    /// Removes the callers of these applied writes from `waiting`. Returns each removed caller with its result. Pass
+    /// these pairs to [`answer`].
+    pub(crate) fn take(&self, writes: &[Applied]) -> Vec<(Caller, Option<Bytes>)> {
+        let mut taken = Vec::with_capacity(writes.len());
+        let mut waiting = self.waiting.lock();
+        for write in writes {
+            let Some(position) = write.id.number.checked_sub(waiting.first) else {
+                continue;
+            };
+            let caller = waiting.callers.get_mut(position as usize);
+            if let Some(caller) = caller.and_then(Option::take) {
+                taken.push((caller, write.result.clone()));
+            }
+            while let Some(None) = waiting.callers.front() {
+                waiting.callers.pop_front();
+                waiting.first += 1;
+            }
+        }
+        taken
+    }
+
+    /// Sends this error to all waiting callers. Their writes may still be applied later.
+    pub(crate) fn fail(&self, error: WriteError) {
+        for caller in self.waiting.lock().callers.drain(..).flatten() {
+            reply(caller.result, Err(error));
+        }
+    }
+}
+
+/// The result of a write on its way to the caller.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    result: Option<Bytes>,
+    others: Option<Arc<Unanswered>>,
+}
+
+type Unanswered = Mutex<std::vec::IntoIter<(Caller, Option<Bytes>)>>;
+
+impl Delivery {
+    /// Returns the result, or `None` if it is lost. First sends the results that [`answer`] has not taken yet.
+    pub(crate) fn accept(self) -> Option<Bytes> {
+        self.others.as_deref().into_iter().for_each(answer_all);
+        self.result
+    }
+}
+
+/// Sends each result to its caller.
+///
+/// A woken thread often takes the processor from the one that has woken it. With many callers on one thread, the two would take turns
+/// for each result. So the first caller sends the other results if it runs first. Nothing depends on that, because it may never be polled.
+pub(crate) fn answer(taken: Vec<(Caller, Option<Bytes>)>) {
+    let mut taken = taken.into_iter();
+    let Some((first, result)) = taken.next() else {
+        return;
+    };
+    let others = (taken.len() > 0).then(|| Arc::new(Mutex::new(taken)));
+    reply(
+        first.result,
+        Ok(Delivery {
+            result,
+            others: others.clone(),
+        }),
+    );
+    others.as_deref().into_iter().for_each(answer_all);
+}
+
+fn answer_all(callers: &Unanswered) {
+    let callers = std::mem::take(&mut *callers.lock());
+    for (caller, result) in callers {
+        reply(
+            caller.result,
+            Ok(Delivery {
+                result,
+                others: None,
+            }),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+    use std::task::{Context, Wake, Waker};
+
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    type Receiver = oneshot::Receiver<Result<Delivery, WriteError>>;
+
+    fn callers() -> (Vec<(Caller, Option<Bytes>)>, Vec<Receiver>) {
+        let caller = |number| {
+            let (result, receiver) = oneshot::channel();
+            let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+            (
+                (
+                    Caller {
+                        result,
+                        _permit: permit,
+                    },
+                    Some(vec![number].into()),
+                ),
+                receiver,
+            )
+        };
+        (0..3).map(caller).unzip()
+    }
+
+    fn results(receivers: Vec<Receiver>) -> Vec<u8> {
+        let result = |mut it: Receiver| it.try_recv().unwrap().unwrap().accept().unwrap()[0];
+        receivers.into_iter().map(result).collect()
+    }
+
+    #[test]
+    fn no_result_depends_on_the_first_caller() {
+        for has_left in [false, true] {
+            let (taken, mut receivers) = callers();
+            let _first = Some(receivers.remove(0)).filter(|_| !has_left);
+            answer(taken);
+            assert_eq!(results(receivers), [1, 2]);
+        }
+    }
+
+    #[test]
+    fn a_thread_that_takes_the_processor_gets_all_results_at_once() {
+        struct Thread(Mutex<Vec<Receiver>>);
+
+        impl Wake for Thread {
+            fn wake(self: Arc<Self>) {
+                assert_eq!(results(std::mem::take(&mut self.0.lock())), [0, 1, 2]);
+            }
+        }
+
+        let (taken, receivers) = callers();
+        let thread = Arc::new(Thread(Mutex::new(receivers)));
+        let waker = Waker::from(Arc::clone(&thread));
+        let polled = Pin::new(&mut thread.0.lock()[0]).poll(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending());
+        answer(taken);
+        assert!(thread.0.lock().is_empty());
+    }
+}

@@ -1,0 +1,306 @@
+//! The commands in the log entries of a group: writes of callers, changes of the members, and the creation of groups.
+//!
+//! Defines how commands are encoded. All integers are little-endian. `replica.rs` processes the commands.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::results::{Origin, RequestId};
+use crate::membership::members::NamesChange;
+use crate::membership::placed::{Directive, is_route};
+use crate::membership::roles::ClusterChange;
+use crate::storage::log::GroupId;
+
+/// The kind of a command that the state machine applies.
+const WRITE: u8 = 1;
+/// The kind of a command that changes the members of the cluster. Its content is a [`NamesChange`] as JSON.
+const CHANGE_NAMES: u8 = 2;
+/// The kind of a command that creates a group. Its content is the id of the group, in 8 bytes.
+const CREATE_GROUP: u8 = 3;
+/// The kind of a command that deletes a group. Its content is the id of the group, in 8 bytes. A host sends it only if all members
+/// know this kind.
+const DELETE_GROUP: u8 = 4;
+/// The kind of a command at which all replicas compare their states. It has no content. A host sends it only if all members know this
+/// kind.
+const VERIFY: u8 = 5;
+/// The kind of a [`ClusterChange`], as JSON. A host sends it only if all members know this kind and the next two.
+const CHANGE_CLUSTER: u8 = 6;
+/// The kind of a [`Directive`], as JSON. It has no origin.
+const DIRECTIVE: u8 = 7;
+/// The kind of the write that completes a split. It has no origin, and its number is the id of the new group.
+const THAW: u8 = 8;
+/// The size of the fields before the content of a command, in bytes.
+const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
+
+/// The size of a block of memory, in bytes. Several small commands share one block, which saves allocations.
+const CHUNK_BYTES: usize = 4096;
+
+/// The content of a log entry: a request of a caller, and the data that identifies it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogCommand {
+    /// The id of the request. It stays the same if the host has to send the request again.
+    pub id: RequestId,
+    /// The number of the oldest request that had no result yet when the host encoded this command. The results of requests with
+    /// lower numbers are no longer needed.
+    pub oldest: u64,
+    /// The request itself.
+    pub request: Request,
+}
+
+/// A request that a caller sends to a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// Apply this command to the state machine.
+    Write(Bytes),
+    /// Add a member to the cluster, remove a member, or replace one.
+    ChangeNames(NamesChange),
+    /// Create the group with this id. Its first voters are the current voters of the group that receives this request. If the
+    /// group exists already, its first voters stay the same.
+    CreateGroup(GroupId),
+}
+
+/// The content of a log entry of any kind. [`Request`] is released, and cannot get further kinds.
+pub(crate) struct Decoded {
+    pub(crate) id: RequestId,
+    pub(crate) oldest: u64,
+    pub(crate) content: Content,
+}
+
+pub(crate) enum Content {
+    /// [`written_data`] returns its data.
+    Write,
+    ChangeNames(NamesChange),
+    CreateGroup(GroupId),
+    DeleteGroup(GroupId),
+    Verify,
+    ChangeCluster(ClusterChange),
+    Directive(Directive),
+    Thaw,
+}
+
+/// Returns whether these bytes are the command of a user's write. Only such commands wait when the log or the disk is full.
+pub(crate) fn is_write(command: &[u8]) -> bool {
+    command.first() == Some(&WRITE)
+}
+
+/// Returns the part of a valid write that the state machine receives.
+pub(crate) fn written_data(command: &[u8]) -> &[u8] {
+    &command[HEADER_BYTES..]
+}
+
+pub(crate) fn is_routed(command: &[u8]) -> bool {
+    command
+        .get(1..9)
+        .is_some_and(|mut it| is_route(it.get_u64_le()))
+}
+
+pub(crate) fn is_thaw(command: &[u8]) -> bool {
+    command.first() == Some(&THAW)
+}
+
+pub(crate) fn is_verify(command: &[u8]) -> bool {
+    command.first() == Some(&VERIFY)
+}
+
+impl LogCommand {
+    /// Encodes a write.
+    ///
+    /// `oldest` is the number of the oldest unfinished request of this host. This can be the write itself, so `oldest` is at
+    /// most `id.number`. `chunk` is a block of memory that several small commands share.
+    #[must_use]
+    pub fn write(chunk: &mut BytesMut, id: RequestId, oldest: u64, data: &[u8]) -> Bytes {
+        Self::encode(chunk, WRITE, id, oldest, data)
+    }
+
+    /// Encodes a change of the members.
+    ///
+    /// `oldest` is the number of the oldest unfinished request of this host. This can be the change itself, so `oldest` is at
+    /// most `id.number`.
+    #[expect(
+        clippy::missing_panics_doc,
+        reason = "text can always be written as JSON"
+    )]
+    #[must_use]
+    pub fn change_names(id: RequestId, oldest: u64, change: &NamesChange) -> Bytes {
+        let json = serde_json::to_vec(change).expect("it is text");
+        Self::encode(&mut BytesMut::new(), CHANGE_NAMES, id, oldest, &json)
+    }
+
+    /// Encodes the creation of a group.
+    ///
+    /// `oldest` is the number of the oldest unfinished request of this host. This can be the new request itself, so `oldest` is
+    /// at most `id.number`.
+    #[must_use]
+    pub fn create_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
+        Self::about_group(CREATE_GROUP, id, oldest, group)
+    }
+
+    pub(crate) fn delete_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
+        Self::about_group(DELETE_GROUP, id, oldest, group)
+    }
+
+    pub(crate) fn verify(id: RequestId, oldest: u64) -> Bytes {
+        Self::encode(&mut BytesMut::new(), VERIFY, id, oldest, &[])
+    }
+
+    pub(crate) fn change_cluster(id: RequestId, oldest: u64, change: &ClusterChange) -> Bytes {
+        let json = serde_json::to_vec(change).expect("it has no maps");
+        Self::encode(&mut BytesMut::new(), CHANGE_CLUSTER, id, oldest, &json)
+    }
+
+    pub(crate) fn directive(directive: &Directive) -> Bytes {
+        Self::without_origin(
+            DIRECTIVE,
+            0,
+            &serde_json::to_vec(directive).expect("it has no maps"),
+        )
+    }
+
+    pub(crate) fn thaw(child: u64, command: &[u8]) -> Bytes {
+        Self::without_origin(THAW, child, command)
+    }
+
+    fn without_origin(kind: u8, number: u64, content: &[u8]) -> Bytes {
+        let origin = Origin {
+            replica: 0,
+            start: 0,
+        };
+        Self::encode(
+            &mut BytesMut::new(),
+            kind,
+            RequestId { origin, number },
+            number,
+            content,
+        )
+    }
+
+    fn about_group(kind: u8, id: RequestId, oldest: u64, group: GroupId) -> Bytes {
+        Self::encode(
+            &mut BytesMut::new(),
+            kind,
+            id,
+            oldest,
+            &group.0.to_le_bytes(),
+        )
+    }
+
+    fn encode(chunk: &mut BytesMut, kind: u8, id: RequestId, oldest: u64, content: &[u8]) -> Bytes {
+        let unfinished = u32::try_from(id.number.saturating_sub(oldest)).unwrap_or(u32::MAX);
+        let length = HEADER_BYTES + content.len();
+        if chunk.capacity() < length {
+            // A single command would keep a whole block alive.
+            let least = if unfinished > 0 { CHUNK_BYTES } else { 0 };
+            *chunk = BytesMut::with_capacity(length.max(least));
+        }
+        chunk.put_u8(kind);
+        chunk.put_u64_le(id.origin.replica);
+        chunk.put_u32_le(id.origin.start);
+        chunk.put_u64_le(id.number);
+        chunk.put_u32_le(unfinished);
+        chunk.put_slice(content);
+        match chunk.len() == chunk.capacity() {
+            // A split would allocate a counter.
+            true => std::mem::take(chunk).freeze(),
+            false => chunk.split().freeze(),
+        }
+    }
+
+    /// Decodes the data of a log entry. Returns `None` if [`Request`] has no variant for the entry, for example because a later
+    /// release has written it.
+    #[must_use]
+    pub fn decode(mut bytes: Bytes) -> Option<Self> {
+        let Decoded {
+            id,
+            oldest,
+            content,
+        } = Decoded::of(&bytes)?;
+        let request = match content {
+            Content::Write => Request::Write(bytes.split_off(HEADER_BYTES)),
+            Content::ChangeNames(change) => Request::ChangeNames(change),
+            Content::CreateGroup(group) => Request::CreateGroup(group),
+            Content::DeleteGroup(_)
+            | Content::Verify
+            | Content::ChangeCluster(_)
+            | Content::Directive(_)
+            | Content::Thaw => return None,
+        };
+        Some(Self {
+            id,
+            oldest,
+            request,
+        })
+    }
+}
+
+impl Decoded {
+    /// Decodes the data of a log entry. Returns `None` if this release does not know the format.
+    #[inline]
+    pub(crate) fn of(mut bytes: &[u8]) -> Option<Self> {
+        let kind = bytes.try_get_u8().ok()?;
+        let replica = bytes.try_get_u64_le().ok()?;
+        let start = bytes.try_get_u32_le().ok()?;
+        let number = bytes.try_get_u64_le().ok()?;
+        let unfinished = bytes.try_get_u32_le().ok()?;
+        let mut group = || bytes.try_get_u64_le().ok().map(GroupId);
+        let content = match kind {
+            CREATE_GROUP => Content::CreateGroup(group()?),
+            DELETE_GROUP => Content::DeleteGroup(group()?),
+            VERIFY => Content::Verify,
+            WRITE => Content::Write,
+            CHANGE_NAMES => Content::ChangeNames(serde_json::from_slice(bytes).ok()?),
+            CHANGE_CLUSTER => Content::ChangeCluster(serde_json::from_slice(bytes).ok()?),
+            DIRECTIVE => Content::Directive(serde_json::from_slice(bytes).ok()?),
+            THAW => Content::Thaw,
+            _ => return None,
+        };
+        Some(Self {
+            id: RequestId {
+                origin: Origin { replica, start },
+                number,
+            },
+            oldest: number.checked_sub(unfinished.into())?,
+            content,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_comes_back_from_the_log() {
+        let origin = Origin {
+            replica: 3,
+            start: 2,
+        };
+        for (number, oldest, data) in [(0, 0, ""), (9, 4, "a command"), (u64::MAX, u64::MAX, "x")] {
+            let id = RequestId { origin, number };
+            let bytes = LogCommand::write(&mut BytesMut::new(), id, oldest, data.as_bytes());
+            let data = Bytes::from_static(data.as_bytes());
+            let request = Request::Write(data);
+            let command = LogCommand {
+                id,
+                oldest,
+                request,
+            };
+            assert_eq!(LogCommand::decode(bytes.clone()), Some(command));
+            for length in 0..HEADER_BYTES {
+                assert_eq!(LogCommand::decode(bytes.slice(..length)), None);
+            }
+        }
+        let id = RequestId { origin, number: 1 };
+        let change = NamesChange {
+            add: Some("new".to_owned()),
+            remove: None,
+        };
+        let command = LogCommand::decode(LogCommand::change_names(id, 1, &change)).unwrap();
+        assert_eq!(command.request, Request::ChangeNames(change));
+        let command = LogCommand::decode(LogCommand::create_group(id, 1, GroupId(7))).unwrap();
+        assert_eq!(command.request, Request::CreateGroup(GroupId(7)));
+    }
+
+    #[test]
+    fn a_command_of_a_later_release_is_not_known() {
+        assert_eq!(LogCommand::decode(Bytes::from_static(&[200, 1, 2])), None);
+    }
+}

@@ -1,0 +1,169 @@
+//! The list of all further groups of a cluster. It is a part of the state of the first group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use almadia::NodeId;
+
+use super::group_file::{self, Fate, GroupFile, Mark};
+use crate::storage::files::Files;
+
+/// The changes in the list of groups. After a snapshot, it repeats the earlier ones.
+#[derive(Default, PartialEq)]
+pub(crate) struct GroupNews {
+    /// Each new group, and whether it was created before this replica has joined.
+    pub(crate) created: Vec<(u64, bool)>,
+    pub(crate) deleted: Vec<u64>,
+    pub(crate) adopted: Vec<u64>,
+}
+
+/// The list is empty in all groups except one, and then takes no memory.
+#[derive(Debug, Default)]
+pub(crate) struct GroupList(Option<Box<Content>>);
+
+#[derive(Debug, Default)]
+struct Content {
+    ids: Ids,
+    /// The groups that have changed since the last [`GroupNews`].
+    unreported: Vec<u64>,
+    /// The part of the list that is in its file, and the groups that have changed since.
+    filed: Option<(Mark, Vec<u64>)>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ids {
+    /// The first voters of each existing group.
+    pub(crate) created: BTreeMap<u64, Arc<[NodeId]>>,
+    /// These ids cannot be used again, because a host that was away may still have the old data.
+    pub(crate) deleted: BTreeSet<u64>,
+    /// These groups have become placed groups.
+    pub(crate) adopted: BTreeSet<u64>,
+}
+
+pub(crate) static NO_IDS: Ids = Ids {
+    created: BTreeMap::new(),
+    deleted: BTreeSet::new(),
+    adopted: BTreeSet::new(),
+};
+
+impl Ids {
+    fn fate(&self, id: u64) -> Option<Fate> {
+        match self.created.get(&id) {
+            Some(voters) => Some(Fate::Created(voters.iter().map(|it| it.get()).collect())),
+            None if self.deleted.contains(&id) => Some(Fate::Deleted),
+            None => self.adopted.contains(&id).then_some(Fate::Adopted),
+        }
+    }
+}
+
+impl GroupList {
+    pub(crate) fn ids(&self) -> &Ids {
+        self.0.as_ref().map_or(&NO_IDS, |it| &it.ids)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        let Ids {
+            created,
+            deleted,
+            adopted,
+        } = self.ids();
+        created.len() + deleted.len() + adopted.len()
+    }
+
+    pub(crate) fn set(&mut self, id: u64, fate: Fate) {
+        let Content {
+            ids,
+            unreported,
+            filed,
+        } = &mut **self.0.get_or_insert_default();
+        ids.created.remove(&id);
+        match fate {
+            Fate::Created(voters) => {
+                let voters: Arc<[_]> = voters.into_iter().filter_map(NodeId::new).collect();
+                // Most groups have the voters of their neighbor.
+                let same = ids
+                    .created
+                    .range(..id)
+                    .next_back()
+                    .filter(|it| *it.1 == voters);
+                ids.created
+                    .insert(id, same.map_or(voters, |it| Arc::clone(it.1)));
+            }
+            Fate::Deleted => drop(ids.deleted.insert(id)),
+            Fate::Adopted => drop(ids.adopted.insert(id)),
+        }
+        unreported.push(id);
+        filed.iter_mut().for_each(|it| it.1.push(id));
+    }
+
+    /// Returns the existing groups for a change outside of the log. The file no longer describes them afterwards.
+    pub(crate) fn rewrite(&mut self) -> &mut BTreeMap<u64, Arc<[NodeId]>> {
+        let content = self.0.get_or_insert_default();
+        content.filed = None;
+        &mut content.ids.created
+    }
+
+    /// Returns the changes since the last call. `replica` is the id of this replica.
+    pub(crate) fn take_news(&mut self, replica: u64) -> GroupNews {
+        let mut news = GroupNews::default();
+        let changed = self.0.as_mut().map(|it| std::mem::take(&mut it.unreported));
+        for id in changed.into_iter().flatten() {
+            match self.ids().fate(id) {
+                Some(Fate::Created(voters)) => news.created.push((id, !voters.contains(&replica))),
+                Some(Fate::Deleted) => news.deleted.push(id),
+                Some(Fate::Adopted) => news.adopted.push(id),
+                None => {}
+            }
+        }
+        news
+    }
+
+    pub(crate) fn has_file(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.filed.is_some())
+    }
+
+    /// Returns the mark of the file, if the file contains the whole list.
+    pub(crate) fn mark(&self) -> Option<Mark> {
+        let (mark, unfiled) = self.0.as_ref()?.filed.as_ref()?;
+        unfiled.is_empty().then_some(*mark)
+    }
+
+    pub(crate) fn begin_file(&mut self, file: &GroupFile) -> io::Result<()> {
+        let Content { ids, filed, .. } = &mut **self.0.get_or_insert_default();
+        let all = ids.created.keys().chain(&ids.deleted).chain(&ids.adopted);
+        *filed = Some((file.create()?, all.copied().collect()));
+        Ok(())
+    }
+
+    pub(crate) fn update_file(&mut self, file: &GroupFile) -> io::Result<()> {
+        let Some(Content {
+            ids,
+            filed: Some((mark, unfiled)),
+            ..
+        }) = self.0.as_deref_mut()
+        else {
+            return Ok(());
+        };
+        if !unfiled.is_empty() {
+            *mark = file.append(
+                *mark,
+                unfiled.iter().filter_map(|&id| Some((id, ids.fate(id)?))),
+            )?;
+            *unfiled = Vec::new();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn read_file(files: &impl Files, mark: Mark) -> io::Result<Self> {
+        let mut list = Self::default();
+        group_file::read(files, mark)?
+            .into_iter()
+            .for_each(|(id, fate)| list.set(id, fate));
+        let content = list.0.get_or_insert_default();
+        content.unreported.sort_unstable();
+        content.unreported.dedup();
+        content.filed = Some((mark, Vec::new()));
+        Ok(list)
+    }
+}

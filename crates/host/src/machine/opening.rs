@@ -1,0 +1,241 @@
+//! How a group gets its state from the directory.
+//!
+//! This work reads and writes files, so it runs as a job. Only the first group of a restarted host is opened by the caller, who
+//! then receives its errors.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use almadia::{ConfState, LogId, LogIndex};
+
+use super::Machine;
+use super::group_file::GroupFile;
+use super::items::Items;
+use super::recovery::{begin_with_state, replace_log, replay};
+use super::replica::Replica;
+use super::results::Origin;
+use super::state::Owner;
+use crate::api::error::OpenError;
+use crate::api::error::replica::ReplicaError;
+use crate::api::settings::Divergence;
+use crate::membership::key::FIRST_GROUP;
+use crate::membership::members::Members;
+use crate::storage::files::AnyFiles;
+use crate::storage::group::{
+    GroupStorage, is_to_recover, read_diverged, read_version, write_durable, write_to_recover,
+};
+use crate::storage::log::{Batch, GroupLog};
+use crate::storage::snapshots::Snapshots;
+use crate::storage::writer::Writer;
+
+/// Opens a backup. The reader returns an error at its end if the backup is damaged.
+pub type Backup = Box<dyn FnOnce() -> Result<Box<dyn Read>, OpenError> + Send>;
+
+/// Where the first state of a group comes from.
+pub(crate) enum Beginning {
+    /// The group begins empty.
+    Empty,
+    /// The group begins with a state that no log entries contain. The flag says whether the state machine of this host has it.
+    Derived(bool),
+    /// The group begins with the state in a backup.
+    Backup(Backup),
+    /// The catalog begins empty.
+    Catalog,
+    Placed(Box<PlacedBeginning>),
+}
+
+/// Opens the state machine of a placed replica.
+pub(crate) type Create = Box<dyn FnOnce() -> io::Result<()> + Send>;
+
+pub(crate) struct PlacedBeginning {
+    pub(crate) replica: u64,
+    pub(crate) founders: ConfState,
+    pub(crate) create: Create,
+    /// The first state: a backup, or a copy of the parent.
+    pub(crate) copy: Option<Backup>,
+    pub(crate) is_child: bool,
+    pub(crate) campaigns: bool,
+}
+
+impl Beginning {
+    pub(crate) fn placed(&self) -> Option<&PlacedBeginning> {
+        if let Self::Placed(placed) = self {
+            Some(placed)
+        } else {
+            None
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self, Self::Empty) || self.placed().is_some_and(|it| it.copy.is_none())
+    }
+}
+
+/// Everything that is needed to restore the state of one group.
+pub(crate) struct Opening {
+    pub(crate) beginning: Beginning,
+    /// The voters and the members with which the group was created.
+    pub(crate) voters: ConfState,
+    pub(crate) members: Arc<Members>,
+    pub(crate) owner: Owner,
+    pub(crate) former_clusters: Vec<u64>,
+    pub(crate) origin: Origin,
+    pub(crate) log: GroupLog<AnyFiles>,
+    pub(crate) snapshots: Arc<Snapshots<AnyFiles>>,
+    pub(crate) writer: Arc<Writer>,
+    pub(crate) group_file: Arc<GroupFile>,
+    pub(crate) is_disk_full: bool,
+    pub(crate) divergence: Option<Divergence>,
+}
+
+impl Opening {
+    pub(crate) fn create_machine(&mut self) -> Result<(), OpenError> {
+        let Beginning::Placed(placed) = &mut self.beginning else {
+            return Ok(());
+        };
+        std::mem::replace(&mut placed.create, Box::new(|| Ok(())))()
+            .map_err(|error| OpenError::State(ReplicaError::Disk(error)))
+    }
+
+    /// Restores the state of the group into `machine`.
+    pub(crate) fn open<M: Machine>(
+        mut self,
+        mut machine: M,
+    ) -> Result<(Replica<M>, GroupStorage<AnyFiles>), OpenError> {
+        let beginning = std::mem::replace(&mut self.beginning, Beginning::Empty);
+        self.check(&machine).map_err(OpenError::State)?;
+        if is_to_recover(&self.log) {
+            machine = self.recover(machine)?;
+        }
+        machine = match beginning {
+            Beginning::Empty | Beginning::Catalog => machine,
+            Beginning::Placed(placed) => self.begin_placed(machine, *placed)?,
+            Beginning::Derived(has_state) => self.derive(machine, has_state)?,
+            Beginning::Backup(open) => {
+                let mut replica = self.replica(machine);
+                replica.restore_backup(open()?).map_err(OpenError::State)?;
+                self.begin_again(replica)?
+            }
+        };
+        let mut replica = self.replica(machine);
+        let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
+        let opened = replica.open_with(&mut storage, &self.snapshots, Arc::clone(&self.members));
+        opened.map_err(OpenError::State)?;
+        if self.is_disk_full {
+            // After an error, the group starts with its whole log.
+            drop(self.free_log(&replica));
+        }
+        replica.group_file =
+            (M::HAS_DISK && self.log.id() == FIRST_GROUP).then(|| Arc::clone(&self.group_file));
+        let is_compared = self.divergence != Some(Divergence::Ignore);
+        replica.results = is_compared.then(|| Items::new(replica.machine().rules().is_some()));
+        Ok((replica, storage))
+    }
+
+    /// Removes the entries that a state machine already has on its disk. After further commands, its flush could need the space that
+    /// these entries take.
+    fn free_log<M: Machine>(&self, replica: &Replica<M>) -> io::Result<()> {
+        let (id, last) = (self.log.id(), replica.last_applied());
+        let is_in_log =
+            last.index >= self.log.first_index() && self.log.term(last.index) == Ok(last.term);
+        let skips_flush = planted!(FullStartUnflushed) && M::HAS_DISK;
+        if !is_in_log || !skips_flush && replica.flush()?.is_none() {
+            return Ok(());
+        }
+        let (mut batch, mut hard_state) = (Batch::default(), self.log.hard_state());
+        // The log must not begin after the commit index.
+        hard_state.commit_index = hard_state.commit_index.max(last.index);
+        batch.set_hard_state(id, hard_state);
+        write_durable(&mut batch, id, last);
+        self.writer.write_now(&batch).map_err(io::Error::other)?;
+        self.snapshots
+            .remove_replaced(id, LogId::new(0, last.index.next().0))
+    }
+
+    /// Refuses a replica that has diverged, and a program that is older than its group.
+    fn check(&self, machine: &impl Machine) -> Result<(), ReplicaError> {
+        if let Some((first, last)) = read_diverged(&self.log) {
+            return Err(ReplicaError::Diverged(first, last));
+        }
+        let unknown = match (
+            read_version(&self.log),
+            machine.rules().map(|it| it.version),
+        ) {
+            (Some(_), None) => {
+                "the data of a `Service`, because it runs another kind of state machine".to_owned()
+            }
+            (Some(version), Some(own)) if version > own => {
+                format!("version {version} of the group, because it has version {own}")
+            }
+            _ => return Ok(()),
+        };
+        Err(ReplicaError::NeedsUpgrade(unknown))
+    }
+
+    fn replica<M: Machine>(&self, machine: M) -> Replica<M> {
+        let mut replica = Replica::new(machine);
+        replica.set_owner(self.owner, &self.former_clusters);
+        replica
+    }
+
+    /// Makes an empty log begin after the state that `machine` already contains.
+    fn derive<M: Machine>(&self, machine: M, has_state: bool) -> Result<M, OpenError> {
+        let mut replica = self.replica(machine);
+        replica.set_members(Members::clone(&self.members));
+        replica.continue_with(self.voters.clone());
+        if self.log.last_index() == LogIndex(0)
+            && replica.begins(has_state).map_err(OpenError::State)?
+        {
+            let batch = begin_with_state(&mut replica, &self.log, &self.snapshots);
+            self.writer.write_now(&batch.map_err(OpenError::State)?)?;
+        }
+        Ok(replica.into_machine())
+    }
+
+    fn begin_placed<M: Machine>(
+        &self,
+        machine: M,
+        placed: PlacedBeginning,
+    ) -> Result<M, OpenError> {
+        let Some(copy) = placed.copy else {
+            return Ok(machine);
+        };
+        let (mut replica, child) = (
+            self.replica(machine),
+            placed.is_child.then_some(self.log.id().0),
+        );
+        let batch = replica
+            .begin_with_copy(copy()?, self.voters.clone(), child)
+            .and_then(|()| begin_with_state(&mut replica, &self.log, &self.snapshots));
+        self.writer.write_now(&batch.map_err(OpenError::State)?)?;
+        Ok(replica.into_machine())
+    }
+
+    /// Continues a group after the recovery of its cluster. Its state then contains all entries in the log of this host, even if
+    /// they were not known to be committed.
+    fn recover<M: Machine>(&self, machine: M) -> Result<M, OpenError> {
+        if self.log.last_index() == LogIndex(0) {
+            let mut batch = Batch::default();
+            write_to_recover(&mut batch, self.log.id(), false);
+            self.writer.write_now(&batch)?;
+            return Ok(machine);
+        }
+        let mut replica = self.replica(machine);
+        let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
+        let opened = replica.open(&mut storage, &self.snapshots, Members::default());
+        opened
+            .and_then(|()| replay(&mut replica, &self.log))
+            .map_err(OpenError::State)?;
+        self.begin_again(replica)
+    }
+
+    /// Replaces the whole log by a snapshot of the current state. From now on, the group has its new first voters.
+    fn begin_again<M: Machine>(&self, mut replica: Replica<M>) -> Result<M, OpenError> {
+        replica.continue_with(self.voters.clone());
+        let mut batch =
+            replace_log(&replica, &self.log, &self.snapshots).map_err(OpenError::State)?;
+        write_to_recover(&mut batch, self.log.id(), false);
+        self.writer.write_now(&batch)?;
+        Ok(replica.into_machine())
+    }
+}

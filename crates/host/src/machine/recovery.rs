@@ -1,0 +1,113 @@
+//! How a replica continues after the recovery of its cluster: it applies its whole log, and begins a new one.
+
+use almadia::{ConfState, HardState, LogId, Membership, Payload, StorageError};
+
+use super::Machine;
+use super::replica::Replica;
+use crate::api::error::replica::ReplicaError;
+use crate::membership::members::Members;
+use crate::storage::group::write;
+use crate::storage::log::{Batch, Files, GroupLog};
+use crate::storage::reach::entries_from;
+use crate::storage::snapshots::Snapshots;
+
+/// Returns the members that the group would have if all entries in its log were applied. Does not change the state machine.
+///
+/// # Errors
+///
+/// If the log cannot be read.
+pub fn look_ahead<M: Machine, F: Files>(
+    replica: &Replica<M>,
+    log: &GroupLog<F>,
+) -> Result<(ConfState, Members), StorageError> {
+    let mut members = Members::clone(replica.members());
+    let replicas = Membership::try_from(replica.replicas());
+    let mut replicas =
+        replicas.map_err(|_| StorageError::Contract("the stored membership is invalid"))?;
+    let next = replica.last_applied().index.next();
+    for entries in entries_from(log, next.max(log.first_index())) {
+        for entry in &entries? {
+            if let Payload::Change(change) = &entry.payload {
+                // An impossible change has no effect.
+                replicas = replicas.changed(change).unwrap_or(replicas);
+                members.changed(change);
+            }
+        }
+    }
+    Ok((replicas.to_conf_state(), members))
+}
+
+/// Applies all entries in the log of a group, even if it is not known whether they were committed.
+///
+/// # Errors
+///
+/// If the log cannot be read, or the state machine fails.
+pub fn replay<M: Machine, F: Files>(
+    replica: &mut Replica<M>,
+    log: &GroupLog<F>,
+) -> Result<(), ReplicaError> {
+    let next = replica.last_applied().index.next();
+    for entries in entries_from(log, next.max(log.first_index())) {
+        planted!(RecoveredLog => break);
+        replica.apply(&[entries?], drop)?;
+    }
+    Ok(())
+}
+
+/// Writes the current state of a group into a snapshot file. Returns the changes that replace the log of the group with this
+/// snapshot.
+///
+/// # Errors
+///
+/// If the state machine cannot create a snapshot now, or if the file cannot be written.
+pub fn replace_log<M: Machine, F: Files>(
+    replica: &Replica<M>,
+    log: &GroupLog<F>,
+    snapshots: &Snapshots<F>,
+) -> Result<Batch, ReplicaError> {
+    let last = replica.last_applied();
+    let (snapshot, mut content) = replica.snapshot()?;
+    snapshots.write(log.id(), last, &mut content)?;
+    let hard_state = hard_state_at(last, log);
+    let mut batch = Batch::default();
+    write(&mut batch, log.id(), Some(&snapshot), &[], Some(hard_state));
+    Ok(batch)
+}
+
+/// Returns the hard state for a log that begins after the entry `last`.
+///
+/// If `last` has a later term than the old hard state, the new hard state has this term and no vote. Otherwise it keeps the old
+/// term and the old vote, so that the replica cannot vote twice in one term.
+fn hard_state_at<F: Files>(last: LogId, log: &GroupLog<F>) -> HardState {
+    let old = log.hard_state();
+    let is_later = old.current_term >= last.term;
+    HardState {
+        current_term: old.current_term.max(last.term),
+        voted_for: old.voted_for.filter(|_| is_later),
+        commit_index: last.index,
+    }
+}
+
+/// Makes a new group begin with the state that its state machine already contains. The log of the group must still be empty.
+/// Returns the changes that the caller has to write to the log. After these changes, the log begins directly after the state. For
+/// example, if the state has the position 1, the next entry has the index 2.
+///
+/// # Errors
+///
+/// If the state machine cannot store its position, or its state cannot be written.
+pub fn begin_with_state<M: Machine, F: Files>(
+    replica: &mut Replica<M>,
+    log: &GroupLog<F>,
+    snapshots: &Snapshots<F>,
+) -> Result<Batch, ReplicaError> {
+    if !M::HAS_DISK {
+        return replace_log(replica, log, snapshots);
+    }
+    // The log is written afterwards. If a crash prevents that, `begins` returns true.
+    replica.begin()?;
+    let last = replica.last_applied();
+    let mut batch = Batch::default();
+    batch.begin_after(log.id(), last);
+    batch.set_hard_state(log.id(), hard_state_at(last, log));
+    Ok(batch)
+}

@@ -1,0 +1,603 @@
+//! The replicated state of a group: the state machine of the user, and the data that the host replicates together with it.
+//!
+//! Makes sure that each write is applied only once, and that stored data belongs to this group. This code does not access the
+//! Raft node.
+
+mod beginning;
+mod placed;
+mod position;
+
+use std::collections::BTreeSet;
+use std::io::{self, BufRead, BufReader, Read};
+use std::sync::Arc;
+
+use almadia::{ConfState, Entries, Entry, LogId, LogIndex, NodeId, Payload, Snapshot, Storage};
+use almadia_proto::Decode;
+use bytes::Bytes;
+
+use super::command::{Content, Decoded, written_data};
+use super::group_file::GroupFile;
+use super::group_list::{GroupList, GroupNews};
+use super::items::Items;
+use super::results::{Admission, Origin, RequestId};
+use super::state::{Owner, State};
+use super::{Command, Machine, Output, Stamp};
+use crate::api::error::replica::{ReplicaError, is_permanent, is_unknown};
+use crate::membership::members::Members;
+use crate::membership::placed::{Split, SplitStage};
+use crate::storage::group::GroupStorage;
+use crate::storage::log::{Files, GroupId};
+use crate::storage::snapshots::Snapshots;
+
+/// A task that changes the replicated state of a group.
+#[derive(Debug)]
+pub enum Task {
+    /// Apply these committed entries.
+    Apply(Vec<Entries>),
+    /// Replace the state with the state in a snapshot.
+    Restore(Box<Snapshot>),
+}
+
+/// The outcome of a write in a committed log entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Applied {
+    /// The id of the write.
+    pub id: RequestId,
+    /// The result of the write.
+    ///
+    /// `None` if the write was not applied. The log can contain the same write twice. The replicas remember that they have
+    /// applied a write until its host stops waiting for it. After that, they apply no entry with this write.
+    pub result: Option<Bytes>,
+}
+
+/// The replicated state of a group on one host.
+#[derive(Debug, Default)]
+pub struct Replica<M> {
+    machine: M,
+    state: State,
+    /// Requests whose outcomes were not reported yet. `state` already includes their log entries, but `machine` may still have to
+    /// apply their commands.
+    pending: Vec<Pending>,
+    /// The command that a state machine in memory is applying. It stays here after a panic.
+    applying: Option<LogIndex>,
+    /// The cluster and the group of this replica. Without an owner, the replica accepts all data.
+    owner: Option<Owner>,
+    /// The clusters from which this one was recovered. Their data is accepted too.
+    former_clusters: Vec<u64>,
+    /// The last entry that the position on the disk of the state machine includes.
+    stored: LogId,
+    /// The number of entries whose request an earlier entry had already contained.
+    repeated: u64,
+    /// The results of the applied commands, if they are compared with those of other replicas.
+    pub(crate) results: Option<Items>,
+    /// The reason why the program does not know the entry after the pending requests.
+    unknown: Option<String>,
+    /// The last entry that has requested a comparison of the states.
+    pub(crate) verified: Option<LogIndex>,
+    /// Only the running first group has this file, and only if its state machine has a disk.
+    pub(crate) group_file: Option<Arc<GroupFile>>,
+}
+
+/// A request from a committed log entry. Its outcome was not reported to the caller yet.
+#[derive(Debug)]
+struct Pending {
+    id: RequestId,
+    outcome: Outcome,
+}
+
+#[derive(Debug)]
+enum Outcome {
+    /// The state machine still has to apply the entry with this index and this data.
+    Apply(LogIndex, Bytes),
+    /// An earlier log entry contains the same request, which is still pending. The state machine applies the request only once,
+    /// and both entries get the same result.
+    Repeated,
+    Known(Option<Bytes>),
+}
+
+impl<M: Machine> Replica<M> {
+    /// Creates the state of a group that has not applied any entries yet.
+    pub fn new(machine: M) -> Self {
+        Self {
+            machine,
+            state: State::default(),
+            pending: Vec::new(),
+            applying: None,
+            owner: None,
+            former_clusters: Vec::new(),
+            stored: LogId::ZERO,
+            repeated: 0,
+            results: None,
+            unknown: None,
+            verified: None,
+            group_file: None,
+        }
+    }
+
+    /// Makes this replica write its owner into positions and snapshots, and refuse those of other owners.
+    pub(crate) fn set_owner(&mut self, owner: Owner, former_clusters: &[u64]) {
+        self.owner = Some(owner);
+        self.state.owner = self.owner;
+        self.former_clusters = former_clusters.to_vec();
+    }
+
+    /// Checks the owner that stored data names. Data of the first release names none, and is accepted.
+    fn check_owner(&self, named: Option<Owner>) -> Result<(), ReplicaError> {
+        let Some((own, Owner { cluster, group })) = self.owner.zip(named) else {
+            return Ok(());
+        };
+        let is_cluster = cluster == own.cluster || self.former_clusters.contains(&cluster);
+        match is_cluster && group == own.group || planted!(OtherOwner) {
+            true => Ok(()),
+            false => Err(ReplicaError::OtherOwner { cluster, group }),
+        }
+    }
+
+    /// Restores the state that this host had before it stopped. A new group begins with `members`.
+    ///
+    /// A state machine with its own disk continues at the position that it has stored. A state machine in memory is restored from
+    /// the last snapshot.
+    ///
+    /// # Errors
+    ///
+    /// If the disk cannot be read, or if the data of the state machine does not match the log.
+    pub fn open<F: Files>(
+        &mut self,
+        storage: &mut GroupStorage<F>,
+        snapshots: &Snapshots<F>,
+        members: Members,
+    ) -> Result<(), ReplicaError> {
+        self.open_with(storage, snapshots, Arc::new(members))
+    }
+
+    /// Like [`open`](Self::open), with members that other groups share.
+    pub(crate) fn open_with<F: Files>(
+        &mut self,
+        storage: &mut GroupStorage<F>,
+        snapshots: &Snapshots<F>,
+        members: Arc<Members>,
+    ) -> Result<(), ReplicaError> {
+        self.state.replicas.clone_from(storage.first_members());
+        self.state.members = members;
+        let mut mark = None;
+        if let Some(position) = self.machine.stored_position()? {
+            let position = Snapshot::decode(position).map_err(|_| ReplicaError::UnknownSnapshot)?;
+            mark = self.state.read_position(&mut &*position.data)?;
+            self.check_owner(self.state.owner)?;
+            self.state.owner = self.owner;
+            self.state.replicas = position.conf_state;
+            self.stored = self.state.last_applied;
+        }
+        let snapshot = storage.last_snapshot()?;
+        if let Some(snapshot) = snapshot.filter(|it| it.last_included > self.last_applied()) {
+            let content = snapshots.read(storage.id(), snapshot.last_included)?;
+            self.restore(&snapshot, content)?;
+            mark = None;
+        }
+        let LogId { index, .. } = self.last_applied();
+        if index.next() < storage.first_index()? || index > storage.last_index()? {
+            return Err(ReplicaError::OtherDirectory(self.last_applied()));
+        }
+        if let Some(mark) = mark {
+            self.state.groups =
+                GroupList::read_file(snapshots.files(), mark).map_err(ReplicaError::GroupFile)?;
+        }
+        storage.begin_with(self.state.replicas.clone());
+        Ok(())
+    }
+
+    /// Returns the [wanted](Members::wanted) members, and the names of all replicas. This data changes only when an entry is
+    /// applied or a snapshot is restored.
+    pub const fn members(&self) -> &Arc<Members> {
+        &self.state.members
+    }
+
+    /// Returns the state machine, to read from it.
+    pub const fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    /// Returns the state machine, and drops the other data.
+    pub fn into_machine(self) -> M {
+        self.machine
+    }
+
+    /// Returns the ids of the other groups that the cluster has created.
+    pub fn groups(&self) -> impl Iterator<Item = u64> {
+        self.state.groups.ids().created.keys().copied()
+    }
+
+    /// Returns the result that a request to create this group would have, if the group exists.
+    pub(crate) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
+        self.state.first_voters(group)
+    }
+
+    /// Returns the writes of one run of a host whose results the state still contains.
+    pub(crate) fn results_of(&self, origin: Origin) -> Vec<Applied> {
+        let results = self.state.requests.results_of(origin);
+        results
+            .map(|(id, result)| Applied {
+                id,
+                result: Some(result.clone()),
+            })
+            .collect()
+    }
+
+    pub(crate) const fn repeated(&self) -> u64 {
+        self.repeated
+    }
+
+    /// Returns the ids of the groups that the cluster has deleted.
+    pub(crate) fn deleted_groups(&self) -> &BTreeSet<u64> {
+        &self.state.groups.ids().deleted
+    }
+
+    /// Returns how the list of groups has changed since the last call. `replica` is the id of this replica.
+    pub(crate) fn take_group_news(&mut self, replica: u64) -> GroupNews {
+        self.state.groups.take_news(replica)
+    }
+
+    /// Returns the indexes of the first and of the last command that the state machine is applying.
+    pub(crate) fn pending_commands(&self) -> Option<(LogIndex, LogIndex)> {
+        let mut indexes = self.pending.iter().filter_map(|it| match it.outcome {
+            Outcome::Apply(index, _) => Some(index),
+            Outcome::Repeated | Outcome::Known(_) => None,
+        });
+        let first = self.applying.or_else(|| indexes.next())?;
+        Some((first, indexes.next_back().unwrap_or(first)))
+    }
+
+    /// Removes the other groups for which `keep` returns false from the list of the cluster.
+    pub fn retain_groups(&mut self, keep: impl Fn(u64) -> bool) {
+        self.state.groups.rewrite().retain(|&id, _| keep(id));
+    }
+
+    /// Returns the current members of the Raft group, by their replica ids.
+    pub const fn replicas(&self) -> &ConfState {
+        &self.state.replicas
+    }
+
+    /// Returns the term and the index of the last applied entry.
+    pub const fn last_applied(&self) -> LogId {
+        self.state.last_applied
+    }
+
+    /// Carries out a task of the group. Calls `report` with the outcome of each write, in the order of the log.
+    ///
+    /// # Errors
+    ///
+    /// If this release does not know an entry, or if a snapshot cannot be read.
+    ///
+    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. To continue after [`Task::Apply`], call
+    /// [`complete`](Self::complete) until it succeeds. To continue after [`Task::Restore`], perform the same task again.
+    pub fn perform<F: Files>(
+        &mut self,
+        task: &Task,
+        (group, snapshots): (GroupId, &Snapshots<F>),
+        report: impl FnMut(Applied),
+    ) -> Result<(), ReplicaError> {
+        match task {
+            Task::Apply(runs) => self.apply(runs, report),
+            Task::Restore(snapshot) => {
+                // Until the state machine begins to read, another attempt is possible.
+                let file = snapshots
+                    .read(group, snapshot.last_included)
+                    .map(BufReader::new);
+                let file = file.and_then(|mut it| it.fill_buf().map(drop).map(|()| it));
+                let file = file.map_err(|error| match is_permanent(&error) {
+                    true => ReplicaError::Io(error),
+                    false => ReplicaError::Disk(error),
+                });
+                self.restore(snapshot, file?)
+            }
+        }
+    }
+
+    /// Applies committed entries. Calls `report` with the outcome of each write, in the order of the log.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`perform`](Self::perform). If this release does not know an entry, all entries before it are applied.
+    pub fn apply(
+        &mut self,
+        runs: &[Entries],
+        mut report: impl FnMut(Applied),
+    ) -> Result<(), ReplicaError> {
+        if let Some(results) = &mut self.results {
+            results.reserve(runs.iter().map(Entries::len).sum());
+        }
+        let mut entries = runs.iter().flatten();
+        let mut known = entries.try_for_each(|entry| self.take(entry, &mut report));
+        if let Err(ReplicaError::NeedsUpgrade(reason)) = known {
+            // The disk can fail first. The call that completes the earlier commands then has to return this error.
+            (self.unknown, known) = (Some(reason), Ok(()));
+        }
+        self.complete(report).and(known)
+    }
+
+    /// Processes an entry. A transaction on a disk has a fixed cost, so there [`complete`](Self::complete) applies all commands at once.
+    fn take(
+        &mut self,
+        entry: &Entry,
+        report: &mut impl FnMut(Applied),
+    ) -> Result<(), ReplicaError> {
+        if entry.id.index != self.state.last_applied.index.next() {
+            return Err(ReplicaError::Gap(self.state.last_applied, entry.id));
+        }
+        match &entry.payload {
+            Payload::Data(data) if data.is_empty() => {}
+            Payload::Data(data) => {
+                let command = Decoded::of(data).ok_or(ReplicaError::UnknownCommand(entry.id))?;
+                let frozen = self.state.frozen();
+                let (is_write, is_thaw) = (
+                    matches!(command.content, Content::Write),
+                    matches!(command.content, Content::Thaw),
+                );
+                if is_write && frozen.is_some() && !planted!(PlacedFrozenWrites)
+                    || is_thaw && frozen.is_none_or(|it| it.child != command.id.number)
+                {
+                    // The host of a write sends it again after the split.
+                    self.state.last_applied = entry.id;
+                    return Ok(());
+                }
+                if is_write || is_thaw {
+                    let (index, stamp) = (entry.id.index, Stamp::decode(&entry.context));
+                    let prepared = self
+                        .machine
+                        .prepare(&Command::new(index, written_data(data)), stamp);
+                    prepared.map_err(|reason| {
+                        ReplicaError::NeedsUpgrade(format!(
+                            "the command with index {}: {reason}",
+                            index.0
+                        ))
+                    })?;
+                }
+                let id = command.id;
+                if let Some(split) = frozen.filter(|_| is_thaw) {
+                    self.state.directed_mut().split = Some(Split {
+                        stage: SplitStage::Done,
+                        ..split
+                    });
+                }
+                let admission = match is_thaw || matches!(command.content, Content::Directive(_)) {
+                    true => Admission::New,
+                    false => self.state.requests.admit(id, command.oldest),
+                };
+                self.repeated += u64::from(admission != Admission::New);
+                let outcome = match admission {
+                    Admission::New => self.request(id, (entry.id.index, data), command.content),
+                    Admission::Pending => Outcome::Repeated,
+                    Admission::Applied(result) => Outcome::Known(Some(result)),
+                    Admission::Forgotten => Outcome::Known(None),
+                };
+                match (outcome, M::HAS_DISK) {
+                    (Outcome::Known(result), false) => report(Applied { id, result }),
+                    (outcome, _) => self.pending.push(Pending { id, outcome }),
+                }
+            }
+            Payload::Change(change) => self.state.change(change),
+        }
+        self.state.last_applied = entry.id;
+        Ok(())
+    }
+
+    /// Carries out a new request, and returns the result. A write on a disk is left for later.
+    fn request(
+        &mut self,
+        id: RequestId,
+        (index, data): (LogIndex, &Bytes),
+        content: Content,
+    ) -> Outcome {
+        let result = match content {
+            Content::Write | Content::Thaw => {
+                self.applying = Some(index);
+                let output = self
+                    .machine
+                    .apply_now(&Command::new(index, written_data(data)));
+                let result = output.map(Output::into_bytes);
+                self.applying = None;
+                let Some(result) = result else {
+                    return Outcome::Apply(index, data.clone());
+                };
+                if let Some(results) = &mut self.results {
+                    results.push(index.0, &result);
+                }
+                result
+            }
+            Content::ChangeNames(change) => self.state.change_names(change, index.0).into_bytes(),
+            Content::ChangeCluster(change) => self.state.change_cluster(change).into_bytes(),
+            Content::Directive(directive) => {
+                self.state.directed_mut().apply(directive, index.0);
+                Bytes::new()
+            }
+            Content::CreateGroup(group) => self.state.create_group(group),
+            Content::DeleteGroup(group) => self.state.delete_group(group).into_bytes(),
+            Content::Verify => {
+                self.verified = Some(index);
+                index.0.into_bytes()
+            }
+        };
+        self.state.requests.applied(id, result.clone());
+        Outcome::Known(Some(result))
+    }
+
+    /// Makes the state machine apply all pending requests. Calls `report` with the outcome of each request.
+    ///
+    /// # Errors
+    ///
+    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. The requests then remain pending.
+    /// [`ReplicaError::Results`] if the state machine returns a wrong number of results.
+    pub fn complete(&mut self, mut report: impl FnMut(Applied)) -> Result<(), ReplicaError> {
+        if self.pending_commands().is_some() {
+            self.shorten_position();
+        }
+        let Self {
+            machine,
+            state,
+            pending,
+            stored,
+            results: recorded,
+            ..
+        } = self;
+        let mut commands = Vec::with_capacity(pending.len());
+        for request in &*pending {
+            if let Outcome::Apply(index, data) = &request.outcome {
+                commands.push(Command::new(*index, written_data(data)));
+            }
+        }
+        let mut results = Vec::new();
+        if !commands.is_empty() {
+            let finish = |outputs: Vec<M::Output>| {
+                results = outputs.into_iter().map(Output::into_bytes).collect();
+                let applied = pending
+                    .iter()
+                    .filter(|it| matches!(it.outcome, Outcome::Apply(..)));
+                for (&Pending { id, .. }, result) in applied.zip(&results) {
+                    state.requests.applied(id, result.clone());
+                }
+                state.position()
+            };
+            let applied = machine.apply_all(&commands, finish);
+            applied.map_err(ReplicaError::Disk)?;
+            if results.len() != commands.len() {
+                return Err(ReplicaError::Results(commands.len(), results.len()));
+            }
+            *stored = state.last_applied;
+            if let Some(recorded) = recorded {
+                commands
+                    .iter()
+                    .zip(&results)
+                    .for_each(|(it, result)| recorded.push(it.index.0, result));
+            }
+        }
+        let mut results = results.into_iter();
+        for Pending { id, outcome } in pending.drain(..) {
+            let result = match outcome {
+                Outcome::Apply(..) => results.next(),
+                Outcome::Repeated => state.requests.result(id).cloned(),
+                Outcome::Known(result) => result,
+            };
+            report(Applied { id, result });
+        }
+        self.unknown
+            .take()
+            .map(ReplicaError::NeedsUpgrade)
+            .map_or(Ok(()), Err)
+    }
+
+    /// Makes all applied changes durable, if the state machine has its own disk. Returns the position of the last change. The log
+    /// entries up to this position are no longer needed.
+    ///
+    /// Returns `None` if the state machine keeps its state in memory. In this case, only a snapshot can replace log entries.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails. No change is lost, because the log still contains the commands.
+    pub fn flush(&self) -> io::Result<Option<Snapshot>> {
+        if !M::HAS_DISK {
+            return Ok(None);
+        }
+        if !planted!(NotDurable) {
+            self.machine.make_durable()?;
+        }
+        let position = self.machine.stored_position()?;
+        let position = position.map(Snapshot::decode).transpose();
+        position.map_err(io::Error::other)
+    }
+
+    /// Returns a snapshot of the current state in two parts.
+    ///
+    /// The first part contains only the position in the log and the members. The second part is a reader for the data of the
+    /// snapshot, which another thread can use.
+    ///
+    /// # Errors
+    ///
+    /// If the state machine cannot create a snapshot now.
+    pub fn snapshot(&self) -> io::Result<(Snapshot, impl Read + Send + use<M>)> {
+        if !self.pending.is_empty() {
+            return Err(io::Error::other(
+                "the state machine is waiting for its disk",
+            ));
+        }
+        let machine = self.machine.save()?;
+        let snapshot = Snapshot {
+            last_included: self.state.last_applied,
+            conf_state: self.state.replicas.clone(),
+            data: Bytes::new(),
+        };
+        let header = io::Cursor::new(self.state.to_bytes());
+        Ok((snapshot, header.chain(machine)))
+    }
+
+    /// Replaces the whole state with the state in a snapshot. Reads the data of the snapshot from `from`.
+    ///
+    /// # Errors
+    ///
+    /// If the data cannot be read. The state may then be incomplete, and must not be used.
+    ///
+    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. In this case, the old state is unchanged.
+    pub fn restore(&mut self, snapshot: &Snapshot, from: impl Read) -> Result<(), ReplicaError> {
+        self.load(from, &snapshot.conf_state, Some(snapshot.last_included))
+    }
+
+    /// Replaces the state with the data of a backup. The members of the Raft group stay the same, because a backup does not
+    /// contain them.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`restore`](Self::restore).
+    pub fn restore_backup(&mut self, from: impl Read) -> Result<(), ReplicaError> {
+        let replicas = self.state.replicas.clone();
+        self.load(from, &replicas, None)
+    }
+
+    fn load(
+        &mut self,
+        mut from: impl Read,
+        replicas: &ConfState,
+        last: Option<LogId>,
+    ) -> Result<(), ReplicaError> {
+        let mut state = State {
+            replicas: replicas.clone(),
+            ..State::default()
+        };
+        state.read(&mut from)?;
+        if last.is_some_and(|last| last != state.last_applied) {
+            return Err(ReplicaError::UnknownSnapshot);
+        }
+        if last.is_some() {
+            // Only a backup can move to another cluster.
+            self.check_owner(state.owner)?;
+        } else {
+            state.directed = None;
+        }
+        self.install(state, from)
+    }
+
+    /// Replaces the whole state. `from` contains the data of the state machine.
+    fn install(&mut self, mut state: State, mut from: impl Read) -> Result<(), ReplicaError> {
+        state.owner = self.owner;
+        let loaded = self.machine.load(&mut from, &state.position());
+        // A disk can be full for a while. In that case, the old state is still there.
+        loaded.map_err(|error| match M::HAS_DISK {
+            _ if is_unknown(&error) => ReplicaError::NeedsUpgrade(format!("the snapshot: {error}")),
+            true => ReplicaError::Disk(error),
+            false => ReplicaError::Io(error),
+        })?;
+        // Reading to the end of a file shows whether the file has changed.
+        io::copy(&mut from, &mut io::sink())?;
+        self.stored = state.last_applied;
+        self.state = state;
+        self.pending.clear();
+        self.applying = None;
+        Ok(())
+    }
+}
+
+/// Decodes the result of [`Request::CreateGroup`](super::command::Request::CreateGroup), which contains the first voters of the group.
+#[must_use]
+pub fn first_voters(result: &[u8]) -> ConfState {
+    let ids = result.chunks_exact(8);
+    let ids = ids.filter_map(|id| NodeId::new(u64::from_le_bytes(id.try_into().ok()?)));
+    ConfState::of_voters(ids)
+}

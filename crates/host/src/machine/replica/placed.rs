@@ -1,0 +1,48 @@
+//! The parts of a replicated state that concern placement.
+
+use std::io::Read;
+use std::sync::Arc;
+
+use almadia::{ConfState, LogId};
+
+use super::Replica;
+use crate::api::error::replica::ReplicaError;
+use crate::machine::Machine;
+use crate::machine::state::State;
+use crate::membership::placed::Directed;
+use crate::membership::roles::Roles;
+
+impl<M: Machine> Replica<M> {
+    pub(crate) fn roles(&self) -> Option<Arc<Roles>> {
+        self.state.roles.clone()
+    }
+
+    pub(crate) fn directed(&self) -> Option<Arc<Directed>> {
+        self.state.directed.clone()
+    }
+
+    /// Makes a copy of another group the first state of this one. The `child` of a split needs a copy that is frozen for it.
+    pub(crate) fn begin_with_copy(
+        &mut self,
+        mut from: impl Read,
+        replicas: ConfState,
+        child: Option<u64>,
+    ) -> Result<(), ReplicaError> {
+        let mut copied = State::default();
+        copied.read(&mut from)?;
+        let mut state = State {
+            replicas,
+            ..State::default()
+        };
+        let mut index = copied.last_applied.index.0 + 1;
+        if let Some(child) = child {
+            let split = copied.frozen().filter(|it| it.child == child);
+            let split = split.ok_or_else(|| {
+                std::io::Error::other("the parent has continued before it was copied")
+            })?;
+            (index, state.directed_mut().split) = (split.index, Some(split));
+        }
+        state.last_applied = LogId::new(1, index);
+        self.install(state, from)
+    }
+}

@@ -1,0 +1,118 @@
+//! The position that a state machine on a disk stores with each transaction.
+
+use std::io;
+
+use super::Replica;
+use crate::api::error::replica::ReplicaError;
+use crate::machine::Machine;
+
+impl<M: Machine> Replica<M> {
+    /// Returns whether the position on the disk of the state machine lacks applied entries. Only commands update this position.
+    /// So without [`store_position`](Self::store_position), other entries at the end of the log could never be removed.
+    pub(crate) fn is_position_old(&self) -> bool {
+        M::HAS_DISK && self.pending.is_empty() && self.stored < self.state.last_applied
+    }
+
+    /// Makes a state machine with its own disk store the current position, in a transaction without commands.
+    pub(crate) fn store_position(&mut self) -> Result<(), ReplicaError> {
+        self.shorten_position();
+        let position = self.state.position();
+        let stored = self.machine.apply_all(&[], |_| position);
+        stored.map_err(ReplicaError::Disk)?;
+        self.stored = self.state.last_applied;
+        Ok(())
+    }
+
+    /// Moves the changes of a long list of groups into their file. If that fails, the next position contains the whole list.
+    pub(super) fn shorten_position(&mut self) {
+        if let Err(error) = self.file_groups() {
+            tracing::debug!(%error, "the file `groups` cannot be written");
+        }
+    }
+
+    fn file_groups(&mut self) -> io::Result<()> {
+        let Some(file) = &self.group_file else {
+            return Ok(());
+        };
+        if !self.state.groups.has_file() && file.is_wanted_for(self.state.groups.count()) {
+            // The stored position has its own list. But a crash could bring back an earlier one, which refers to the old file.
+            self.machine.make_durable()?;
+            self.state.groups.begin_file(file)?;
+        }
+        self.state.groups.update_file(file)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::machine::group_file::GroupFile;
+    use crate::machine::{Command, DiskStateMachine, OnDisk};
+    use crate::storage::files::AnyFiles;
+    use crate::storage::log::{Directory, GroupId};
+
+    #[derive(Default)]
+    struct Stored {
+        position: Bytes,
+        can_flush: bool,
+    }
+
+    impl DiskStateMachine for Stored {
+        type Output = ();
+
+        fn apply(
+            &mut self,
+            _: &[Command<'_>],
+            finish: impl FnOnce(Vec<()>) -> Bytes,
+        ) -> io::Result<()> {
+            self.position = finish(Vec::new());
+            Ok(())
+        }
+
+        fn position(&self) -> io::Result<Option<Bytes>> {
+            Ok(Some(self.position.clone()))
+        }
+
+        fn flush(&self) -> io::Result<()> {
+            self.can_flush
+                .then_some(())
+                .ok_or_else(|| io::ErrorKind::StorageFull.into())
+        }
+
+        fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn restore(&mut self, _: &mut dyn Read, _: &[u8]) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    #[test]
+    fn a_position_lists_the_groups_while_their_file_cannot_be_used() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("groups");
+        let files = Directory::open(directory.path()).unwrap();
+        let file = Arc::new(GroupFile::new(AnyFiles::new(files.clone())));
+        let mut replica = Replica::new(OnDisk(Stored::default()));
+        replica.group_file = Some(Arc::clone(&file));
+        (2..1000).for_each(|id| drop(replica.state.create_group(GroupId(id))));
+        let is_short = |replica: &mut Replica<OnDisk<Stored>>| {
+            replica.store_position().unwrap();
+            replica.machine.position.len() < 500
+        };
+        file.allow_above(10);
+        assert!(!is_short(&mut replica));
+        assert!(!path.exists(), "an old file is replaced without a flush");
+        replica.machine.0.can_flush = true;
+        assert!(is_short(&mut replica));
+        crate::storage::files::Files::remove(&files, "groups").unwrap();
+        assert!(replica.state.delete_group(GroupId(2)));
+        assert!(!is_short(&mut replica));
+    }
+}

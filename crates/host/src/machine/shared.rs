@@ -1,0 +1,396 @@
+//! The replica of a group, which the jobs of the engine change and the handles read.
+//!
+//! All calls of the user's state machine go through this file, which turns their panics into errors.
+
+use std::any::Any;
+use std::io::{self, Read};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use almadia::{LogId, Snapshot};
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use super::group_list::GroupNews;
+use super::items::Items;
+use super::opening::Opening;
+use super::replica::{Applied, Replica, Task};
+use super::results::Origin;
+use super::{Agenda, Machine, Rules, panic_message};
+use crate::api::error::OpenError;
+use crate::api::error::replica::{ReplicaError, is_permanent};
+use crate::membership::members::Members;
+use crate::membership::placed::{Directed, is_route};
+use crate::membership::roles::Roles;
+use crate::runtime::lock::StateLock;
+use crate::storage::files::AnyFiles;
+use crate::storage::group::GroupStorage;
+use crate::storage::log::GroupId;
+use crate::storage::snapshots::Snapshots;
+
+/// A copy of a state: its position, and a reader for its content.
+pub(crate) type StateCopy = (Snapshot, Box<dyn Read + Send>);
+
+/// What the engine needs to know about a state after a change.
+pub(crate) struct Summary {
+    pub(crate) last_applied: LogId,
+    pub(crate) members: Arc<Members>,
+    pub(crate) roles: Option<Arc<Roles>>,
+    pub(crate) directed: Option<Arc<Directed>>,
+    /// Only the first group has a list of groups.
+    pub(crate) groups: Option<Box<GroupNews>>,
+    /// The rules of a service that was just opened.
+    pub(crate) rules: Option<Box<Rules>>,
+    /// `None` if the state machine is no service, its results are not compared, and it knows all commands.
+    pub(crate) findings: Option<Box<Findings>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Findings {
+    /// The results of the task. `None` if they are not compared, or if the task has restored a snapshot.
+    pub(crate) results: Option<Items>,
+    /// A copy of the state, if the last entry has requested a comparison.
+    pub(crate) copy: Option<io::Result<Box<dyn Read + Send>>>,
+    /// Only a service has one.
+    pub(crate) agenda: Option<Box<Agenda>>,
+    /// The command or the snapshot that the program does not know.
+    pub(crate) unknown: Option<String>,
+}
+
+/// The operations on a replica that do not depend on the type of its state machine.
+pub(crate) trait AnyReplica: Send + Sync {
+    /// Returns whether the state machine stores its state on a disk itself.
+    fn has_disk(&self) -> bool;
+    /// Restores the state from the directory, and returns the storage for the Raft node.
+    fn open(&self, opening: Opening) -> Result<(GroupStorage<AnyFiles>, Summary), OpenError>;
+    /// Carries out a task, and collects the writes of one run of a host. After [`ReplicaError::Disk`], pass `None` to continue a
+    /// [`Task::Apply`].
+    fn perform(
+        &self,
+        task: Option<&Task>,
+        snapshots: (GroupId, &Snapshots<AnyFiles>),
+        writes: (Origin, &mut Vec<Applied>),
+    ) -> Result<Summary, ReplicaError>;
+    /// Returns the writes of one run of a host whose results the state still contains.
+    fn results_of(&self, origin: Origin) -> Vec<Applied>;
+    /// Makes the state durable on the disk of the state machine, and returns its position. Returns `None` without such a disk.
+    fn flush(&self) -> io::Result<Option<Snapshot>>;
+    /// Returns a copy of the state.
+    fn copy(&self) -> io::Result<StateCopy>;
+    /// Returns the first voters of another group, if this state lists it and is not being changed.
+    fn first_voters(&self, group: GroupId) -> Option<Bytes>;
+    /// Calls `read` with the state machine, unless the group has stopped.
+    fn inspect(&self, read: &mut dyn FnMut(&dyn Any));
+
+    /// Makes all further reads and copies fail, because the state has diverged.
+    fn seal(&self);
+    /// Drops the state machine, so that the user can open its data again.
+    fn release(&self);
+}
+
+/// The replica of a group on this host.
+pub struct SharedReplica<M> {
+    slot: StateLock<Slot<M>>,
+    is_sealed: AtomicBool,
+    /// Wakes the callers that wait for a change of the state.
+    pub(crate) changed: Notify,
+}
+
+struct Slot<M> {
+    /// `None` after the state machine was dropped.
+    replica: Option<Replica<M>>,
+    /// False after a change has failed in the middle, because the state may be incomplete.
+    is_intact: bool,
+    /// The id of this replica, as soon as it is opened.
+    id: u64,
+    is_service: bool,
+}
+
+impl<M: Machine> Slot<M> {
+    fn get(&self) -> Option<&Replica<M>> {
+        self.replica.as_ref().filter(|_| self.is_intact)
+    }
+
+    /// Returns the findings after a task. `has_results` is false if the task has replaced the state.
+    fn findings(
+        &mut self,
+        has_results: bool,
+        unknown: Option<String>,
+    ) -> Result<Option<Box<Findings>>, ReplicaError> {
+        let is_compared = self.replica.as_ref().is_some_and(|it| it.results.is_some());
+        if unknown.is_some() || !self.is_service && !is_compared {
+            return Ok(unknown.is_some().then(|| {
+                Box::new(Findings {
+                    unknown,
+                    ..Findings::default()
+                })
+            }));
+        }
+        let (mut findings, is_service) = (Box::<Findings>::default(), self.is_service);
+        self.change(|replica| {
+            let results = replica.results.as_mut().filter(|_| has_results);
+            findings.results = results.map(Items::take);
+            if replica.verified.take() == Some(replica.last_applied().index) && is_compared {
+                let copy = guarded(|| replica.machine().save());
+                findings.copy = Some(copy.map(|it| Box::new(Guarded(it)) as _));
+            }
+            findings.agenda = is_service.then(|| replica.machine().agenda().into());
+            Ok(())
+        })?;
+        Ok(Some(findings))
+    }
+
+    fn summary(
+        &mut self,
+        has_results: bool,
+        unknown: Option<String>,
+    ) -> Result<Summary, ReplicaError> {
+        let findings = self.findings(has_results, unknown)?;
+        let replica = self.replica.as_mut().ok_or_else(stopped)?;
+        Ok(Summary {
+            last_applied: replica.last_applied(),
+            members: Arc::clone(replica.members()),
+            rules: None,
+            roles: replica.roles(),
+            directed: replica.directed(),
+            findings,
+            groups: Some(replica.take_group_news(self.id))
+                .filter(|it| *it != GroupNews::default())
+                .map(Box::new),
+        })
+    }
+
+    fn change(
+        &mut self,
+        change: impl FnOnce(&mut Replica<M>) -> Result<(), ReplicaError>,
+    ) -> Result<(), ReplicaError> {
+        let replica = self
+            .replica
+            .as_mut()
+            .filter(|_| self.is_intact)
+            .ok_or_else(stopped)?;
+        let changed = catch_unwind(AssertUnwindSafe(|| change(replica))).unwrap_or_else(|panic| {
+            let mut message = panic_message(&*panic).to_owned();
+            let place = match replica.pending_commands() {
+                Some((first, last)) if M::HAS_DISK => {
+                    format!("at the commands with the indexes {} to {}", first.0, last.0)
+                }
+                Some((index, _)) => {
+                    message = format!("{message} (at the command with index {})", index.0);
+                    "in `apply`".to_owned()
+                }
+                None if M::IS_TYPED => "while it decoded its data, or in `next_timer`".to_owned(),
+                None => "while it stored a snapshot or a position".to_owned(),
+            };
+            Err(ReplicaError::Panicked { place, message })
+        });
+        // With these errors, the state has not changed.
+        self.is_intact = matches!(
+            changed,
+            Ok(()) | Err(ReplicaError::Disk(_) | ReplicaError::NeedsUpgrade(_))
+        );
+        changed
+    }
+}
+
+fn stopped() -> io::Error {
+    io::Error::other("the group has stopped on this host")
+}
+
+/// Runs code of the state machine that does not change the state. Returns its panic as an error.
+pub(crate) fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+        let message = panic_message(&*panic);
+        Err(io::Error::other(format!(
+            "the state machine has panicked: {message}"
+        )))
+    })
+}
+
+fn copy_of<M: Machine>(replica: Option<&Replica<M>>) -> io::Result<StateCopy> {
+    let (snapshot, content) = replica.ok_or_else(stopped)?.snapshot()?;
+    Ok((snapshot, Box::new(Guarded(Box::new(content)))))
+}
+
+/// A reader of a state machine, whose panic becomes an error.
+struct Guarded(Box<dyn Read + Send>);
+
+/// When a host stops, the engine itself can drop a reader.
+impl Drop for Guarded {
+    fn drop(&mut self) {
+        let reader = std::mem::replace(&mut self.0, Box::new(io::empty()));
+        drop(catch_unwind(AssertUnwindSafe(|| drop(reader))));
+    }
+}
+
+impl Read for Guarded {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        guarded(|| self.0.read(buffer))
+    }
+}
+
+impl<M: Machine> SharedReplica<M> {
+    pub(crate) fn new(machine: M) -> Self {
+        let replica = Self::empty();
+        replica.fill(machine);
+        replica
+    }
+
+    pub(crate) fn fill(&self, machine: M) {
+        self.slot
+            .change(|slot| slot.replica = Some(Replica::new(machine)));
+    }
+
+    pub(crate) fn empty() -> Self {
+        Self {
+            slot: StateLock::new(Slot {
+                replica: None,
+                is_intact: true,
+                id: 0,
+                is_service: false,
+            }),
+            is_sealed: AtomicBool::new(false),
+            changed: Notify::new(),
+        }
+    }
+
+    /// Returns the replica, unless it must not be read.
+    fn readable<'a>(&self, slot: &'a Slot<M>) -> Option<&'a Replica<M>> {
+        slot.get()
+            .filter(|_| !self.is_sealed.load(Ordering::Relaxed))
+    }
+
+    /// Calls `read` with the state machine, after waiting for a change in progress. Returns `None` if the group has stopped.
+    pub(crate) fn read<R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
+        self.readable(&self.slot.read())
+            .map(|replica| read(replica.machine()))
+    }
+
+    /// Returns the number of entries that were not applied, because they repeat an earlier request.
+    pub fn repeated_writes(&self) -> u64 {
+        self.slot.read().get().map_or(0, Replica::repeated)
+    }
+
+    /// Like [`read`](Self::read), but does not block the thread.
+    pub(crate) async fn read_async<R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
+        self.slot
+            .read_async(|slot| self.readable(slot).map(|replica| read(replica.machine())))
+            .await
+    }
+}
+
+impl<M: Machine> AnyReplica for SharedReplica<M> {
+    fn has_disk(&self) -> bool {
+        M::HAS_DISK
+    }
+
+    fn open(&self, mut opening: Opening) -> Result<(GroupStorage<AnyFiles>, Summary), OpenError> {
+        opening.create_machine()?;
+        self.slot.change(|slot| {
+            let machine = slot
+                .replica
+                .take()
+                .ok_or(OpenError::Stopped)?
+                .into_machine();
+            slot.id = opening.origin.replica;
+            let opened = catch_unwind(AssertUnwindSafe(|| opening.open(machine)));
+            let (replica, storage) = opened.map_err(|panic| {
+                let (place, message) = (
+                    "while the group was opened".to_owned(),
+                    panic_message(&*panic).to_owned(),
+                );
+                OpenError::State(ReplicaError::Panicked { place, message })
+            })??;
+            let rules = replica.machine().rules();
+
+            (slot.replica, slot.is_service) = (Some(replica), rules.is_some());
+            let summary = slot.summary(false, None).map_err(OpenError::State)?;
+            Ok((
+                storage,
+                Summary {
+                    rules: rules.map(Box::new),
+                    ..summary
+                },
+            ))
+        })
+    }
+
+    fn perform(
+        &self,
+        task: Option<&Task>,
+        snapshots: (GroupId, &Snapshots<AnyFiles>),
+        (origin, writes): (Origin, &mut Vec<Applied>),
+    ) -> Result<Summary, ReplicaError> {
+        let report = |write: Applied| {
+            let is_own = write.id.origin == origin || planted!(OtherOrigin);
+            if is_own || is_route(write.id.origin.replica) {
+                writes.reserve_exact(writes.is_empty().into());
+                writes.push(write);
+            }
+        };
+        let summary = self.slot.change(|slot| {
+            // A snapshot replaces the whole state, even an incomplete one.
+            let is_restore = matches!(task, Some(Task::Restore(_)));
+            let was_intact = slot.is_intact;
+            slot.is_intact |= is_restore;
+            let changed = slot.change(|replica| match task {
+                Some(task) => replica.perform(task, snapshots, report),
+                None => replica.complete(report),
+            });
+            slot.is_intact &= was_intact || changed.is_ok();
+            match changed {
+                Ok(()) => slot.summary(!is_restore, None),
+                Err(ReplicaError::NeedsUpgrade(unknown)) => slot.summary(false, Some(unknown)),
+                Err(ReplicaError::Io(error)) if is_restore && !is_permanent(&error) => {
+                    Err(ReplicaError::Disk(error))
+                }
+                Err(error) => Err(error),
+            }
+        });
+        self.changed.notify_waiters();
+        summary
+    }
+
+    fn inspect(&self, read: &mut dyn FnMut(&dyn Any)) {
+        self.read(|machine| read(machine));
+    }
+
+    fn seal(&self) {
+        self.is_sealed.store(true, Ordering::Relaxed);
+    }
+
+    fn results_of(&self, origin: Origin) -> Vec<Applied> {
+        let slot = self.slot.read();
+        slot.get().map_or_else(Vec::new, |it| it.results_of(origin))
+    }
+
+    fn flush(&self) -> io::Result<Option<Snapshot>> {
+        let is_old = |slot: &Slot<M>| slot.get().is_some_and(Replica::is_position_old);
+        if is_old(&self.slot.read()) {
+            let store =
+                |slot: &mut Slot<M>| is_old(slot).then(|| slot.change(Replica::store_position));
+            self.slot
+                .change(store)
+                .transpose()
+                .map_err(io::Error::other)?;
+        }
+        guarded(|| {
+            self.slot
+                .read_long(|slot| slot.get().ok_or_else(stopped)?.flush())
+        })
+    }
+
+    fn copy(&self) -> io::Result<StateCopy> {
+        guarded(|| copy_of(self.readable(&self.slot.read())))
+    }
+
+    fn first_voters(&self, group: GroupId) -> Option<Bytes> {
+        self.slot.try_read()?.get()?.first_voters_of(group)
+    }
+
+    fn release(&self) {
+        let replica = self.slot.change(|slot| slot.replica.take());
+        drop(catch_unwind(AssertUnwindSafe(|| drop(replica))));
+    }
+}

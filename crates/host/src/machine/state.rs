@@ -1,0 +1,317 @@
+//! The data that a host replicates together with a state machine, and its format in snapshots and positions.
+//!
+//! The format begins with [`MAGIC`] and five integers of 8 bytes, all little-endian: the version, the term and the index of the
+//! last applied entry, and the sizes of the two parts that follow. The first part contains the results of writes. The second part
+//! contains up to three JSON values in a row: the members, the groups, and [`Extras`]. Older releases ignore the third value.
+//!
+//! Only a position can have version 2. It lists no groups, and refers to [their file](super::group_file) instead.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use almadia::{ConfState, LogId, Membership, MembershipChange, NodeId, Snapshot};
+use almadia_proto::Encode;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::group_file::{Fate, Mark};
+use super::group_list::{GroupList, NO_IDS};
+use super::results::Requests;
+use crate::api::error::replica::ReplicaError;
+use crate::membership::members::{Members, NamesChange};
+use crate::membership::placed::{CATALOG, Directed, RESERVED, Split, host_of, is_route};
+use crate::membership::roles::{ClusterChange, Roles};
+use crate::storage::log::GroupId;
+
+/// The bytes at the beginning of each snapshot. They identify the format, and are followed by its version.
+const MAGIC: [u8; 8] = *b"almadia\0";
+/// The version of the snapshot format.
+const VERSION: u64 = 1;
+const VERSION_WITH_FILE: u64 = 2;
+/// The maximum size of the results of writes in a snapshot, in bytes. The list of members has the same limit.
+const MAX_PART_BYTES: u64 = 1 << 32;
+
+/// The cluster and the group to which stored data belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Owner {
+    pub(crate) cluster: u64,
+    pub(crate) group: u64,
+}
+
+/// The data that the host replicates together with the state machine. It is the same on all hosts.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    pub(crate) requests: Requests,
+    pub(crate) last_applied: LogId,
+    /// The current members of the Raft group, by their replica ids.
+    pub(crate) replicas: ConfState,
+    /// The wanted members, and the names of all replicas. `Group` also uses this value, so it is shared.
+    pub(crate) members: Arc<Members>,
+    pub(crate) groups: GroupList,
+    pub(crate) owner: Option<Owner>,
+    pub(crate) roles: Option<Arc<Roles>>,
+    pub(crate) directed: Option<Arc<Directed>>,
+}
+
+/// The fields that the first release of the format lacks.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Extras {
+    #[serde(default)]
+    owner: Option<Owner>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    deleted: BTreeSet<u64>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    adopted: BTreeSet<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    roles: Option<Arc<Roles>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    directed: Option<Arc<Directed>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    file: Option<Mark>,
+}
+
+/// Why a state cannot be read.
+pub(crate) enum StateError {
+    Io(io::Error),
+    UnknownFormat,
+}
+
+impl From<io::Error> for StateError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
+}
+
+impl State {
+    fn belongs_to_catalog(&self, group: GroupId) -> bool {
+        let has_placement = self.roles.as_ref().is_some_and(|it| it.has_placement);
+        has_placement && RESERVED.contains(&group.0) || self.groups.ids().adopted.contains(&group.0)
+    }
+
+    pub(crate) fn change_names(&mut self, change: NamesChange, index: u64) -> bool {
+        let members = Arc::make_mut(&mut self.members);
+        match &mut self.roles {
+            Some(roles) => Arc::make_mut(roles).change_names(members, change, index),
+            None => members.change_names(change),
+        }
+    }
+
+    /// The engine notices new roles by the new address of the members.
+    fn roles_mut(&mut self) -> (&mut Roles, &mut Members) {
+        (
+            Arc::make_mut(self.roles.get_or_insert_default()),
+            Arc::make_mut(&mut self.members),
+        )
+    }
+
+    pub(crate) fn change_cluster(&mut self, change: ClusterChange) -> bool {
+        match change {
+            ClusterChange::Role(change) => {
+                let (roles, members) = self.roles_mut();
+                roles.change_role(members, change)
+            }
+            ClusterChange::Release(name, index) => {
+                let (roles, members) = self.roles_mut();
+                roles.release(members, &name, index)
+            }
+            ClusterChange::EnablePlacement => {
+                let ids = self.groups.ids();
+                let are_free = ids.created.range(RESERVED).next().is_none()
+                    && ids.deleted.range(RESERVED).next().is_none();
+                if are_free && self.members.known.keys().all(|it| host_of(it.0) == it.0) {
+                    self.create_group(CATALOG);
+                    self.roles_mut().0.has_placement = true;
+                }
+                self.belongs_to_catalog(CATALOG)
+            }
+            ClusterChange::Adopt(group) => {
+                let ids = self.groups.ids();
+                if !ids.deleted.contains(&group) && !ids.adopted.contains(&group) {
+                    self.groups.set(group, Fate::Adopted);
+                }
+                true
+            }
+        }
+    }
+
+    pub(crate) fn directed_mut(&mut self) -> &mut Directed {
+        Arc::make_mut(self.directed.get_or_insert_default())
+    }
+
+    pub(crate) fn frozen(&self) -> Option<Split> {
+        self.directed.as_ref()?.frozen()
+    }
+
+    /// Creates a group unless it exists, and returns its first voters. A deleted group has none.
+    pub(crate) fn create_group(&mut self, group: GroupId) -> Bytes {
+        if group != CATALOG && self.belongs_to_catalog(group) {
+            return Bytes::new();
+        }
+        let ids = self.groups.ids();
+        if !ids.deleted.contains(&group.0) && !ids.created.contains_key(&group.0) {
+            let voters = self.replicas.voters.iter().map(|it| it.get());
+            self.groups.set(group.0, Fate::Created(voters.collect()));
+        }
+        self.first_voters(group).unwrap_or_default()
+    }
+
+    pub(crate) fn first_voters(&self, group: GroupId) -> Option<Bytes> {
+        let voters = self.groups.ids().created.get(&group.0)?.iter();
+        Some(voters.flat_map(|id| id.get().to_le_bytes()).collect())
+    }
+
+    /// Deletes a group. Returns false if the cluster never had this group.
+    pub(crate) fn delete_group(&mut self, group: GroupId) -> bool {
+        if !self.belongs_to_catalog(group) && self.groups.ids().created.contains_key(&group.0) {
+            self.groups.set(group.0, Fate::Deleted);
+        }
+        self.groups.ids().deleted.contains(&group.0)
+    }
+
+    pub(crate) fn change(&mut self, change: &MembershipChange) {
+        let replicas = Membership::try_from(&self.replicas);
+        // An impossible change has no effect. The Raft node ignores it too.
+        if let Ok(new) = replicas.and_then(|it| it.changed(change)) {
+            let is_member = |id| is_route(id) || NodeId::new(id).is_some_and(|id| new.contains(id));
+            self.requests.forget_former(is_member);
+            if !planted!(SnapshotReplicas) {
+                self.replicas = new.to_conf_state();
+            }
+        }
+        Arc::make_mut(&mut self.members).changed(change);
+    }
+
+    /// Returns the encoded position that a state machine with its own disk stores with each transaction. In addition to the log
+    /// position, it contains all other data in `self`.
+    pub(crate) fn position(&self) -> Bytes {
+        let position = Snapshot {
+            last_included: self.last_applied,
+            conf_state: self.replicas.clone(),
+            data: self.encode(self.groups.mark()).into(),
+        };
+        position.encode()
+    }
+
+    /// Returns the first part of a snapshot, which contains the data in `self`. The data of the state machine follows it.
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        self.encode(None)
+    }
+
+    fn encode(&self, file: Option<Mark>) -> Vec<u8> {
+        let (version, ids) = match file {
+            Some(_) => (VERSION_WITH_FILE, &NO_IDS),
+            None => (VERSION, self.groups.ids()),
+        };
+        let mut requests = Vec::new();
+        match planted!(SnapshotResults) {
+            true => Requests::default().encode(&mut requests),
+            false => self.requests.encode(&mut requests),
+        }
+        let mut members = serde_json::to_vec(&*self.members).expect("all keys are text");
+        let groups = ids.created.iter();
+        let groups: BTreeMap<_, Vec<u64>> = groups
+            .map(|(id, voters)| (id, voters.iter().map(|it| it.get()).collect()))
+            .collect();
+        serde_json::to_writer(&mut members, &groups).expect("all keys are text");
+        let extras = Extras {
+            owner: self.owner,
+            deleted: ids.deleted.clone(),
+            adopted: ids.adopted.clone(),
+            roles: self.roles.clone(),
+            directed: self.directed.clone(),
+            file,
+        };
+        if extras != Extras::default() {
+            serde_json::to_writer(&mut members, &extras).expect("all keys are text");
+        }
+        let mut header = MAGIC.to_vec();
+        let LogId { term, index } = self.last_applied;
+        let sizes = [requests.len() as u64, members.len() as u64];
+        for number in [version, term.0, index.0].into_iter().chain(sizes) {
+            header.extend_from_slice(&number.to_le_bytes());
+        }
+        header.append(&mut requests);
+        header.append(&mut members);
+        header
+    }
+
+    /// Reads the data that [`to_bytes`](Self::to_bytes) has written.
+    pub(crate) fn read(&mut self, from: &mut impl Read) -> Result<(), StateError> {
+        self.read_position(from)?
+            .map_or(Ok(()), |_| Err(StateError::UnknownFormat))
+    }
+
+    /// Reads the data of a position. Returns a mark if the list of groups still has to be read from its file.
+    pub(crate) fn read_position(
+        &mut self,
+        from: &mut impl Read,
+    ) -> Result<Option<Mark>, StateError> {
+        let mut magic = MAGIC;
+        from.read_exact(&mut magic)?;
+        let mut number = || {
+            let mut bytes = [0; 8];
+            from.read_exact(&mut bytes)?;
+            io::Result::Ok(u64::from_le_bytes(bytes))
+        };
+        let version = number()?;
+        if magic != MAGIC || ![VERSION, VERSION_WITH_FILE].contains(&version) {
+            return Err(StateError::UnknownFormat);
+        }
+        let last_applied = LogId::new(number()?, number()?);
+        let lengths = [number()?, number()?];
+        let mut part = |length: u64| {
+            // The memory grows with the data that exist, not with the claimed length.
+            let mut part = Vec::new();
+            let mut read = from.by_ref().take(length.min(MAX_PART_BYTES));
+            match read.read_to_end(&mut part)? as u64 == length {
+                true => Ok(part),
+                false => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
+            }
+        };
+        let requests = Requests::decode(part(lengths[0])?.into());
+        self.requests = requests.ok_or(StateError::UnknownFormat)?;
+        let (members, groups, extras) =
+            read_members(&part(lengths[1])?).map_err(|_| StateError::UnknownFormat)?;
+        if extras.file.is_some() != (version == VERSION_WITH_FILE) {
+            return Err(StateError::UnknownFormat);
+        }
+        self.members = Arc::new(members);
+        (self.owner, self.roles, self.directed) = (extras.owner, extras.roles, extras.directed);
+        self.groups = GroupList::default();
+        groups
+            .into_iter()
+            .map(|(id, voters)| (id, Fate::Created(voters)))
+            .chain(extras.deleted.into_iter().map(|id| (id, Fate::Deleted)))
+            .chain(extras.adopted.into_iter().map(|id| (id, Fate::Adopted)))
+            .for_each(|(id, fate)| self.groups.set(id, fate));
+        self.last_applied = last_applied;
+        Ok(extras.file)
+    }
+}
+
+type Groups = BTreeMap<u64, Vec<u64>>;
+
+/// Reads the JSON values. The last two can be missing.
+fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
+    let mut json = serde_json::Deserializer::from_slice(json);
+    let members = Members::deserialize(&mut json)?;
+    let groups = match json.end() {
+        Ok(()) => BTreeMap::new(),
+        Err(_) => Groups::deserialize(&mut json)?,
+    };
+    let extras = match json.end() {
+        Ok(()) => Extras::default(),
+        Err(_) => Extras::deserialize(&mut json)?,
+    };
+    Ok((members, groups, extras))
+}
+
+impl From<StateError> for ReplicaError {
+    fn from(error: StateError) -> Self {
+        match error {
+            StateError::Io(error) => Self::Io(error),
+            StateError::UnknownFormat => Self::UnknownSnapshot,
+        }
+    }
+}

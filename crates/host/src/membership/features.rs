@@ -1,0 +1,37 @@
+//! The features that hosts announce to each other. A host uses a feature only if the other hosts have it too.
+
+use serde::{Deserialize, Serialize};
+
+/// The additions to the first release of the protocol that a host knows, as bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Features(u32);
+
+impl Features {
+    /// The receiver of frames answers with a byte from time to time. Also `Frame::Ping`, `Frame::Unfit` and
+    /// `Life::is_unfit`.
+    pub(crate) const SUPERVISION: Self = Self(1);
+    /// An interrupted transfer of a snapshot continues where it has stopped.
+    pub(crate) const RESUMPTION: Self = Self(2);
+    /// The command that deletes a group.
+    pub(crate) const DELETION: Self = Self(4);
+    /// Version 2 of the log files and of positions.
+    pub(crate) const KEPT_FILES: Self = Self(8);
+    /// `Frame::Note`, and the command that compares states.
+    pub(crate) const NOTES: Self = Self(16);
+    /// `Frame::Sign` and `Frame::Epoch`.
+    pub(crate) const SLEEP: Self = Self(32);
+    /// Learners, placed groups and `Frame::Relay`.
+    pub(crate) const PLACEMENT: Self = Self(64);
+    /// All features of this release.
+    pub const ALL: Self = Self(127);
+    /// The features of the first release.
+    pub const NONE: Self = Self(0);
+
+    pub(crate) const fn has(self, feature: Self) -> bool {
+        self.0 & feature.0 == feature.0
+    }
+
+    pub(crate) const fn shared_with(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+}

@@ -1,0 +1,87 @@
+//! The ids of clusters and replicas, and what a host tells other hosts about itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia::{ConfState, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// The id of a replica, from 1 to 2^53. A replica is the data directory of a host. Usually, the id is a random number that is
+/// created together with the directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ReplicaId(pub u64);
+
+/// The id of a cluster: a random number below 2^53.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ClusterId(pub u64);
+
+/// A member of a cluster, which is a host with a name. If the host loses its directory, it comes back with the same name and a
+/// new [`ReplicaId`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Member {
+    /// The configured name of the host. If no name is configured, the name is the address at which other hosts could reach this
+    /// host when it joined the cluster.
+    pub name: String,
+    /// The address of the host when it joined the cluster. The host may have another address now.
+    pub address: String,
+}
+
+/// The plan for a new cluster: its id and its first members.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Plan {
+    /// The id of the new cluster.
+    pub cluster: ClusterId,
+    /// The first members, by the ids of their replicas.
+    pub members: BTreeMap<ReplicaId, Member>,
+}
+
+impl Plan {
+    /// Returns the initial membership for the Raft groups of the cluster. All first members are voters.
+    #[must_use]
+    pub fn conf_state(&self) -> ConfState {
+        ConfState::of_voters(self.members.keys().filter_map(|id| NodeId::new(id.0)))
+    }
+
+    pub(crate) fn is_majority(&self, replicas: usize) -> bool {
+        replicas > self.members.len() / 2
+    }
+}
+
+/// The identity of a host, which is stored in its directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    /// The id of the replica, which never changes.
+    pub replica: ReplicaId,
+    /// The plan of the cluster that this replica forms or joins. `None` if the host does not know such a cluster yet. If the plan
+    /// does not contain this replica, the replica asks the cluster to add it.
+    pub plan: Option<Plan>,
+    /// Whether the decision for the cluster in `plan` is final. Until then, the plan can change, and the Raft nodes of this
+    /// replica must not start.
+    pub has_started: bool,
+}
+
+impl Identity {
+    /// Creates the identity of a new directory, which belongs to no cluster yet.
+    #[must_use]
+    pub const fn new(replica: ReplicaId) -> Self {
+        Self {
+            replica,
+            plan: None,
+            has_started: false,
+        }
+    }
+}
+
+/// The message with which a host describes itself to other hosts. With these messages, hosts form a new cluster, or find an
+/// existing one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Greeting {
+    /// The identity that is stored in the directory of the sender.
+    pub identity: Identity,
+    /// The configured name of the sender, if there is one.
+    pub name: Option<String>,
+    /// The addresses of the cluster's hosts, as they are configured on the sender.
+    pub listed: BTreeSet<String>,
+    /// Whether the first Raft group on the sender has a leader. `None` if the Raft nodes of the sender have not started yet.
+    #[serde(default)]
+    pub has_leader: Option<bool>,
+}

@@ -1,0 +1,122 @@
+//! The detection of failed hosts.
+//!
+//! Each host regularly sends a keepalive message to the other hosts. Idle and sleeping groups rely on these messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia::NodeId;
+
+use super::placed::known_host;
+use crate::node::tuning::ELECTION_TICKS;
+
+/// A host may have failed if no message from it has arrived for this number of ticks. A host with several groups sends a
+/// keepalive message every [`ALIVE_TICKS`].
+const SILENCE: u64 = 7;
+
+/// The number of ticks between two keepalive messages of a host with several groups.
+pub const ALIVE_TICKS: u32 = 2;
+
+/// The information of a host about the other hosts: when the last message from each host arrived, and which disks are full.
+#[derive(Clone, Debug, Default)]
+pub struct Liveness {
+    now: u64,
+    heard: BTreeMap<NodeId, u64>,
+    /// The hosts whose disks are full.
+    full: BTreeSet<NodeId>,
+    /// The hosts that must not become leaders, because they are about to stop or their log does not work.
+    unfit: BTreeSet<NodeId>,
+}
+
+impl Liveness {
+    /// Records that a message from this host has arrived.
+    pub fn heard(&mut self, host: NodeId) {
+        self.heard.insert(host, self.now);
+    }
+
+    /// Advances the clock by one tick.
+    pub const fn tick(&mut self) {
+        self.now += 1;
+    }
+
+    /// Records whether the disk of a host is full.
+    pub fn set_full(&mut self, host: NodeId, is_full: bool) {
+        match is_full {
+            true => self.full.insert(host),
+            false => self.full.remove(&host),
+        };
+    }
+
+    pub(crate) fn set_unfit(&mut self, host: NodeId, is_unfit: bool) {
+        match is_unfit {
+            true => self.unfit.insert(host),
+            false => self.unfit.remove(&host),
+        };
+    }
+
+    /// Forgets which hosts have reported a full disk, or that they must not lead.
+    pub(crate) fn forget_conditions(&mut self) {
+        self.full.clear();
+        self.unfit.clear();
+    }
+
+    /// Returns the hosts that have reported something that keeps them from working as leaders.
+    pub(crate) fn unable_to_lead(&self) -> impl Iterator<Item = NodeId> {
+        self.full.union(&self.unfit).copied()
+    }
+
+    /// Returns the hosts that are not [lost](Self::is_lost).
+    pub(crate) fn running(&self) -> impl Iterator<Item = NodeId> {
+        self.heard.keys().copied().filter(|&it| !self.is_lost(it))
+    }
+
+    /// Returns whether a host has been silent for an election timeout, so that its groups need other leaders.
+    pub(crate) fn is_lost(&self, host: NodeId) -> bool {
+        self.silence(host) >= ELECTION_TICKS
+    }
+
+    /// Returns the number of ticks since the last message of a host, or since the start.
+    pub(crate) fn silence(&self, host: NodeId) -> u64 {
+        self.now - self.heard.get(&self.host_of(host)).unwrap_or(&0)
+    }
+
+    fn host_of(&self, replica: NodeId) -> NodeId {
+        known_host(replica, |it| self.heard.contains_key(it))
+    }
+
+    /// Returns whether the disk of a host is full.
+    #[must_use]
+    pub fn is_full(&self, host: NodeId) -> bool {
+        self.full.contains(&self.host_of(host))
+    }
+
+    /// Returns whether a host may have failed, because no message from it has arrived for some time.
+    #[must_use]
+    pub fn is_silent(&self, host: NodeId) -> bool {
+        !self.was_heard(host, SILENCE)
+    }
+
+    /// Returns whether a message from this host has arrived within the last `ticks` ticks.
+    #[must_use]
+    pub fn was_heard(&self, host: NodeId, ticks: u64) -> bool {
+        let heard = self.heard.get(&self.host_of(host));
+        heard.is_some_and(|heard| self.now - heard < ticks)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_host_is_noticed() {
+        let host = NodeId::new(1).expect("it is not zero");
+        let mut liveness = Liveness::default();
+        assert!(liveness.is_silent(host));
+        liveness.heard(host);
+        let ticks = (0..20).take_while(|_| {
+            liveness.tick();
+            !liveness.is_silent(host)
+        });
+        assert_eq!(ticks.count() as u64, SILENCE - 1);
+    }
+}

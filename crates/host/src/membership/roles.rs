@@ -1,0 +1,117 @@
+//! The data of the first group about learners and placement. [`Members`] is released, and cannot get further fields.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::members::{Members, NamesChange};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Roles {
+    /// The wanted members that do not vote in the groups on all hosts.
+    pub(crate) learners: BTreeSet<String>,
+    /// The removed members that may still have placed replicas, each with the index of its removal. They stay in [`Members::wanted`].
+    pub(crate) draining: BTreeMap<String, u64>,
+    pub(crate) has_placement: bool,
+}
+
+pub(crate) static NO_ROLES: Roles = Roles {
+    learners: BTreeSet::new(),
+    draining: BTreeMap::new(),
+    has_placement: false,
+};
+
+/// A command of the first group. Its result is false if it is refused.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum ClusterChange {
+    Role(RoleChange),
+    EnablePlacement,
+    /// Completes the removal with this index, because the member has no placed replicas.
+    Release(String, u64),
+    /// Leaves a group on all hosts to the catalog.
+    Adopt(u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct RoleChange {
+    pub(crate) name: String,
+    pub(crate) is_learner: bool,
+    /// Whether the member is added. Such a change takes no vote away.
+    pub(crate) is_new: bool,
+}
+
+impl Roles {
+    /// Returns the members as they will be when all hosts are drained.
+    pub(crate) fn remaining(&self, members: &Members) -> Members {
+        let mut members = members.clone();
+        members.wanted.retain(|it| !self.draining.contains_key(it));
+        members
+    }
+
+    /// Like [`Members::change_names`]. One voter has to remain, and a replacement takes over the role.
+    pub(crate) fn change_names(
+        &mut self,
+        members: &mut Members,
+        change: NamesChange,
+        index: u64,
+    ) -> bool {
+        let (mut after, mut learners) = (self.remaining(members), self.learners.clone());
+        if let Some(new) = &change.add {
+            match change
+                .remove
+                .as_ref()
+                .is_some_and(|old| learners.contains(old))
+            {
+                true => learners.insert(new.clone()),
+                false => learners.remove(new),
+            };
+        }
+        if !after.change_names(change.clone()) || after.wanted.is_subset(&learners) {
+            return false;
+        }
+        let may_have_replicas =
+            |name: &String| self.has_placement && members.known.values().any(|it| it.name == *name);
+        if let Some(old) = change.remove.filter(may_have_replicas) {
+            self.draining.insert(old, index);
+        }
+        self.draining.retain(|name, _| !after.wanted.contains(name));
+        after.wanted.extend(self.draining.keys().cloned());
+        learners.retain(|it| after.wanted.contains(it));
+        (*members, self.learners) = (after, learners);
+        true
+    }
+
+    pub(crate) fn change_role(&mut self, members: &mut Members, change: RoleChange) -> bool {
+        let (
+            RoleChange {
+                name,
+                is_learner,
+                is_new,
+            },
+            wanted,
+        ) = (change, self.remaining(members).wanted);
+        let mut voters = wanted.difference(&self.learners);
+        let is_possible = match is_new {
+            true => voters.all(|it| *it != name),
+            false => wanted.contains(&name) && (!is_learner || voters.any(|it| *it != name)),
+        };
+        if is_possible {
+            self.draining.remove(&name);
+            self.learners.remove(&name);
+            self.learners.extend(is_learner.then(|| name.clone()));
+            members.wanted.insert(name);
+        }
+        is_possible
+    }
+
+    pub(crate) fn release(&mut self, members: &mut Members, name: &str, index: u64) -> bool {
+        // The member may have been added again, and have received replicas.
+        let is_current = self.draining.get(name) == Some(&index);
+        if is_current {
+            self.draining.remove(name);
+            self.learners.remove(name);
+            members.wanted.remove(name);
+        }
+        is_current
+    }
+}

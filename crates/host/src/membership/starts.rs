@@ -1,0 +1,151 @@
+//! The detection of hosts that run with an old copy of their directory, for example from a backup.
+//!
+//! Such a copy lacks votes and entries that the host had already confirmed to the other hosts. So the host must not take part.
+//!
+//! To detect this, each host stores two numbers about every other host: how often it was started, and its last durable write to
+//! the log. When a host starts again, it reports both numbers. The number of starts must then be higher than the stored one, and
+//! the number of the last write must not be lower. Otherwise the directory of this host is an old copy.
+//!
+//! This code uses no connections.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::identity::ReplicaId;
+
+/// A host knows the number of the last log write of every other host. The numbers on its disk can be older than those in memory.
+/// When one of them is behind by at least this constant, the host stores all numbers again. For example, if the disk contains
+/// 250, the host stores the numbers again at 350.
+const WRITES: u64 = 100;
+
+/// The description of one start of a replica, which the replica sends to the other hosts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    /// The number of starts of the replica, including this one.
+    pub count: u32,
+    /// A random number for this start. It differs if two copies of the same directory are started.
+    pub random: u64,
+    /// The number of the last write in the replica's log when the replica started.
+    pub last_write: u64,
+}
+
+/// The last known start of each other replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Starts(BTreeMap<ReplicaId, Known>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Known {
+    start: Start,
+    /// The number of the last write that the replica has reported as durable.
+    last_write: u64,
+    /// The value of `last_write` that is stored on the disk of this host.
+    #[serde(skip)]
+    stored: u64,
+}
+
+/// The decision whether a replica can take part after a start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// This start is known already, and the replica can take part.
+    Known,
+    /// The replica was started again, and can take part. Store the changed [`Starts`] on the disk.
+    New,
+    /// The directory of the replica is an old copy, so the replica must not take part.
+    Outdated,
+}
+
+impl Starts {
+    /// Decides whether a replica can take part after this start. If so, records the start.
+    pub fn admit(&mut self, replica: ReplicaId, start: Start) -> Verdict {
+        if let Some(known) = self.0.get(&replica) {
+            if start == known.start {
+                return Verdict::Known;
+            }
+            if start.count <= known.start.count || start.last_write < known.last_write {
+                return Verdict::Outdated;
+            }
+        }
+        let known = Known {
+            start,
+            last_write: start.last_write,
+            stored: start.last_write,
+        };
+        self.0.insert(replica, known);
+        Verdict::New
+    }
+
+    /// Returns whether this is the latest known start of the replica. If not, the replica or another copy of its directory was
+    /// started later.
+    #[must_use]
+    pub fn is_last(&self, replica: ReplicaId, start: Start) -> bool {
+        let known = self.0.get(&replica);
+        known.is_some_and(|known| known.start == start)
+    }
+
+    /// Records the number of the last durable write that a replica has reported.
+    pub fn reported(&mut self, replica: ReplicaId, last_write: u64) {
+        if let Some(known) = self.0.get_mut(&replica) {
+            known.last_write = last_write;
+        }
+    }
+
+    /// Returns whether the host has to store these [`Starts`] on its disk again. This is the case if a replica has made at least
+    /// `WRITES` writes since its number was last stored. After the result true, the host must store them immediately, because
+    /// the next call counts from the new numbers.
+    pub fn is_to_store(&mut self) -> bool {
+        let mut all = self.0.values();
+        let is_to_store = all.any(|known| known.last_write >= known.stored + WRITES);
+        if is_to_store {
+            for known in self.0.values_mut() {
+                known.stored = known.last_write;
+            }
+        }
+        is_to_store
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REPLICA: ReplicaId = ReplicaId(7);
+
+    const fn start(count: u32, random: u64, last_write: u64) -> Start {
+        Start {
+            count,
+            random,
+            last_write,
+        }
+    }
+
+    #[test]
+    fn an_old_copy_is_noticed() {
+        let mut starts = Starts::default();
+        assert_eq!(starts.admit(REPLICA, start(3, 1, 10)), Verdict::New);
+        assert_eq!(starts.admit(REPLICA, start(3, 1, 10)), Verdict::Known);
+        starts.reported(REPLICA, 20);
+        let old = [
+            (start(2, 2, 20), "it was started before"),
+            (start(3, 2, 20), "another copy runs"),
+            (start(4, 2, 19), "its log lacks a write"),
+        ];
+        for (start, reason) in old {
+            assert_eq!(starts.admit(REPLICA, start), Verdict::Outdated, "{reason}");
+        }
+        assert_eq!(starts.admit(REPLICA, start(4, 2, 20)), Verdict::New);
+        assert!(!starts.is_last(REPLICA, start(3, 1, 10)));
+        assert!(starts.is_last(REPLICA, start(4, 2, 20)));
+    }
+
+    #[test]
+    fn reports_are_stored_from_time_to_time() {
+        let mut starts = Starts::default();
+        starts.admit(REPLICA, start(1, 1, 0));
+        let writes = (1..=1000).filter(|&last_write| {
+            starts.reported(REPLICA, last_write);
+            starts.is_to_store()
+        });
+        assert_eq!(writes.count(), 10);
+    }
+}

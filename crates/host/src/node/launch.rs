@@ -1,0 +1,130 @@
+//! The creation of an engine, after `cluster` has prepared its directory.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::Engine;
+use super::event::{Effect, Event, Process};
+use crate::api::error::OpenError;
+use crate::api::settings::Settings;
+use crate::cluster::inquiry::{Conversation, Network};
+use crate::cluster::start::{self, has_changes};
+use crate::machine::Machine;
+use crate::machine::opening::Backup;
+use crate::machine::shared::SharedReplica;
+use crate::membership::identity::{Plan, ReplicaId};
+use crate::membership::key::FIRST_GROUP;
+use crate::storage::files::AnyFiles;
+use crate::storage::host::HostDirectory;
+
+/// An engine that has not run yet, and the replica of its first group.
+pub type Started<M> = (Engine, Arc<SharedReplica<M>>);
+
+/// Starts a host with the data in its directory. See [`HostBuilder::open`](crate::HostBuilder::open).
+///
+/// # Errors
+///
+/// If the directory cannot be used.
+pub fn open<M: Machine>(
+    settings: Settings,
+    files: AnyFiles,
+    machine: M,
+    now: Instant,
+) -> Result<Started<M>, OpenError> {
+    let directory = start::open(&settings, files)?;
+    launch(settings, directory, machine, now)
+}
+
+/// Starts a new cluster with the data of a backup. See [`HostBuilder::restore`](crate::HostBuilder::restore).
+///
+/// # Errors
+///
+/// If the directory is not new, if a listed host belongs to a cluster, or if the backup cannot be read.
+pub fn restore<M: Machine>(
+    settings: Settings,
+    files: AnyFiles,
+    first: (Backup, M),
+    environment: &mut impl Environment,
+) -> Result<Started<M>, OpenError> {
+    let (directory, machine) = start::restore(&settings, files, first, environment)?;
+    launch(settings, directory, machine, environment.now())
+}
+
+/// Starts a cluster whose hosts have the same state. See [`HostBuilder::found`](crate::HostBuilder::found).
+///
+/// # Errors
+///
+/// If the directory cannot be used, or if the plan does not contain the replica `me`.
+pub fn found<M: Machine>(
+    settings: Settings,
+    files: AnyFiles,
+    first: (Plan, ReplicaId, M),
+    now: Instant,
+) -> Result<Started<M>, OpenError> {
+    let (directory, machine) = start::found(&settings, files, first)?;
+    launch(settings, directory, machine, now)
+}
+
+fn launch<M: Machine>(
+    settings: Settings,
+    directory: HostDirectory,
+    machine: M,
+    now: Instant,
+) -> Result<Started<M>, OpenError> {
+    // A host that has formed a cluster with only itself would never find the listed ones.
+    let alone = (directory.about.is_alone && settings.cluster.len() > 1)
+        .then(|| settings.directory.clone());
+    let log = directory.log.group(FIRST_GROUP);
+    let replica = Arc::new(SharedReplica::new(machine));
+    let mut engine = Engine::new(settings, directory, replica.clone(), now);
+    engine.begin()?;
+    match alone {
+        Some(path) if !engine.has_known_others() && !has_changes(&log)? => {
+            Err(OpenError::Alone(path))
+        }
+        Some(_) | None => Ok((engine, replica)),
+    }
+}
+
+/// What the steps before the start of a host need from the runtime or from the simulator.
+pub trait Environment {
+    /// Returns the current time.
+    fn now(&self) -> Instant;
+
+    /// Drives a process until it is finished. It accepts no connections.
+    ///
+    /// # Errors
+    ///
+    /// If the system cannot provide what the process needs.
+    fn run(&mut self, process: &mut dyn Process) -> Result<(), OpenError>;
+}
+
+impl<E: Environment> Network for E {
+    fn time(&self) -> Instant {
+        self.now()
+    }
+
+    fn converse(&mut self, mut conversation: &mut dyn Conversation) -> Result<(), OpenError> {
+        self.run(&mut conversation)
+    }
+}
+
+impl Process for &mut dyn Conversation {
+    fn handle(&mut self, _: Instant, event: Event) {
+        if let Event::Net(event) = event {
+            Conversation::handle(*self, event);
+        }
+    }
+
+    fn poll(&mut self, now: Instant) -> Option<Effect> {
+        Conversation::poll(*self, now).map(Effect::Net)
+    }
+
+    fn next_deadline(&self) -> Instant {
+        Conversation::next_deadline(*self)
+    }
+
+    fn is_finished(&self) -> bool {
+        Conversation::is_finished(*self)
+    }
+}

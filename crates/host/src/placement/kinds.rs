@@ -1,0 +1,110 @@
+//! The kinds of placed groups: the functions with which a host opens, asks and removes their state machines.
+
+use std::any::{Any, TypeId, type_name};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use bytes::Bytes;
+
+use super::{GroupInfo, Placeable, PlacementError, Remove};
+use crate::api::error::MAX_WRITE_BYTES;
+use crate::machine::Machine;
+use crate::machine::opening::Create;
+use crate::machine::shared::{AnyReplica, SharedReplica, guarded};
+use crate::service::format;
+
+/// A replica without a state machine, and the work that opens one for it.
+type Instance = (Arc<dyn AnyReplica>, Create);
+
+pub(crate) struct Kind {
+    of: (TypeId, &'static str),
+    pub(crate) instance: Box<dyn Fn(GroupInfo) -> Instance + Send + Sync>,
+    pub(crate) remove: Arc<Remove>,
+    answer: fn(&dyn Any, &[u8]) -> Result<Bytes, String>,
+    size_bytes: fn(&dyn Any) -> Option<u64>,
+}
+
+/// The kinds that a host knows, by their names.
+#[derive(Clone, Default)]
+pub struct Kinds(pub(crate) BTreeMap<String, Arc<Kind>>);
+
+impl fmt::Debug for Kinds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
+}
+
+/// Encodes a question or an answer.
+pub(crate) fn encode_limited(value: &impl serde::Serialize) -> Result<Bytes, String> {
+    let mut bytes = Vec::new();
+    format::encode(value, &mut bytes)?;
+    match bytes.len() {
+        0..=MAX_WRITE_BYTES => Ok(bytes.into()),
+        size => Err(format!(
+            "a question or an answer has {size} bytes, but the maximum is {MAX_WRITE_BYTES}. Ask for smaller parts"
+        )),
+    }
+}
+
+impl Kinds {
+    pub(crate) fn add<M: Machine + Placeable>(
+        &mut self,
+        name: String,
+        open: impl Fn(&GroupInfo) -> io::Result<M> + Send + Sync + 'static,
+        remove: Arc<Remove>,
+    ) {
+        let open = Arc::new(open);
+        let instance = move |group: GroupInfo| -> Instance {
+            let (replica, open) = (Arc::new(SharedReplica::<M>::empty()), Arc::clone(&open));
+            (
+                replica.clone(),
+                Box::new(move || guarded(|| open(&group)).map(|it| replica.fill(it))),
+            )
+        };
+        let kind = Kind {
+            of: (TypeId::of::<M>(), type_name::<M>()),
+            instance: Box::new(instance),
+            remove: Arc::new(move |group| guarded(|| remove(group))),
+            answer: |machine, question| {
+                let machine: &M = machine.downcast_ref().expect("the kind has opened it");
+                encode_limited(&machine.answer(format::decode(question)?))
+            },
+            size_bytes: |machine| machine.downcast_ref::<M>()?.size_bytes(),
+        };
+        self.0.insert(name, Arc::new(kind));
+    }
+
+    pub(crate) fn check<M: Machine>(&self, name: &str) -> Result<(), PlacementError> {
+        match self.0.get(name).map(|it| it.of) {
+            None => Err(PlacementError::UnknownKind(name.to_owned())),
+            Some((id, other)) if id != TypeId::of::<M>() => {
+                Err(PlacementError::OtherType(name.to_owned(), other))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+impl Kind {
+    /// Returns `None` if the replica has ended, so that another one has to answer.
+    pub(crate) fn answer(
+        &self,
+        replica: &dyn AnyReplica,
+        question: &[u8],
+    ) -> Option<Result<Bytes, String>> {
+        let mut answer = None;
+        replica.inspect(&mut |machine| {
+            answer = Some(guarded(|| {
+                (self.answer)(machine, question).map_err(io::Error::other)
+            }))
+        });
+        Some(answer?.map_err(|error| error.to_string()))
+    }
+
+    pub(crate) fn size_bytes(&self, replica: &dyn AnyReplica) -> Option<u64> {
+        let mut size = None;
+        replica.inspect(&mut |machine| size = guarded(|| Ok((self.size_bytes)(machine))).ok());
+        size?
+    }
+}

@@ -1,0 +1,36 @@
+//! The messages between the host of a caller and the replicas of a placed group, as MessagePack.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::view::Sighting;
+
+/// Identifies a request of a host: the number of its start, and its own number.
+pub(crate) type Ticket = (u32, u64);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Relay {
+    /// Commands and questions for the replica with this id. Without any, this asks whether the replica leads.
+    Calls(u64, Vec<Bytes>, Vec<(Ticket, Question)>),
+    /// This replica leads.
+    Leads(u64),
+    /// This replica does not lead, or has dropped the calls that it has received.
+    Dropped(u64),
+    /// The results of writes. `None` if a result is lost.
+    Results(Vec<(Ticket, Option<Bytes>)>),
+    Answer(Ticket, Result<Bytes, String>),
+    /// Asks for the replica of the group. For the catalog, asks for all replicas that lead.
+    Survey(Ticket),
+    Sightings(Ticket, Vec<Sighting>),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Question {
+    Query(Bytes),
+    /// Asks for a piece of the copy with this id, by its number. Piece 0 takes the copy.
+    ///
+    /// The answer is empty if the leader no longer has the copy. Otherwise it ends with one byte, which is 1 after the last piece.
+    Piece(u64, u64),
+    /// Like `Query`, but the leader does not rely on its lease.
+    Confirmed(Bytes),
+}

@@ -1,0 +1,90 @@
+//! The inputs of the engine that concern placement.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot::Sender;
+
+use super::catalog::Change;
+use super::orders::Order;
+use super::record::Description;
+use super::relay::{Question, Relay};
+use super::report::PlacementReport;
+use super::route::{Asker, Writer};
+use super::view::{ClusterView, Sighting};
+use super::{GroupInfo, PlacementError};
+use crate::api::error::ReadError;
+use crate::api::status::published::GroupStatus;
+use crate::machine::opening::Backup;
+use crate::machine::shared::AnyReplica;
+use crate::storage::log::GroupId;
+
+/// Receives the id of the group that an order has created or changed. `None` if the order has to be given again.
+pub(crate) type Orderer = Sender<Result<Option<u64>, PlacementError>>;
+
+/// Runs at once and then at each tick, until it returns true.
+pub(crate) type Watcher = Box<dyn FnMut(&Outlook<'_>) -> bool + Send>;
+
+/// A replica on this host, and whether it leads.
+pub(crate) type Local = (
+    GroupInfo,
+    bool,
+    Arc<dyn AnyReplica>,
+    Arc<Mutex<GroupStatus>>,
+);
+
+/// What a [`Watcher`] sees.
+pub(crate) struct Outlook<'a> {
+    pub(crate) view: &'a ClusterView,
+    pub(crate) is_enabled: bool,
+    /// Whether this host knows the leader of the catalog.
+    pub(crate) has_leader: bool,
+    /// The number of ticks since the watcher has begun.
+    pub(crate) waited: u64,
+}
+
+pub(crate) enum PlacementRequest {
+    Enable(Sender<Result<(), PlacementError>>),
+    /// Answer when the copy of the catalog is recent enough for a linearizable read.
+    Read(Sender<Result<(), ReadError>>),
+    Watch(Watcher),
+    Order(Order, Orderer),
+    /// The first sender receives the reason if the backup cannot be restored.
+    Restore(Description, Backup, Sender<String>, Orderer),
+    Adopt(Description, GroupId, Orderer),
+    Survey(GroupId, Sender<Vec<Sighting>>),
+    Report(Vec<Sighting>, bool, Sender<PlacementReport>),
+    Locals(Sender<Vec<Local>>),
+    /// Returns a number that no other call receives.
+    Number(Sender<u64>),
+    Write(GroupId, Bytes, Writer),
+    Ask(GroupId, Question, Asker),
+}
+
+/// The result of a job.
+pub(crate) enum PlacementOutcome {
+    /// The free space and the size of the disk.
+    Space(Option<(u64, u64)>),
+    Planned(Vec<Change>),
+    /// The files of these replicas were removed, or could not be removed.
+    Cleared(Vec<(GroupId, Result<(), String>)>),
+    /// A message for this host.
+    Send(u64, GroupId, Relay),
+}
+
+/// A running replica of a placed group, for the checks of the simulator.
+#[derive(Clone, Debug)]
+#[expect(missing_docs, reason = "the names are those of Raft")]
+pub struct PlacedReplica {
+    pub group: u64,
+    pub replica: u64,
+    pub host: u64,
+    pub is_leader: bool,
+    pub members: almadia::ConfState,
+    /// The index up to which `members` includes all changes.
+    pub handed: u64,
+    /// These two are durable.
+    pub hard_state: almadia::HardState,
+    pub last_index: u64,
+}

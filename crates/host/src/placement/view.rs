@@ -1,0 +1,172 @@
+//! What one host knows when it makes a decision: its copy of the catalog, and the condition of the other hosts.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::catalog::{Catalog, Loads, Profile};
+use super::record::Record;
+use crate::membership::placed::host_of;
+use crate::storage::reach::Reach;
+
+/// The result of failure detection. It can be wrong, so safety never depends on it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Health {
+    /// The members that have been silent for an election timeout, and for the time after which they are repaired.
+    pub(crate) silent: BTreeSet<u64>,
+    pub(crate) lost: BTreeSet<u64>,
+    /// The members that are about to stop, or whose disks do not work.
+    pub(crate) unfit: BTreeSet<u64>,
+}
+
+impl Health {
+    /// Returns whether each host either works or is lost.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.silent == self.lost && self.unfit.is_subset(&self.lost)
+    }
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct ClusterView {
+    pub(crate) catalog: Catalog,
+    pub(crate) health: Health,
+    /// The decisions of this host that the catalog does not contain yet.
+    pub(crate) planned: Loads,
+}
+
+impl ClusterView {
+    pub(crate) fn is_running(&self, host: u64) -> bool {
+        self.is_member(host) && !self.health.silent.contains(&host)
+    }
+
+    pub(super) fn is_member(&self, host: u64) -> bool {
+        self.catalog.head.roster.names.contains_key(&host)
+    }
+
+    pub(super) fn is_lost(&self, host: u64) -> bool {
+        !self.is_member(host) || self.health.lost.contains(&host)
+    }
+
+    pub(super) fn is_well(&self, host: u64) -> bool {
+        self.is_running(host) && !self.health.unfit.contains(&host)
+    }
+
+    pub(super) fn profile(&self, host: u64) -> Option<&Profile> {
+        self.catalog.head.profiles.get(&host)
+    }
+
+    pub(super) fn lacks_kind(&self, host: u64, kind: &str) -> bool {
+        self.profile(host)
+            .is_some_and(|it| !it.kinds.contains(kind))
+    }
+
+    pub(super) fn zone(&self, host: u64) -> &str {
+        self.profile(host).map_or("", |it| &it.zone)
+    }
+
+    pub(super) fn replicas(&self, host: u64) -> isize {
+        self.catalog.loads.of(host).replicas + self.planned.of(host).replicas
+    }
+
+    pub(super) fn leaders(&self, host: u64) -> isize {
+        self.catalog.loads.of(host).leaders + self.planned.of(host).leaders
+    }
+
+    pub(crate) fn name(&self, host: u64) -> String {
+        let name = self.catalog.head.roster.names.get(&host).cloned();
+        name.unwrap_or_else(|| format!("former host {host}"))
+    }
+
+    /// Returns whether all running members have reported their zones and their kinds.
+    pub(crate) fn has_profiles(&self) -> bool {
+        let names = &self.catalog.head.roster.names;
+        !names.is_empty()
+            && names
+                .keys()
+                .all(|&it| !self.is_well(it) || self.profile(it).is_some())
+    }
+
+    pub(crate) fn works(&self, record: &Record, replica: u64) -> bool {
+        self.is_running(host_of(replica)) && !record.broken.contains(&replica)
+    }
+
+    /// Returns whether a replica has not worked for the time after which it is repaired.
+    pub(super) fn is_gone(&self, record: &Record, replica: u64) -> bool {
+        self.is_lost(host_of(replica)) || record.broken.contains(&replica)
+    }
+
+    fn working(&self, record: &Record) -> usize {
+        record
+            .voters
+            .iter()
+            .filter(|&&it| self.works(record, it))
+            .count()
+    }
+
+    /// Returns the number of running voters that a group lacks for its policy.
+    pub(crate) fn missing(&self, record: &Record) -> usize {
+        record
+            .about
+            .policy
+            .replicas
+            .saturating_sub(self.working(record))
+    }
+
+    pub(super) fn has_majority(&self, record: &Record) -> bool {
+        self.working(record) > record.voters.len() / 2
+    }
+
+    /// Returns whether a group needs an operator, because no majority is left that could repair it.
+    pub(crate) fn is_stranded(&self, record: &Record) -> bool {
+        record
+            .voters
+            .iter()
+            .filter(|&&it| !self.is_gone(record, it))
+            .count()
+            <= record.voters.len() / 2
+    }
+
+    /// Returns whether a group on the member `name` would lack hosts of its kind among the `remaining` members.
+    pub(crate) fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
+        let names = &self.catalog.head.roster.names;
+        self.catalog.groups().any(|(_, record)| {
+            let is_unable = |&(&host, name): &(&u64, &String)| {
+                remaining.contains(name) && self.lacks_kind(host, &record.about.kind)
+            };
+            let is_here = record
+                .target()
+                .iter()
+                .any(|&it| names.get(&host_of(it)).is_some_and(|it| it == name));
+            is_here
+                && record.about.policy.replicas + names.iter().filter(is_unable).count()
+                    > remaining.len()
+        })
+    }
+
+    /// Returns the hosts that may receive a replica of a kind. Some of them may be down for the moment.
+    pub(super) fn usable(&self, kind: &str) -> impl Iterator<Item = u64> {
+        let head = &self.catalog.head;
+        let able = head
+            .profiles
+            .iter()
+            .filter(move |(_, it)| !it.is_nearly_full && it.kinds.contains(kind));
+        able.map(|it| *it.0)
+            .filter(|&it| head.roster.stays(it) && !self.is_lost(it))
+    }
+}
+
+/// What a running replica reports about its group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Sighting {
+    pub(crate) group: u64,
+    pub(crate) replica: u64,
+    pub(crate) term: u64,
+    pub(crate) has_leader: bool,
+    /// The voters, and the former voters during a joint change.
+    pub(crate) voters: [Vec<u64>; 2],
+    /// How much of the data each learner has, in percent.
+    pub(crate) learners: Vec<(u64, u8)>,
+    pub(crate) size_bytes: Option<u64>,
+    /// Only a recovery asks for this.
+    pub(crate) reach: Option<Reach>,
+}

@@ -1,0 +1,603 @@
+//! What the replicas of one group tell each other outside of the log, and what follows from it.
+//!
+//! Each replica regularly sends its [`Standing`] to all others: its clock, the version of its program, and how far it has compared. Only
+//! services need clocks and versions. So other replicas fall silent when they have compared everything.
+//!
+//! * `stamps` takes the time of a leader from the clocks, and the version of the group from the versions.
+//! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees.
+
+mod stamps;
+mod stream;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Instant;
+
+use almadia::{Membership, NodeId};
+use bytes::Bytes;
+use litemap::LiteMap;
+use serde::{Deserialize, Serialize};
+
+use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
+use crate::api::settings::{Divergence, Settings};
+use crate::machine::items::Items;
+use crate::machine::{CheckKind, IsSame, Rules};
+use crate::node::tuning::ELECTION_TICKS;
+use crate::small::grow_map;
+
+/// The numbers of ticks between two standings of a busy and of an idle group.
+const BUSY_TICKS: u64 = 5;
+const IDLE_TICKS: u64 = ELECTION_TICKS;
+/// The number of ticks until the next standing, after this many in a row have had no answer. Thousands of groups can wait for a host
+/// that is still opening them. Such a replica asks by itself as soon as it has results.
+const UNANSWERED_TICKS: [u64; 4] = [0, 0, 8 * IDLE_TICKS, 24 * IDLE_TICKS];
+const MAX_UNANSWERED: u8 = UNANSWERED_TICKS.len() as u8 - 1;
+/// A standing is valid for this number of ticks.
+const FRESH_TICKS: u64 = 3 * IDLE_TICKS;
+/// The limits of the items that wait for their comparison: bytes and ticks.
+const RESULT_LIMITS: (usize, u64) = (32 << 20, 30 * ELECTION_TICKS);
+const STATE_LIMITS: (usize, u64) = (0, 600 * ELECTION_TICKS);
+
+const KINDS: [CheckKind; 2] = [CheckKind::Results, CheckKind::States];
+
+/// The content of a [`Frame::Note`](crate::transport::wire::Frame::Note), as MessagePack. A host ignores a note that it does not know.
+#[derive(Debug, Serialize, Deserialize)]
+enum Note {
+    Standing(Box<Standing>),
+    Question(CheckKind, Question),
+    /// The number is the start of the sender.
+    Answer(CheckKind, u32, Answer),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Standing {
+    /// The number of the start of the replica.
+    start: u32,
+    /// The milliseconds since 1970.
+    clock: u64,
+    version: u32,
+    is_paused: bool,
+    /// Whether the sender waits for a standing of the receiver.
+    asks: bool,
+    offers: [Offer; 2],
+    /// The comparisons of the sender with each other replica.
+    verdicts: LiteMap<u64, [Verdict; 2]>,
+}
+
+/// What a replica keeps of the last [`Standing`] of another one.
+struct Peer {
+    start: u32,
+    clock: u64,
+    version: u32,
+    is_paused: bool,
+    asks: bool,
+    /// The index of the last state that the peer has offered.
+    last_state: u64,
+    /// The indexes up to which the peer agrees with each third replica. Zero after a difference.
+    agreed: Box<[(u64, [u64; 2])]>,
+    received: Instant,
+    tick: u64,
+}
+
+impl Peer {
+    fn new(standing: &Standing, me: NodeId, received: Instant, tick: u64) -> Self {
+        let thirds = standing.verdicts.iter().filter(|it| *it.0 != me.get());
+        let agreed = |it: Verdict| if it.differs.is_none() { it.compared } else { 0 };
+        Self {
+            start: standing.start,
+            clock: standing.clock,
+            version: standing.version,
+            is_paused: standing.is_paused,
+            asks: standing.asks,
+            last_state: standing.offers[CheckKind::States as usize].span.1,
+            agreed: thirds.map(|(&id, it)| (id, it.map(agreed))).collect(),
+            received,
+            tick,
+        }
+    }
+}
+
+/// Items whose bytes differ. A job decodes them, because this runs code of the user.
+pub(crate) struct DecodedCheck {
+    case: Case,
+    doubts: Doubts,
+    is_same: Option<IsSame>,
+    is_other_version: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Case {
+    peer: NodeId,
+    start: u32,
+    kind: CheckKind,
+}
+
+/// The result of a [`DecodedCheck`].
+pub(crate) struct CheckResult {
+    case: Case,
+    last: u64,
+    difference: Option<u64>,
+}
+
+impl DecodedCheck {
+    pub(crate) fn run(self) -> CheckResult {
+        let differs = |(_, own, other): &&(u64, Bytes, Bytes)| {
+            self.is_same.as_ref().is_none_or(|is_same| {
+                let compare = || is_same(self.case.kind, own, other, self.is_other_version);
+                // A comparison that panics proves nothing.
+                !catch_unwind(AssertUnwindSafe(compare)).unwrap_or(true)
+            })
+        };
+        let difference = self.doubts.pairs.iter().find(differs).map(|it| it.0);
+        CheckResult {
+            case: self.case,
+            last: self.doubts.last,
+            difference,
+        }
+    }
+}
+
+/// The clocks of this host at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct Moment {
+    pub(crate) instant: Instant,
+    /// The milliseconds since 1970.
+    pub(crate) clock: u64,
+    /// The number of ticks since the group was opened.
+    pub(crate) tick: u64,
+}
+
+/// The condition of the own replica.
+#[derive(Clone, Copy)]
+pub(crate) struct Condition {
+    pub(crate) is_idle: bool,
+    pub(crate) is_paused: bool,
+    /// Whether a call of `verify` waits.
+    pub(crate) is_verifying: bool,
+}
+
+/// The result of the comparison of the states with one replica.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Likeness {
+    Same,
+    Different,
+    Unknown,
+}
+
+pub(crate) struct Checks {
+    me: NodeId,
+    start: u32,
+    /// `None` for a state machine that is not a service.
+    rules: Option<Box<Rules>>,
+    schedule: Option<Box<stamps::Schedule>>,
+    pub(crate) divergence: Divergence,
+    max_offset: u64,
+    max_note_bytes: usize,
+    peers: LiteMap<NodeId, Peer>,
+    streams: [Stream; 2],
+    /// The tick at which the clock of this host last agreed with those of a majority, or could not be compared.
+    clock_agreed: u64,
+    /// The tick of the last standings.
+    sent: Option<u64>,
+    /// The number of ticks from the last standings to the next ones.
+    period: u64,
+    /// The number of standings since the last note or item.
+    unanswered: u8,
+    /// The tick since which this replica has asked all others for their standings.
+    asks_since: Option<u64>,
+    /// The notes that have to be sent.
+    pub(crate) outbox: Vec<(NodeId, Bytes)>,
+}
+
+impl Checks {
+    /// Returns `None` if the replicas of this group have nothing to tell each other.
+    pub(crate) fn new(
+        (me, start): (NodeId, u32),
+        rules: Option<Rules>,
+        (settings, divergence): (&Settings, Option<Divergence>),
+        applied: u64,
+    ) -> Option<Self> {
+        let divergence = Divergence::chosen(divergence, rules.is_some());
+        (rules.is_some() || divergence != Divergence::Ignore).then(|| Self {
+            me,
+            start,
+            rules: rules.map(Box::new),
+            schedule: None,
+            divergence,
+            max_offset: settings
+                .max_clock_offset
+                .as_millis()
+                .try_into()
+                .unwrap_or(u64::MAX),
+            max_note_bytes: settings.max_message_bytes() as usize,
+            peers: LiteMap::new(),
+            streams: [&RESULT_LIMITS, &STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
+            clock_agreed: 0,
+            sent: None,
+            period: BUSY_TICKS,
+            unanswered: 0,
+            asks_since: None,
+            outbox: Vec::new(),
+        })
+    }
+
+    pub(crate) const fn is_service(&self) -> bool {
+        self.rules.is_some()
+    }
+
+    fn version(&self) -> u32 {
+        self.rules.as_ref().map_or(0, |it| it.version)
+    }
+
+    fn fresh(&self, id: NodeId, tick: u64) -> Option<&Peer> {
+        self.peers
+            .get(&id)
+            .filter(|it| tick - it.tick <= FRESH_TICKS)
+    }
+
+    fn send(&mut self, to: NodeId, note: &Note) {
+        let bytes = rmp_serde::to_vec(note).expect("it contains only numbers and bytes");
+        self.outbox.push((to, bytes.into()));
+    }
+
+    /// Adds the evidence up to the index `last`. `None` if this replica lacks it.
+    pub(crate) fn add(&mut self, kind: CheckKind, items: Option<Items>, last: u64, tick: u64) {
+        self.ask_soon();
+        let stream = &mut self.streams[kind as usize];
+        match items {
+            Some(items) => stream.extend(items, last, tick),
+            None => stream.skip(last),
+        }
+    }
+
+    /// Ends the long waits for replicas that have not answered. Returns whether the next standings are now due earlier.
+    pub(crate) fn ask_soon(&mut self) -> bool {
+        self.unanswered = 0;
+        let period = self.period.min(IDLE_TICKS);
+        std::mem::replace(&mut self.period, period) > period
+    }
+
+    /// Plans one standing for a host that has come back, and that probably still opens its groups. Returns false if one is planned
+    /// soon enough. `is_checking` is the last result of [`Self::tick`].
+    pub(crate) const fn ask_once(&mut self, is_checking: bool) -> bool {
+        let asks = !is_checking || self.unanswered == MAX_UNANSWERED;
+        if asks {
+            self.unanswered = 1;
+        }
+        asks
+    }
+
+    /// Sends the standings that are due. Returns false if there is nothing to do before the next item, note or call of `verify`,
+    /// or before a lost host comes back.
+    pub(crate) fn tick(
+        &mut self,
+        members: &Membership,
+        now: Moment,
+        own: Condition,
+        is_lost: &dyn Fn(NodeId) -> bool,
+    ) -> bool {
+        let asks_all = self.is_service() || own.is_verifying;
+        self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(now.tick));
+        let usual = if own.is_idle { IDLE_TICKS } else { BUSY_TICKS };
+        if asks_all {
+            self.unanswered = 0;
+        }
+        let period = |unanswered| usual.max(UNANSWERED_TICKS[usize::from(unanswered)]);
+        self.period = period(self.unanswered);
+        // Writes wait for the first standings, and these are lost if another host opens the group later.
+        let is_new = self.is_service() && now.tick < ELECTION_TICKS;
+        if self.sent.is_some_and(|it| now.tick - it < self.period) && !is_new {
+            return true;
+        }
+        self.sent = Some(now.tick);
+        self.unanswered = (self.unanswered + 1).min(MAX_UNANSWERED);
+        self.period = period(self.unanswered);
+        let mut others = members.members();
+        others.retain(|&id| id != self.me);
+        self.peers
+            .retain(|id, it| others.contains(id) || now.tick - it.tick <= FRESH_TICKS);
+        others.iter().for_each(|&id| self.advance(id, now.tick));
+        self.streams
+            .iter_mut()
+            .for_each(|it| it.trim(&others, now.tick));
+        let verdicts = |&id: &NodeId| (id.get(), self.streams.each_ref().map(|it| it.verdict(id)));
+        let verdicts: LiteMap<_, _> = others.iter().map(verdicts).collect();
+        let mut has_asked = asks_all;
+        for to in others {
+            let asks = asks_all || self.is_open(to) && !is_lost(to);
+            let is_asked = self
+                .peers
+                .get_mut(&to)
+                .is_some_and(|it| std::mem::take(&mut it.asks));
+            if !asks && !is_asked {
+                continue;
+            }
+            has_asked |= asks;
+            let standing = Standing {
+                start: self.start,
+                clock: now.clock,
+                version: self.version(),
+                is_paused: own.is_paused,
+                asks,
+                offers: self.streams.each_ref().map(|it| it.offer(to)),
+                verdicts: verdicts.clone(),
+            };
+            self.send(to, &Note::Standing(Box::new(standing)));
+        }
+        let agreed = self
+            .is_service()
+            .then(|| self.agreed_time(members, now))
+            .flatten();
+        if agreed.is_none_or(|it| it.abs_diff(now.clock) <= self.max_offset) {
+            self.clock_agreed = now.tick;
+        }
+        has_asked
+    }
+
+    /// Returns whether evidence waits for its comparison with a replica, or has shown a difference.
+    pub(crate) fn is_open(&self, with: NodeId) -> bool {
+        self.streams.iter().any(|it| it.is_open(with))
+    }
+
+    /// Returns the number of ticks until the next standings.
+    pub(crate) fn until_due(&self, tick: u64) -> u64 {
+        let due = self.sent.map_or(0, |it| it + self.period);
+        due.saturating_sub(tick).max(1)
+    }
+
+    /// Forgets the other replicas if everything is compared with them. Their next standings contain all that is needed.
+    pub(crate) fn forget_if_done(&mut self) {
+        if self.streams.iter().all(Stream::is_done) {
+            self.peers = LiteMap::new();
+            self.streams.iter_mut().for_each(Stream::forget_all);
+        }
+    }
+
+    /// Returns whether the group needs every tick, because a timer can become due, or because there is a problem to report.
+    pub(crate) fn is_alert(&self, is_leader: bool, tick: u64) -> bool {
+        let has_timer = self
+            .agenda()
+            .timer
+            .as_ref()
+            .is_some_and(|it| is_leader || it.1.is_err());
+        has_timer || self.has_wrong_clock(tick) || self.differences().next().is_some()
+    }
+
+    fn advance(&mut self, with: NodeId, tick: u64) {
+        for kind in KINDS {
+            if let Some(question) = self.streams[kind as usize].advance(with, tick) {
+                self.send(with, &Note::Question(kind, question));
+            }
+        }
+    }
+
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        note: &[u8],
+        received: Instant,
+        tick: u64,
+    ) -> Option<DecodedCheck> {
+        let mut check = None;
+        match rmp_serde::from_slice(note).ok()? {
+            Note::Standing(standing) => {
+                let is_new = self
+                    .peers
+                    .get(&from)
+                    .is_none_or(|it| it.start != standing.start);
+                let own = standing
+                    .verdicts
+                    .get(&self.me.get())
+                    .copied()
+                    .unwrap_or_default();
+                for (at, stream) in self.streams.iter_mut().enumerate() {
+                    if is_new {
+                        stream.forget(from);
+                    }
+                    stream.offered(from, standing.offers[at], own[at].done);
+                }
+                grow_map(&mut self.peers, from)
+                    .insert(from, Peer::new(&standing, self.me, received, tick));
+            }
+            Note::Question(kind, question) => {
+                let answer = self.streams[kind as usize].answer(question, self.max_note_bytes);
+                self.send(from, &Note::Answer(kind, self.start, answer));
+            }
+            Note::Answer(kind, start, answer) => {
+                // After another start, a replica can have another version, and other bytes for the same item.
+                let peer = self.peers.get(&from).filter(|it| it.start == start)?;
+                let version = peer.version;
+                let doubts = self.streams[kind as usize].answered(from, answer, tick);
+                check = doubts.map(|doubts| DecodedCheck {
+                    case: Case {
+                        peer: from,
+                        start,
+                        kind,
+                    },
+                    doubts,
+                    is_same: self.rules.as_ref().map(|it| it.is_same.clone()),
+                    is_other_version: version != self.version(),
+                });
+            }
+        }
+        self.advance(from, tick);
+        check
+    }
+
+    pub(crate) fn checked(
+        &mut self,
+        CheckResult {
+            case,
+            last,
+            difference,
+        }: CheckResult,
+        tick: u64,
+    ) {
+        if self
+            .peers
+            .get(&case.peer)
+            .is_some_and(|it| it.start == case.start)
+        {
+            self.streams[case.kind as usize].checked(case.peer, last, difference, tick);
+            self.advance(case.peer, tick);
+        }
+    }
+
+    /// Returns the replicas that differ from this one, and where.
+    pub(crate) fn differences(&self) -> impl Iterator<Item = (NodeId, Span)> {
+        let differs = |id| self.streams.iter().find_map(|it| it.verdict(id).differs);
+        self.peers
+            .keys()
+            .filter_map(move |&id| Some((id, differs(id)?)))
+    }
+
+    /// Returns where this replica differs from a majority of the voters, if these agree with each other.
+    pub(crate) fn diverged(&self, members: &Membership) -> Option<Span> {
+        let mut cases = self
+            .peers
+            .iter()
+            .flat_map(|peer| (0..KINDS.len()).map(move |at| (peer, at)));
+        cases.find_map(|((&witness, peer), at)| {
+            let differs = |id| self.streams[at].verdict(id).differs;
+            let span = differs(witness)?;
+            let agrees = |id: NodeId| {
+                peer.agreed
+                    .iter()
+                    .any(|it| it.0 == id.get() && it.1[at] >= span.1)
+            };
+            planted!(ServiceOneWitness => return Some(span));
+            members
+                .has_quorum(|id| id == witness || differs(id).is_some() && agrees(id))
+                .then_some(span)
+        })
+    }
+
+    /// Returns how the state of a replica compares at an index. `None` while the comparison continues.
+    pub(crate) fn likeness(&self, id: NodeId, index: u64, tick: u64) -> Option<Likeness> {
+        let verdict = self.streams[CheckKind::States as usize].verdict(id);
+        let is_away = match self.fresh(id, tick) {
+            // A replica pauses as soon as it knows that it differs, and this one may need longer.
+            Some(peer) => peer.is_paused && peer.last_state < index,
+            None => self.asks_since.is_some_and(|it| tick - it > FRESH_TICKS),
+        };
+        match verdict {
+            Verdict {
+                differs: Some(_), ..
+            } => Some(Likeness::Different),
+            Verdict { compared, .. } if compared >= index => Some(Likeness::Same),
+            Verdict { done, .. } => (done >= index || is_away).then_some(Likeness::Unknown),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use almadia::ConfState;
+
+    use super::*;
+
+    const NODES: [NodeId; 2] = [NodeId::new(1).unwrap(), NodeId::new(2).unwrap()];
+
+    /// Returns the checks of a replica whose state needs two answers.
+    fn with_state(at: usize, start: u32, byte: u8) -> Checks {
+        let rules = Rules {
+            version: 1,
+            stamp_command: Bytes::new(),
+            is_same: Arc::new(|_, _, other, _| other.iter().all(|&it| it == other[0])),
+        };
+        let mut checks = Checks::new(
+            (NODES[at], start),
+            Some(rules),
+            (&Settings::new("".into()), None),
+            0,
+        )
+        .unwrap();
+        checks.max_note_bytes = 100;
+        checks.add(
+            CheckKind::States,
+            Some(Items::single(1, vec![byte; 150], true)),
+            1,
+            0,
+        );
+        checks
+    }
+
+    fn deliver(from: &mut Checks, to: &mut Checks, now: Instant) -> Option<DecodedCheck> {
+        let (_, note) = from.outbox.pop().expect("there is a note");
+        to.receive(from.me, &note, now, 0)
+    }
+
+    #[test]
+    fn pieces_from_two_starts_of_a_replica_are_not_joined() {
+        let members = Membership::try_from(&ConfState::of_voters(NODES)).unwrap();
+        let now = Moment {
+            instant: Instant::now(),
+            clock: 0,
+            tick: 0,
+        };
+        let own = Condition {
+            is_idle: false,
+            is_paused: false,
+            is_verifying: false,
+        };
+        let (mut asking, mut first, mut second) = (
+            with_state(0, 1, 0),
+            with_state(1, 1, 1),
+            with_state(1, 2, 2),
+        );
+        let at = now.instant;
+        first.tick(&members, now, own, &|_| false);
+        deliver(&mut first, &mut asking, at);
+        deliver(&mut asking, &mut first, at);
+        deliver(&mut first, &mut asking, at);
+        deliver(&mut asking, &mut second, at);
+        assert!(deliver(&mut second, &mut asking, at).is_none());
+
+        second.tick(&members, now, own, &|_| false);
+        let mut check = deliver(&mut second, &mut asking, at);
+        while check.is_none() {
+            deliver(&mut asking, &mut second, at);
+            check = deliver(&mut second, &mut asking, at);
+        }
+        assert_eq!(check.unwrap().run().difference, None);
+    }
+
+    #[test]
+    fn only_a_service_needs_memory_for_its_agenda() {
+        for is_service in [false, true] {
+            let mut checks = with_state(0, 1, 7);
+            checks.rules.take_if(|_| !is_service);
+            checks.set_agenda(crate::machine::Agenda::default(), 0);
+            assert_eq!(checks.schedule.is_some(), is_service);
+        }
+    }
+
+    #[test]
+    fn a_returning_host_is_asked_once_and_then_rarely() {
+        let mut checks = with_state(0, 1, 7);
+        checks.rules = None;
+        let members = Membership::try_from(&ConfState::of_voters(NODES)).unwrap();
+        let own = Condition {
+            is_idle: true,
+            is_paused: false,
+            is_verifying: false,
+        };
+        let instant = Instant::now();
+        let at = |tick| Moment {
+            instant,
+            clock: 0,
+            tick,
+        };
+        assert!(!checks.tick(&members, at(0), own, &|_| true));
+        assert!(checks.ask_once(false));
+        let mut tick = IDLE_TICKS;
+        for (wait, can_be_cut) in [(8, false), (24, true)] {
+            assert!(checks.tick(&members, at(tick), own, &|_| false));
+            assert_eq!(checks.outbox.drain(..).count(), 1);
+            assert_eq!(checks.until_due(tick), wait * IDLE_TICKS);
+            assert_eq!(checks.ask_once(true), can_be_cut);
+            tick += wait * IDLE_TICKS;
+        }
+    }
+}

@@ -1,0 +1,432 @@
+//! The comparison of one kind of [`CheckKind`](crate::machine::CheckKind) with each other replica.
+//!
+//! A replica keeps its recent items, and offers each peer the digest of those that the peer has not compared yet. If the peer has
+//! another digest for this range, it asks for the items themselves. Only items that also differ as decoded values count.
+
+use std::collections::VecDeque;
+
+use almadia::NodeId;
+use bytes::Bytes;
+use litemap::LiteMap;
+use serde::{Deserialize, Serialize};
+
+use crate::machine::items::{Contents, Items};
+use crate::small::{grow_map, grow_queue};
+
+/// A question is repeated after this number of ticks without an answer.
+const ASK_TICKS: u64 = 20;
+
+/// The indexes after the first number, up to the second one.
+pub(super) type Span = (u64, u64);
+
+struct Item {
+    index: u64,
+    /// The sum of the hashes of all items up to this one. The digest of a span is the difference of two sums.
+    sum: u64,
+}
+
+/// How far a replica has compared its items with those of one other replica.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Verdict {
+    /// The items up to this index were compared, or cannot be compared.
+    pub(super) done: u64,
+    /// The last index that was compared.
+    pub(super) compared: u64,
+    /// The span that ends with the first difference, and begins after the last comparison before it.
+    pub(super) differs: Option<Span>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) span: Span,
+    digest: u64,
+}
+
+/// A request for the items in a span. The first `offset` bytes of the first item have arrived already.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Question {
+    span: Span,
+    offset: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Answer {
+    question: Question,
+    /// The part of the span that this answer covers. `None` if it only contains a piece of a large item.
+    last: Option<u64>,
+    items: Vec<(u64, Bytes)>,
+}
+
+/// The items whose bytes differ: their index, the own bytes, and those of the peer.
+pub(super) struct Doubts {
+    pub(super) last: u64,
+    pub(super) pairs: Vec<(u64, Bytes, Bytes)>,
+}
+
+#[derive(Default)]
+struct Peer {
+    verdict: Verdict,
+    /// The peer is done with the items of this replica up to this index.
+    acknowledged: u64,
+    /// The offer that waits until this replica has reached its end.
+    offer: Option<Offer>,
+    inquiry: Option<Box<Inquiry>>,
+}
+
+struct Inquiry {
+    last: u64,
+    /// The beginning of a large item.
+    pieces: Vec<u8>,
+    /// The tick of the next question. `None` while the doubts are being judged.
+    asks_at: Option<u64>,
+}
+
+impl Peer {
+    fn question(&self) -> Option<Question> {
+        let inquiry = self.inquiry.as_ref().filter(|it| it.asks_at.is_some())?;
+        let span = (self.verdict.done, inquiry.last);
+        Some(Question {
+            span,
+            offset: inquiry.pieces.len() as u64,
+        })
+    }
+}
+
+pub(super) struct Stream {
+    /// All items in `span`.
+    items: VecDeque<Item>,
+    /// The content of each item, or nothing if the replicas cannot decode it.
+    contents: Option<Box<Contents>>,
+    /// The ticks at which items have arrived, and the last index at each.
+    arrivals: VecDeque<(u64, u64)>,
+    span: Span,
+    /// The sum before the first item.
+    base: u64,
+    /// The oldest items are dropped beyond this size in bytes, except for the last one, and after this number of ticks.
+    limits: &'static (usize, u64),
+    peers: LiteMap<NodeId, Peer>,
+}
+
+impl Stream {
+    pub(super) fn new(start: u64, limits: &'static (usize, u64)) -> Self {
+        Self {
+            items: VecDeque::new(),
+            contents: None,
+            arrivals: VecDeque::new(),
+            span: (start, start),
+            base: 0,
+            limits,
+            peers: LiteMap::new(),
+        }
+    }
+
+    /// Adds all items up to the index `last`.
+    pub(super) fn extend(&mut self, items: Items, last: u64, tick: u64) {
+        if last <= self.span.1 {
+            return;
+        }
+        self.span.1 = last;
+        if items.list.is_empty() {
+            return;
+        }
+        let mut sum = self.sum_of(self.items.len());
+        grow_queue(&mut self.items).extend(items.list.iter().map(|it| {
+            sum = sum.wrapping_add(it.hash);
+            Item {
+                index: it.index,
+                sum,
+            }
+        }));
+        if items.have_contents() {
+            self.contents.get_or_insert_default().push(items);
+        }
+        match self.arrivals.back_mut().filter(|it| it.0 == tick) {
+            Some(arrival) => arrival.1 = last,
+            None => grow_queue(&mut self.arrivals).push_back((tick, last)),
+        }
+        while self.size_bytes() > self.limits.0 && self.items.len() > 1 {
+            self.drop_first(1);
+        }
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.items.len() * size_of::<Item>()
+            + self.contents.as_ref().map_or(0, |it| it.size_bytes())
+    }
+
+    /// Records that this replica lacks the items up to an index, for example because it has restored a snapshot.
+    pub(super) fn skip(&mut self, last: u64) {
+        if last > self.span.1 {
+            self.drop_first(self.items.len());
+            self.span = (last, last);
+        }
+    }
+
+    fn drop_first(&mut self, count: usize) {
+        let Some(last) = count.checked_sub(1).map(|at| &self.items[at]) else {
+            return;
+        };
+        (self.span.0, self.base) = (last.index, last.sum);
+        self.items.drain(..count);
+        self.contents.iter_mut().for_each(|it| it.drop_first(count));
+    }
+
+    /// Returns the index after which a peer still needs the items.
+    fn needed_after(&self, by: NodeId) -> u64 {
+        self.peers
+            .get(&by)
+            .map_or(0, |it| it.acknowledged.min(it.verdict.done))
+    }
+
+    /// Returns whether items wait for their comparison with a peer, or have shown a difference.
+    pub(super) fn is_open(&self, with: NodeId) -> bool {
+        self.items
+            .back()
+            .is_some_and(|it| it.index > self.needed_after(with))
+            || self.verdict(with).differs.is_some()
+    }
+
+    /// Forgets former members, and the items that are old or that no member needs.
+    pub(super) fn trim(&mut self, others: &[NodeId], tick: u64) {
+        self.peers.retain(|id, _| others.contains(id));
+        let mut after = others
+            .iter()
+            .map(|&id| self.needed_after(id))
+            .min()
+            .unwrap_or(u64::MAX);
+        while let Some(&(_, last)) = self
+            .arrivals
+            .front()
+            .filter(|it| it.1 <= after || tick - it.0 > self.limits.1)
+        {
+            after = after.max(last);
+            self.arrivals.pop_front();
+        }
+        self.drop_first(self.position(after));
+        if self.items.is_empty() {
+            (self.items, self.arrivals) = Default::default();
+        }
+    }
+
+    /// Returns the sum of the hashes before the item at this position.
+    fn sum_of(&self, count: usize) -> u64 {
+        count
+            .checked_sub(1)
+            .map_or(self.base, |at| self.items[at].sum)
+    }
+
+    /// Returns the content of the item at this position. Its hash stands for a content that is not kept.
+    fn content(&self, at: usize) -> Bytes {
+        self.contents
+            .as_ref()
+            .and_then(|it| it.get(at))
+            .unwrap_or_else(|| {
+                let hash = self.sum_of(at + 1).wrapping_sub(self.sum_of(at));
+                Bytes::copy_from_slice(&hash.to_le_bytes())
+            })
+    }
+
+    /// Returns the number of items up to an index.
+    fn position(&self, index: u64) -> usize {
+        self.items.partition_point(|it| it.index <= index)
+    }
+
+    fn digest(&self, (after, last): Span) -> u64 {
+        let sum = |index| self.sum_of(self.position(index));
+        sum(last).wrapping_sub(sum(after))
+    }
+
+    pub(super) fn verdict(&self, of: NodeId) -> Verdict {
+        self.peers.get(&of).map(|it| it.verdict).unwrap_or_default()
+    }
+
+    pub(super) fn offer(&self, to: NodeId) -> Offer {
+        let acknowledged = self.peers.get(&to).map_or(0, |it| it.acknowledged);
+        let span = (acknowledged.clamp(self.span.0, self.span.1), self.span.1);
+        Offer {
+            span,
+            digest: self.digest(span),
+        }
+    }
+
+    /// Forgets the comparisons with a replica that was started again.
+    pub(super) fn forget(&mut self, peer: NodeId) {
+        self.peers.remove(&peer);
+    }
+
+    /// Returns whether this replica keeps no items, and knows no difference.
+    pub(super) fn is_done(&self) -> bool {
+        let is_done = |it: &Peer| it.verdict.differs.is_none() && it.inquiry.is_none();
+        self.items.is_empty() && self.peers.values().all(is_done)
+    }
+
+    pub(super) fn forget_all(&mut self) {
+        self.peers = LiteMap::new();
+    }
+
+    pub(super) fn offered(&mut self, from: NodeId, offer: Offer, acknowledged: u64) {
+        let peer = grow_map(&mut self.peers, from).entry(from).or_default();
+        peer.acknowledged = acknowledged;
+        if offer.span.0 == offer.span.1 && offer.span.1 > peer.verdict.done {
+            // The peer lacks these items, and this replica may never have one with this index.
+            (peer.verdict.done, peer.offer, peer.inquiry) = (offer.span.1, None, None);
+        } else if peer.inquiry.is_none() {
+            // A replica that is behind would never reach the end of the latest offer.
+            peer.offer.get_or_insert(offer);
+        }
+    }
+
+    /// Compares the waiting offer of a peer, and returns the question that is due.
+    pub(super) fn advance(&mut self, with: NodeId, tick: u64) -> Option<Question> {
+        let (start, end) = self.span;
+        let offer = self
+            .peers
+            .get_mut(&with)?
+            .offer
+            .take_if(|it| it.span.1 <= end);
+        let digest = offer.map(|it| self.digest(it.span));
+        let peer = self.peers.get_mut(&with)?;
+        if let Some(Offer {
+            span: (after, last),
+            digest: offered,
+        }) = offer
+        {
+            let verdict = &mut peer.verdict;
+            verdict.done = verdict.done.max(after).max(start);
+            if verdict.differs.is_some() {
+                verdict.done = verdict.done.max(last);
+            } else if last <= verdict.done || after < start {
+                // The next offer begins later.
+            } else if digest == Some(offered) || planted!(ServiceDigestIgnored) {
+                (verdict.done, verdict.compared) = (last, last);
+            } else {
+                peer.inquiry = Some(Box::new(Inquiry {
+                    last,
+                    pieces: Vec::new(),
+                    asks_at: Some(tick),
+                }));
+            }
+        }
+        let asks_at = peer
+            .inquiry
+            .as_mut()?
+            .asks_at
+            .as_mut()
+            .filter(|it| **it <= tick)?;
+        *asks_at = tick + ASK_TICKS;
+        peer.question()
+    }
+
+    /// Returns the first items that a question asks for, with about `max_bytes` bytes.
+    pub(super) fn answer(&self, question: Question, max_bytes: usize) -> Answer {
+        let Question {
+            span: (after, last),
+            offset,
+        } = question;
+        if after < self.span.0 || last > self.span.1 || last < after {
+            // The items are gone.
+            let last = Some(if after < self.span.0 {
+                last.min(self.span.0)
+            } else {
+                last
+            });
+            return Answer {
+                question,
+                last,
+                items: Vec::new(),
+            };
+        }
+        let (mut answer, mut room) = (
+            Answer {
+                question,
+                last: Some(last),
+                items: Vec::new(),
+            },
+            max_bytes,
+        );
+        let mut skipped = offset as usize;
+        for at in self.position(after)..self.position(last) {
+            let (item, content) = (&self.items[at], self.content(at));
+            let bytes = content.slice(std::mem::take(&mut skipped).min(content.len())..);
+            if bytes.len() > room || room == 0 {
+                answer.last = answer.items.last().map(|it| it.0);
+                if answer.last.is_none() {
+                    answer.items.push((item.index, bytes.slice(..room)));
+                }
+                break;
+            }
+            room = room.saturating_sub(bytes.len() + 16);
+            answer.items.push((item.index, bytes));
+        }
+        answer
+    }
+
+    /// Compares the items in an answer. If it returns doubts, call [`checked`](Self::checked) later.
+    pub(super) fn answered(
+        &mut self,
+        from: NodeId,
+        mut answer: Answer,
+        tick: u64,
+    ) -> Option<Doubts> {
+        let peer = self
+            .peers
+            .get_mut(&from)
+            .filter(|it| it.question() == Some(answer.question))?;
+        let inquiry = peer.inquiry.as_mut()?;
+        let mut pieces = std::mem::take(&mut inquiry.pieces);
+        if let Some((_, first)) = answer
+            .items
+            .first_mut()
+            .filter(|_| answer.last.is_none() || !pieces.is_empty())
+        {
+            pieces.extend_from_slice(first);
+            if answer.last.is_none() {
+                (inquiry.pieces, inquiry.asks_at) = (pieces, Some(tick));
+                return None;
+            }
+            *first = pieces.into();
+        }
+        inquiry.asks_at = None;
+        let last = answer.last.unwrap_or(inquiry.last);
+        let own = |index| {
+            let at = self.position(index).checked_sub(1)?;
+            (self.items[at].index == index).then(|| self.content(at))
+        };
+        let mut pairs: Vec<_> = answer
+            .items
+            .into_iter()
+            .filter_map(|(index, other)| Some((index, own(index)?, other)))
+            .collect();
+        let is_compared = !pairs.is_empty();
+        pairs.retain(|(_, own, other)| own != other);
+        if pairs.is_empty() {
+            self.conclude(from, last, is_compared, tick);
+            return None;
+        }
+        Some(Doubts { last, pairs })
+    }
+
+    /// Records the first index at which the decoded items differ, among those up to `last`.
+    pub(super) fn checked(&mut self, with: NodeId, last: u64, difference: Option<u64>, tick: u64) {
+        let is_checked =
+            |it: &&mut Peer| it.inquiry.as_ref().is_some_and(|it| it.asks_at.is_none());
+        if let Some(Peer { verdict, .. }) = self.peers.get_mut(&with).filter(is_checked) {
+            verdict.differs = difference.map(|index| (verdict.compared, index));
+            self.conclude(with, last, true, tick);
+        }
+    }
+
+    fn conclude(&mut self, with: NodeId, last: u64, is_compared: bool, tick: u64) {
+        if let Some(Peer {
+            verdict, inquiry, ..
+        }) = self.peers.get_mut(&with)
+        {
+            verdict.done = verdict.done.max(last);
+            if is_compared {
+                verdict.compared = last;
+            }
+            inquiry.take_if(|it| it.last <= last || verdict.differs.is_some());
+            inquiry.iter_mut().for_each(|it| it.asks_at = Some(tick));
+        }
+    }
+}

@@ -1,0 +1,343 @@
+//! What is written to the log, when the log is cleaned, and how much room it has for further writes.
+//!
+//! All changes of one round of the engine form one batch. The log is compacted above its limit, and users' writes wait from one
+//! and a half times the limit on. The rest, up to twice the limit, is for votes, for the last accepted command, and for the
+//! entries that cleaning copies.
+
+pub(crate) mod files;
+pub(crate) mod group;
+pub(crate) mod host;
+pub mod log;
+pub(crate) mod reach;
+pub mod snapshots;
+pub(crate) mod writer;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use almadia::LogId;
+use metrics::{counter, histogram};
+
+use self::files::AnyFiles;
+use self::log::{Batch, Cleaning, GroupId, Log, LogError, Need};
+use self::snapshots::Snapshots;
+use self::writer::{LogJob, LogOutcome, LogReport, LogState, Writer};
+use crate::api::problem::Problem;
+use crate::membership::key::ReplicaKey;
+use crate::node::tuning::ELECTION_TICKS;
+
+/// The number of ticks before a failed write is tried again.
+const RETRY_TICKS: u64 = 4;
+/// The number of ticks between two attempts to clean a log that needs it.
+const CLEAN_TICKS: u64 = 10;
+/// The number of ticks between two checks that the files of the log still exist.
+const CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
+/// A write is brief up to this size, if the last one has taken at most this time.
+const INLINE_BYTES: usize = 32 << 10;
+const INLINE_TIME: Duration = Duration::from_millis(1);
+
+/// Something that waits until a batch is durable.
+#[derive(Debug)]
+pub(crate) enum Written {
+    /// The `Ready` with this number.
+    Ready(ReplicaKey, u64),
+    /// The log no longer refers to snapshots before this entry.
+    Snapshot(GroupId, LogId),
+    /// Entries were removed, so files may be unneeded.
+    Cut(GroupId),
+    /// The identity of this host, while the cluster forms.
+    Identity,
+    /// A higher number of starts, with which this group can be opened again.
+    Start(GroupId, u32),
+    /// The removal of a deleted group.
+    Removal(GroupId),
+    /// A step in the life of a placed replica.
+    Incarnation(GroupId),
+    /// No work waits, but the batch has to be written.
+    Nothing,
+}
+
+/// What the engine has to do after a [`LogReport`].
+pub(crate) enum Consequence {
+    Written(Vec<Written>),
+    /// The first groups keep the oldest file in the log, and the second ones have entries in kept files.
+    Cleaned(Vec<Need>, Vec<Need>),
+    /// A file of the log no longer exists.
+    Lost(LogError),
+    Nothing,
+}
+
+pub(crate) struct Storage {
+    pub(crate) writer: Arc<Writer>,
+    /// The changes of the current round.
+    pub(crate) batch: Batch,
+    reports: Vec<Written>,
+    /// The size and the reports of each batch that the writer has received and not written yet.
+    unwritten: VecDeque<(u64, Vec<Written>)>,
+    unwritten_bytes: u64,
+    /// The size of the entries that followers have accepted in this round, and that are not in the batch yet.
+    accepted_bytes: u64,
+    pub(crate) state: LogState,
+    /// Whether writes wait for room. False if they would wait forever, because the entries of stuck groups cannot be moved.
+    pub(crate) is_limited: bool,
+    jobs: Vec<LogJob>,
+    now: u64,
+    /// The error of the last write, and the tick of the next attempt.
+    write_failure: Option<(LogError, u64)>,
+    clean_failure: Option<LogError>,
+    /// The tick at which the last job has ended, or at which the writer was last without work.
+    progressed: u64,
+    /// The tick at which the last batch has become durable.
+    written_at: u64,
+    /// See [`Limits::kept_bytes`](crate::api::settings::Limits::kept_bytes).
+    kept_bytes: u64,
+    is_cleaning: bool,
+    is_checking: bool,
+    /// Whether cleaning may achieve something, even if the log is small.
+    is_untidy: bool,
+    /// Whether the last cleaning has reached the limit. The next one then begins as soon as the log is above it again.
+    has_cleaned: bool,
+    /// Whether a log with kept files is cleaned only every [`CLEAN_TICKS`]. That slows down writers that outrun a snapshot transfer.
+    pub(crate) brakes: bool,
+    /// The ticks from which the next cleaning and the next check are due.
+    next_clean: u64,
+    next_check: u64,
+    /// The time that the last write has taken.
+    write_time: Duration,
+}
+
+impl Storage {
+    pub(crate) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>, kept_bytes: u64) -> Self {
+        Self {
+            state: LogState::of(&log),
+            writer: Arc::new(Writer::new(log, snapshots)),
+            kept_bytes,
+            batch: Batch::default(),
+            reports: Vec::new(),
+            unwritten: VecDeque::new(),
+            unwritten_bytes: 0,
+            accepted_bytes: 0,
+            is_limited: true,
+            jobs: Vec::new(),
+            now: 0,
+            write_failure: None,
+            clean_failure: None,
+            progressed: 0,
+            written_at: 0,
+            is_cleaning: false,
+            is_checking: false,
+            is_untidy: true,
+            has_cleaned: false,
+            brakes: false,
+            next_clean: 0,
+            next_check: CHECK_TICKS,
+            write_time: Duration::ZERO,
+        }
+    }
+
+    /// Makes sure that the batch of this round is written, and that `written` is reported afterwards.
+    pub(crate) fn report(&mut self, written: Written) {
+        self.reports.push(written);
+    }
+
+    /// Returns the number of bytes that the log still accepts for users' writes.
+    pub(crate) fn room(&self) -> u64 {
+        if !self.is_limited {
+            return u64::MAX;
+        }
+        let waiting = self.unwritten_bytes + self.batch.size_bytes() as u64 + self.accepted_bytes;
+        let free = (self.state.max_bytes / 2)
+            .saturating_mul(3)
+            .saturating_sub(self.state.size_bytes);
+        // Entries can take up to twice their size, because each new file begins with the values of all groups.
+        (free / 2).saturating_sub(waiting)
+    }
+
+    /// Returns whether writes would not have to wait soon, even if the log had `bytes` more.
+    pub(crate) fn has_spare_room(&self, bytes: u64) -> bool {
+        self.room() > self.state.max_bytes / 16 + bytes
+    }
+
+    /// Returns the size that the log can have when all changes are written, in bytes. See [`Self::room`] for the factor.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.state.size_bytes + 2 * (self.unwritten_bytes + self.batch.size_bytes() as u64)
+    }
+
+    /// Records that a follower has accepted entries, which a batch will contain at the end of this round.
+    pub(crate) const fn accept(&mut self, bytes: u64) {
+        self.accepted_bytes += bytes;
+    }
+
+    /// Returns whether this round ends with a write that will probably be brief.
+    pub(crate) fn has_inline_write(&self) -> bool {
+        !self.reports.is_empty()
+            && self.batch.size_bytes() <= INLINE_BYTES
+            && self.write_time <= INLINE_TIME
+            && self.is_idle()
+    }
+
+    /// Ends a round, and returns the jobs for the writer.
+    pub(crate) fn jobs(
+        &mut self,
+        stuck: impl FnOnce() -> BTreeSet<GroupId>,
+    ) -> impl Iterator<Item = LogJob> {
+        self.accepted_bytes = 0;
+        if !self.reports.is_empty() {
+            let bytes = self.batch.size_bytes() as u64;
+            self.unwritten_bytes += bytes;
+            self.unwritten
+                .push_back((bytes, mem::take(&mut self.reports)));
+            self.writer.add(self.batch.take());
+            if self.write_failure.is_none() {
+                self.jobs.push(LogJob::Write);
+            }
+        }
+        let is_large = self.state.size_bytes > self.state.max_bytes;
+        let needs_cleaning = self.is_untidy || self.state.is_disk_full || is_large;
+        let is_due = self.now >= self.next_clean || is_large && self.has_cleaned && !self.brakes;
+        if needs_cleaning && !self.is_cleaning && is_due {
+            (self.is_cleaning, self.is_untidy) = (true, false);
+            self.next_clean = self.now + CLEAN_TICKS;
+            let cleaning = Cleaning::new(stuck(), self.kept_bytes);
+            self.jobs.push(LogJob::Clean(Box::new(cleaning)));
+        }
+        self.jobs.drain(..)
+    }
+
+    /// Returns whether the log has been written since the last tick, or is being written.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.now - self.written_at <= 1 || !self.unwritten.is_empty()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.unwritten.is_empty() && !self.is_cleaning && !self.is_checking
+    }
+
+    /// Records that entries were removed from the log. If `is_urgent`, the log is cleaned in the next round.
+    pub(crate) const fn was_cut(&mut self, is_urgent: bool) {
+        self.is_untidy = true;
+        if is_urgent {
+            self.next_clean = 0;
+        }
+    }
+
+    /// Advances the clock by one tick. `is_voter` is true if other hosts rely on this log.
+    pub(crate) fn tick(&mut self, is_voter: bool) {
+        self.now += 1;
+        if self.is_idle() {
+            self.progressed = self.now;
+        }
+        if let Some((_, retry)) = self.write_failure.as_mut().filter(|it| self.now >= it.1) {
+            *retry = u64::MAX;
+            self.jobs.push(LogJob::Write);
+        }
+        if !is_voter {
+            self.next_check = self.now + CHECK_TICKS;
+        } else if self.now >= self.next_check && !self.is_checking {
+            (self.is_checking, self.next_check) = (true, self.now + CHECK_TICKS);
+            self.jobs.push(LogJob::Check);
+        }
+    }
+
+    /// Processes the result of a job that has taken the time `took`.
+    pub(crate) fn finished(&mut self, report: LogReport, took: Duration) -> Consequence {
+        if let Some(state) = report.state {
+            (self.state, self.progressed) = (state, self.now);
+        }
+        let consequence = match report.outcome {
+            LogOutcome::Written(count) => self.written(count, took),
+            LogOutcome::WriteFailed(error) => {
+                self.write_failure = Some((error, self.now + RETRY_TICKS));
+                Consequence::Nothing
+            }
+            LogOutcome::Copied(cleaning) => {
+                self.jobs.push(LogJob::Clean(cleaning));
+                Consequence::Nothing
+            }
+            LogOutcome::Cleaned {
+                blocking,
+                kept,
+                rest,
+            } => {
+                self.is_cleaning = rest.is_some();
+                self.jobs.extend(rest.map(LogJob::Copy));
+                self.cleaned(blocking, kept)
+            }
+            LogOutcome::Checked(checked) => {
+                self.is_checking = false;
+                checked.map_or_else(Consequence::Lost, |()| Consequence::Nothing)
+            }
+        };
+        self.state.is_disk_full |= self
+            .write_failure
+            .as_ref()
+            .is_some_and(|it| it.0.is_disk_full());
+        consequence
+    }
+
+    fn written(&mut self, count: usize, took: Duration) -> Consequence {
+        self.written_at = self.now;
+        let mut all = Vec::new();
+        for (bytes, reports) in self.unwritten.drain(..count) {
+            self.unwritten_bytes -= bytes;
+            counter!("almadia_log_bytes").increment(bytes);
+            all = if all.is_empty() {
+                reports
+            } else {
+                all.into_iter().chain(reports).collect()
+            };
+        }
+        histogram!("almadia_log_write_seconds").record(took);
+        self.write_time = took;
+        if self.write_failure.take().is_some() {
+            // The batches that have arrived since the failure have no jobs.
+            self.jobs
+                .extend(self.unwritten.iter().map(|_| LogJob::Write));
+        }
+        Consequence::Written(all)
+    }
+
+    fn cleaned(&mut self, blocking: Result<Vec<Need>, LogError>, kept: Vec<Need>) -> Consequence {
+        self.is_untidy |= blocking.is_err() || !kept.is_empty();
+        let (blocking, failure) =
+            blocking.map_or_else(|error| (Vec::new(), Some(error)), |it| (it, None));
+        self.has_cleaned = self.state.size_bytes <= self.state.max_bytes
+            && !self.state.is_disk_full
+            && failure.is_none();
+        if self.has_cleaned && !self.is_untidy {
+            self.next_clean = 0;
+        }
+        if !self.is_cleaning {
+            self.clean_failure = failure;
+        }
+        Consequence::Cleaned(blocking, kept)
+    }
+
+    /// Returns whether a job has already taken longer than an election timeout.
+    pub(crate) const fn is_hanging(&self) -> bool {
+        self.now - self.progressed > ELECTION_TICKS
+    }
+
+    /// Returns whether the log cannot be written at the moment.
+    pub(crate) const fn is_failing(&self) -> bool {
+        self.is_hanging() || self.write_failure.is_some()
+    }
+
+    pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
+        let errors = self
+            .write_failure
+            .iter()
+            .map(|it| &it.0)
+            .chain(&self.clean_failure);
+        let errors = errors.filter(|error| !error.is_disk_full());
+        let errors = errors.map(|error| Problem::Log {
+            error: error.to_string(),
+        });
+        let full = self.state.is_disk_full.then_some(Problem::DiskFull);
+        errors
+            .chain(full)
+            .chain(self.is_hanging().then_some(Problem::DiskHanging))
+    }
+}

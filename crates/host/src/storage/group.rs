@@ -1,0 +1,270 @@
+//! The durable state of a group: its log and its last snapshot.
+//!
+//! Changes of the log and of the snapshot are always written together, so that they match after a crash. After a restart, a state
+//! machine in memory is first restored from the snapshot. Then the remaining log entries are applied again.
+
+use std::io;
+use std::sync::Arc;
+
+use almadia::{
+    ConfState, Entries, EntriesRequest, HardState, InitialState, LogId, LogIndex, NodeId, Purpose,
+    Snapshot, Storage, StorageError, Term,
+};
+use almadia_proto::{Decode, Encode};
+use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
+
+use super::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
+
+/// The key under which the log stores the last snapshot of a group. In addition to the entries, the log can store a few such
+/// values for each group.
+const SNAPSHOT: u8 = 1;
+/// The key of the first voters of the group.
+const FIRST: u8 = 2;
+/// The key of a mark that a group has while it still has to be recovered. When a cluster is recovered, its first group is
+/// recovered at once, and all other groups receive this mark. Each of them is recovered when it is next opened.
+const RECOVER: u8 = 3;
+/// The key of the version of a service (4 bytes). Other state machines have none.
+const VERSION: u8 = 4;
+/// The key of the two indexes between which this replica has diverged (8 bytes each).
+const DIVERGED: u8 = 5;
+/// The key of the mark of a placed replica.
+pub(crate) const PLACED: u8 = 6;
+
+/// The storage from which the Raft node of a group reads its log.
+#[derive(Clone, Debug)]
+pub struct GroupStorage<F: Files = Directory> {
+    log: GroupLog<F>,
+    first_members: ConfState,
+    /// The membership that results from all entries that the state machine has applied. `None` stands for the membership of the
+    /// snapshot, or for the first one.
+    members: Option<Box<ConfState>>,
+    /// The error of the last attempt to read entries, if this attempt has failed because the disk does not work.
+    failure: Arc<Mutex<Option<String>>>,
+    /// The paced replicas, and the first entry that each of them does not get yet.
+    pub(crate) ends: Box<[(NodeId, LogIndex)]>,
+}
+
+/// Returns whether this error of the log means that the disk does not work at the moment.
+fn is_temporary(error: &(dyn std::error::Error + 'static)) -> bool {
+    match error.downcast_ref() {
+        // A file that is too short is damaged.
+        Some(LogError::Io { error, .. }) => error.kind() != io::ErrorKind::UnexpectedEof,
+        Some(_) | None => false,
+    }
+}
+
+impl<F: Files> GroupStorage<F> {
+    /// Creates the storage of a group from its log. `first_members` are the members with which the group was created.
+    pub fn new(log: GroupLog<F>, first_members: ConfState) -> Self {
+        Self {
+            log,
+            first_members,
+            members: None,
+            failure: Arc::default(),
+            ends: Box::default(),
+        }
+    }
+
+    /// Sets the members with which the Raft node starts. Pass the membership that results from all entries that the state machine
+    /// has applied.
+    pub(crate) fn begin_with(&mut self, members: ConfState) {
+        let is_first = members == self.first_members && self.log.value(SNAPSHOT).is_none();
+        self.members = (!is_first).then(|| Box::new(members));
+    }
+
+    /// Removes and returns the error of the last attempt to read entries, if the disk has failed.
+    pub(crate) fn take_failure(&self) -> Option<String> {
+        self.failure.lock().take()
+    }
+
+    /// See [`GroupLog::index_after`].
+    pub(crate) fn index_after(&self, first: LogIndex, bytes: u64) -> Option<LogIndex> {
+        self.log.index_after(first, bytes)
+    }
+
+    pub(crate) fn hard_state(&self) -> HardState {
+        self.log.hard_state()
+    }
+
+    /// Returns the id of the group.
+    #[must_use]
+    pub const fn id(&self) -> GroupId {
+        self.log.id()
+    }
+
+    /// Returns the members with which the group was created.
+    #[must_use]
+    pub const fn first_members(&self) -> &ConfState {
+        &self.first_members
+    }
+
+    /// Returns the last snapshot of the state machine, if there is one. Its data may be in a separate file.
+    ///
+    /// Restore a new state machine from this snapshot before you apply log entries.
+    ///
+    /// # Errors
+    ///
+    /// If the snapshot cannot be decoded, because a later release has written it.
+    pub fn last_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        let decode = |bytes| Snapshot::decode(bytes).map_err(StorageError::other);
+        let bytes = self.log.value(SNAPSHOT).filter(|bytes| !bytes.is_empty());
+        bytes.map(decode).transpose()
+    }
+}
+
+impl<F: Files> Storage for GroupStorage<F> {
+    fn initial_state(&self) -> Result<InitialState, StorageError> {
+        let snapshot = self.last_snapshot()?;
+        let members = snapshot.map(|snapshot| snapshot.conf_state);
+        let members = self.members.as_deref().cloned().or(members);
+        Ok(InitialState {
+            hard_state: self.log.hard_state(),
+            conf_state: members.unwrap_or_else(|| self.first_members.clone()),
+        })
+    }
+
+    fn entries(&self, request: &EntriesRequest) -> Result<Entries, StorageError> {
+        let mut request = *request;
+        if let Some(&(_, end)) = self
+            .ends
+            .iter()
+            .find(|it| request.purpose == Purpose::Send(it.0))
+        {
+            if request.first >= end {
+                return Err(StorageError::TemporarilyUnavailable);
+            }
+            request.last = request.last.min(end.previous());
+        }
+        let mut failure = self.failure.lock();
+        match self.log.entries(&request) {
+            // The disk may work again later, so the Raft node has to try again.
+            Err(StorageError::Other(error)) if is_temporary(&*error) => {
+                *failure = Some(error.to_string());
+                Err(StorageError::TemporarilyUnavailable)
+            }
+            entries => {
+                *failure = None;
+                entries
+            }
+        }
+    }
+
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
+        self.log.term(index)
+    }
+
+    fn first_index(&self) -> Result<LogIndex, StorageError> {
+        Ok(self.log.first_index())
+    }
+
+    fn last_index(&self) -> Result<LogIndex, StorageError> {
+        Ok(self.log.last_index())
+    }
+
+    fn snapshot(&self, request_index: LogIndex, _: NodeId) -> Result<Snapshot, StorageError> {
+        let snapshot = self.last_snapshot()?;
+        let snapshot = snapshot.filter(|it| it.last_included.index >= request_index);
+        snapshot.ok_or(StorageError::TemporarilyUnavailable)
+    }
+}
+
+/// Adds the snapshot, the entries and the hard state of a Raft node to `batch`. Returns whether there was anything to add.
+///
+/// A snapshot replaces the whole log. So it is added first, and then the entries that follow it.
+pub fn write(
+    batch: &mut Batch,
+    group: GroupId,
+    snapshot: Option<&Snapshot>,
+    entries: &[Entries],
+    hard_state: Option<HardState>,
+) -> bool {
+    let size = batch.size_bytes();
+    if let Some(snapshot) = snapshot {
+        if !planted!(SnapshotLog) {
+            batch.begin_after(group, snapshot.last_included);
+        }
+        batch.put(group, SNAPSHOT, &snapshot.encode());
+    }
+    for run in entries {
+        batch.append(group, run);
+    }
+    planted!(VoteUnwritten => if !entries.is_empty() { return true });
+    if let Some(hard_state) = hard_state {
+        batch.set_hard_state(group, hard_state);
+    }
+    batch.size_bytes() > size
+}
+
+/// Adds a new snapshot to `batch`. Removes the log entries up to `last_unneeded`, which the snapshot contains.
+pub fn write_snapshot(
+    batch: &mut Batch,
+    group: GroupId,
+    snapshot: &Snapshot,
+    last_unneeded: LogId,
+) {
+    batch.put(group, SNAPSHOT, &snapshot.encode());
+    batch.cut(group, last_unneeded);
+}
+
+/// Removes the last snapshot, and the log entries up to `last_unneeded`. Call this only after the state machine itself has stored
+/// the data of the snapshot and the effects of these entries on its disk.
+pub fn write_durable(batch: &mut Batch, group: GroupId, last_unneeded: LogId) {
+    batch.put(group, SNAPSHOT, &[]);
+    batch.cut(group, last_unneeded);
+}
+
+/// Adds the first voters of a group to `batch`. So the host can open the group after a restart without asking the other hosts.
+pub fn write_first_voters(batch: &mut Batch, group: GroupId, voters: &[u8]) {
+    batch.put(group, FIRST, voters);
+}
+
+/// Returns the first voters of a group, if this host has stored them.
+pub fn read_first_voters<F: Files>(log: &GroupLog<F>) -> Option<Bytes> {
+    log.value(FIRST)
+}
+
+/// Marks a group that has to be recovered, or removes this mark.
+///
+/// After the recovery of a cluster, only one host is left, and only its first group is ready. Each other group is recovered when
+/// it is opened. It then continues with the data of this host, and with this host as the only member.
+pub fn write_to_recover(batch: &mut Batch, group: GroupId, is_to_recover: bool) {
+    let mark: &[u8] = if is_to_recover { &[1] } else { &[] };
+    batch.put(group, RECOVER, mark);
+}
+
+/// Returns whether a group still has to be recovered, because it was not opened since the recovery of the cluster.
+pub fn is_to_recover<F: Files>(log: &GroupLog<F>) -> bool {
+    log.value(RECOVER).is_some_and(|mark| !mark.is_empty())
+}
+
+/// Returns whether opening a group reads a snapshot, or applies entries.
+pub(crate) fn has_state<F: Files>(log: &GroupLog<F>) -> bool {
+    log.value(SNAPSHOT).is_some() || is_to_recover(log)
+}
+
+pub(crate) fn is_placed<F: Files>(log: &GroupLog<F>) -> bool {
+    log.value(PLACED).is_some()
+}
+
+pub(crate) fn write_version(batch: &mut Batch, group: GroupId, version: u32) {
+    batch.put(group, VERSION, &version.to_le_bytes());
+}
+
+pub(crate) fn read_version<F: Files>(log: &GroupLog<F>) -> Option<u32> {
+    log.value(VERSION)?.try_get_u32_le().ok()
+}
+
+pub(crate) fn write_diverged(batch: &mut Batch, group: GroupId, span: Option<(u64, u64)>) {
+    let indexes = span.into_iter().flat_map(<[u64; 2]>::from);
+    batch.put(
+        group,
+        DIVERGED,
+        &indexes.flat_map(u64::to_le_bytes).collect::<Vec<_>>(),
+    );
+}
+
+pub(crate) fn read_diverged<F: Files>(log: &GroupLog<F>) -> Option<(u64, u64)> {
+    let mut value = log.value(DIVERGED)?;
+    Some((value.try_get_u64_le().ok()?, value.try_get_u64_le().ok()?))
+}

@@ -1,0 +1,174 @@
+//! The directory of a host, and the data that the host stores about itself in the log.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{Rng, SeedableRng};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::files::AnyFiles;
+use super::log::{Batch, GroupId, GroupLog, Log, LogError};
+use super::snapshots::Snapshots;
+use crate::api::error::OpenError;
+use crate::api::settings::Settings;
+use crate::membership::features::Features;
+use crate::membership::identity::{Identity, ReplicaId};
+use crate::membership::starts::{Start, Starts};
+
+/// The group id under which the log contains the data that the host stores about itself. No Raft group has this id.
+const HOST: GroupId = GroupId(0);
+/// The key of [`About`].
+const ABOUT: u8 = 1;
+/// The key of [`Starts`]: data about the last start of each other host. They show which directories are old copies.
+const STARTS: u8 = 2;
+/// The key of a mark. It means that the directory is an old copy, and that the other hosts refuse it.
+const OUTDATED: u8 = 3;
+/// The key of the features that the other hosts have announced.
+const FEATURES: u8 = 4;
+/// The key of the highest index of the catalog on which this host has acted. Only a host with placement has it.
+const ACTED: u8 = 5;
+
+/// The upper limit of all random ids. JSON clients can represent every integer below this limit exactly.
+const MAX_ID: u64 = 1 << 53;
+
+/// The random numbers of a host.
+pub(crate) struct Random(Xoshiro256PlusPlus);
+
+impl Random {
+    /// Creates a random id. The range is so large that two hosts never get the same id in practice.
+    pub(crate) fn id(&mut self) -> u64 {
+        1 + self.0.next_u64() % (MAX_ID - 1)
+    }
+}
+
+/// The data that a host stores about itself. Later releases can add fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct About {
+    pub(crate) identity: Identity,
+    /// How often a host was started with this directory, or has opened a group again. Writes and reads contain this number.
+    pub(crate) starts: u32,
+    /// Whether the host has formed a cluster with only itself, because it had no list of hosts.
+    #[serde(default)]
+    pub(crate) is_alone: bool,
+    /// The clusters to which this directory belonged before a recovery. Data of a group names one of them until the group is
+    /// recovered too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) former_clusters: Vec<u64>,
+}
+
+impl About {
+    pub(crate) fn write(&self, batch: &mut Batch) {
+        put(batch, ABOUT, self);
+    }
+}
+
+/// The open directory of a host whose engine does not run yet.
+pub(crate) struct HostDirectory {
+    pub(crate) log: Log<AnyFiles>,
+    pub(crate) snapshots: Snapshots<AnyFiles>,
+    pub(crate) about: About,
+    /// Describes this start. From it, other hosts notice if this directory is an old copy.
+    pub(crate) start: Start,
+    pub(crate) random: Random,
+}
+
+impl HostDirectory {
+    /// Opens the log and the snapshots. Also stores that the host was started one more time.
+    pub(crate) fn open(files: AnyFiles, settings: &Settings) -> Result<Self, OpenError> {
+        let failed = |error| OpenError::Directory {
+            path: settings.directory.clone(),
+            error,
+        };
+        let mut random = Random(Xoshiro256PlusPlus::seed_from_u64(settings.seed));
+        let snapshots =
+            Snapshots::open_with(files.clone(), random.id(), settings.limits.step_bytes)
+                .map_err(failed)?;
+        let log = Log::open(files, settings.log_options(random.0.next_u64()))?;
+        let mut about: About = match log.group(HOST).value(ABOUT) {
+            Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| failed(error.into()))?,
+            None => match snapshots.any_name().map_err(failed)? {
+                Some(snapshot) => return Err(OpenError::NoLog(snapshot)),
+                None => About {
+                    identity: Identity::new(ReplicaId(random.id())),
+                    starts: 0,
+                    is_alone: false,
+                    former_clusters: Vec::new(),
+                },
+            },
+        };
+        planted!(StartUncounted => about.starts = 0);
+        about.starts += 1;
+        if log.group(HOST).value(OUTDATED).is_some() {
+            return Err(OpenError::Outdated(settings.directory.clone()));
+        }
+        let start = Start {
+            count: about.starts,
+            random: random.id(),
+            // This is read before anything is written.
+            last_write: log.group(HOST).last_write(),
+        };
+        let mut directory = Self {
+            log,
+            snapshots,
+            about,
+            start,
+            random,
+        };
+        directory.store(Batch::default())?;
+        Ok(directory)
+    }
+
+    /// Writes `batch` and [`about`](Self::about) to the log, in one write.
+    pub(crate) fn store(&mut self, mut batch: Batch) -> Result<(), LogError> {
+        self.about.write(&mut batch);
+        self.log.write(&batch)
+    }
+
+    /// Returns the stored data about the last start of each other host.
+    pub(crate) fn starts(&self) -> Starts {
+        self.get(STARTS)
+    }
+
+    /// Returns the features that each other host has announced last.
+    pub(crate) fn features(&self) -> BTreeMap<ReplicaId, Features> {
+        self.get(FEATURES)
+    }
+
+    fn get<T: DeserializeOwned + Default>(&self, key: u8) -> T {
+        let json = self.log.group(HOST).value(key);
+        json.and_then(|json| serde_json::from_slice(&json).ok())
+            .unwrap_or_default()
+    }
+}
+
+fn put(batch: &mut Batch, key: u8, value: &impl Serialize) {
+    batch.put(
+        HOST,
+        key,
+        &serde_json::to_vec(value).expect("all keys are text"),
+    );
+}
+
+/// Adds what this host knows about the other hosts to a batch.
+pub(crate) fn write_others(
+    batch: &mut Batch,
+    starts: &Starts,
+    features: &BTreeMap<ReplicaId, Features>,
+) {
+    put(batch, STARTS, starts);
+    put(batch, FEATURES, features);
+}
+
+/// Adds a change to `batch` that marks this directory as an old copy. A host does not start with a marked directory.
+pub(crate) fn write_outdated(batch: &mut Batch) {
+    batch.put(HOST, OUTDATED, &[1]);
+}
+
+pub(crate) fn write_acted(batch: &mut Batch, index: u64) {
+    put(batch, ACTED, &index);
+}
+
+pub(crate) fn read_acted(log: &GroupLog<AnyFiles>) -> Option<u64> {
+    serde_json::from_slice(&log.other(HOST).value(ACTED)?).ok()
+}

@@ -1,0 +1,302 @@
+//! The removal of old log files.
+//!
+//! Decides which files are still needed, and which groups must be compacted before the oldest file can go.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::io;
+
+use super::kept::Draft;
+use super::{GroupId, KEPT, Log, LogError, NEW, Need, io_error, name_of};
+use crate::storage::files::{Files, remove_if_exists};
+
+/// One cleaning of the log. It is interrupted for each kept file, so that the writers need not wait for the copy.
+pub(crate) struct Cleaning<F: Files> {
+    /// Cleaning does not wait for these groups, but moves their entries into kept files.
+    pub(crate) stuck: BTreeSet<GroupId>,
+    /// No further kept file begins after this number of bytes.
+    remaining_bytes: u64,
+    /// The first log file that has begun during this cleaning.
+    first_new: Option<u64>,
+    draft: Option<Draft<F>>,
+}
+
+impl<F: Files> Cleaning<F> {
+    pub(crate) const fn new(stuck: BTreeSet<GroupId>, max_kept_bytes: u64) -> Self {
+        Self {
+            stuck,
+            remaining_bytes: max_kept_bytes,
+            first_new: None,
+            draft: None,
+        }
+    }
+
+    pub(crate) const fn is_interrupted(&self) -> bool {
+        self.draft.is_some()
+    }
+
+    /// Writes the kept file for which the cleaning was interrupted.
+    pub(crate) fn copy(&mut self) {
+        self.draft.iter_mut().for_each(Draft::prepare);
+    }
+}
+
+impl<F: Files> Log<F> {
+    /// Removes the log files that no group needs.
+    ///
+    /// If the log is still larger than [`Options::max_bytes`](super::Options::max_bytes), this method also tries to remove the
+    /// oldest file. If only a few entries in this file are still needed, it copies them to the end of the log.
+    ///
+    /// Returns the groups that must be compacted, because they need too many old entries. The group with the most data comes
+    /// first. Create a snapshot of each of these groups, and then [cut](super::Batch::cut) its log.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails. The log still contains all entries.
+    pub fn clean(&mut self) -> Result<Vec<GroupId>, LogError> {
+        let needs = self.clean_to(
+            self.options.max_bytes,
+            &mut Cleaning::new(BTreeSet::new(), 0),
+        )?;
+        Ok(needs.into_iter().map(|need| need.group).collect())
+    }
+
+    /// Like [`clean`](Self::clean), with another limit. If the cleaning is interrupted, call [`Cleaning::copy`], and then this
+    /// method again.
+    pub(crate) fn clean_to(
+        &mut self,
+        max_bytes: u64,
+        cleaning: &mut Cleaning<F>,
+    ) -> Result<Vec<Need>, LogError> {
+        match cleaning.draft.take() {
+            Some(draft) => self.keep(draft)?,
+            None => self.tidy_kept()?,
+        }
+        // Each entry moves at most once. If that is not enough, the groups need too much space.
+        let first_new = *cleaning.first_new.get_or_insert(self.next_number);
+        while let Some((&oldest, _)) = self.sizes.first_key_value() {
+            let is_small = self.size_bytes() <= max_bytes;
+            if self.sizes.len() == 1 {
+                if is_small || oldest >= first_new {
+                    break;
+                }
+                // The file that receives new entries cannot be removed.
+                self.roll()?;
+            }
+            let users = self.users_of(oldest);
+            if users.is_empty() {
+                self.remove_segment(oldest)?;
+                continue;
+            }
+            if is_small {
+                break;
+            }
+            let (stuck, others): (Vec<Need>, _) = users
+                .iter()
+                .partition(|it| cleaning.stuck.contains(&it.group));
+            let bytes = |needs: &[Need]| needs.iter().map(|it| it.bytes).sum::<u64>();
+
+            let few_bytes = self.options.segment_bytes / 4;
+            if bytes(&others) > few_bytes || oldest >= first_new {
+                return Ok(users);
+            }
+            if bytes(&users) > few_bytes {
+                if cleaning.remaining_bytes > 0 {
+                    cleaning.remaining_bytes =
+                        cleaning.remaining_bytes.saturating_sub(bytes(&stuck));
+                    cleaning.draft = Some(self.draft(oldest, stuck.iter().map(|it| it.group)));
+                }
+                return Ok(users);
+            }
+            let entries = self.extract(oldest, users.iter().map(|it| it.group));
+            entries.copy(|batch| self.write(batch))?;
+        }
+        Ok(Vec::new())
+    }
+
+    /// Returns the groups that have entries in a log file. The group with the most data comes first.
+    fn users_of(&self, number: u64) -> Vec<Need> {
+        let mut users = Vec::new();
+        for (&group, index) in &*self.shared.groups.read() {
+            let index = index.read();
+            let need = index.runs_in(number).fold(None, |need: Option<Need>, run| {
+                let bytes = need.map_or(0, |it| it.bytes) + u64::from(run.length);
+                let last = run.last();
+                Some(Need { group, last, bytes })
+            });
+            users.extend(need);
+        }
+        users.sort_by_key(|need| Reverse(need.bytes));
+        users
+    }
+
+    /// Continues the log in a new file.
+    pub(super) fn roll(&mut self) -> Result<(), LogError> {
+        let old = self.open.take();
+        match self.begin_segment(&[]) {
+            Ok(open) => self.open = Some(open),
+            Err(error) => {
+                drop(self.files.remove(NEW));
+                // If the new file has its name, further writes to the old file would be ignored at the next start.
+                let new = self.files.open(&name_of(self.next_number));
+                let is_absent = new.is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+                self.open = old.filter(|_| is_absent);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the oldest log file. The files are removed one after another, so that a crash never leaves an older file without a
+    /// later one. After an error, the next call begins with the same file.
+    fn remove_segment(&mut self, number: u64) -> Result<(), LogError> {
+        self.tidy_kept()?;
+        if !self.kept.contains_key(&number) && self.files.open(&name_of(KEPT | number)).is_ok() {
+            // An attempt to keep entries has failed after the file had its name.
+            self.remove_kept_file(number)?;
+        }
+        self.first_number = number + 1;
+        if self.record_end().is_err() {
+            self.end.remove(&self.files).map_err(io_error(number))?;
+        }
+        self.set_aside(number);
+        remove_if_exists(&self.files, &name_of(number))
+            .and_then(|()| self.files.sync_names())
+            .map_err(io_error(number))?;
+        self.shared.segments.write().remove(&number);
+        self.sizes.remove(&number);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use almadia::{EntriesRequest, Entry, LogId, LogIndex, Payload, Purpose};
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::storage::log::{Batch, Directory, Options};
+
+    const GROUP: GroupId = GroupId(2);
+
+    /// Cleans the log with a stuck group, and writes a batch before each copy.
+    fn clean(log: &mut Log, max_bytes: u64, max_kept_bytes: u64, meanwhile: &Batch) {
+        let mut cleaning = Cleaning::new([GROUP].into(), max_kept_bytes);
+        log.clean_to(max_bytes, &mut cleaning).unwrap();
+        while cleaning.is_interrupted() {
+            log.write(meanwhile).unwrap();
+            cleaning.copy();
+            log.clean_to(max_bytes, &mut cleaning).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_kept_file_undoes_no_change_that_was_written_during_the_copy() {
+        let entry = |term, index| Entry {
+            id: LogId::new(term, index),
+            payload: Payload::Data(vec![7; 1000].into()),
+            context: Bytes::new(),
+        };
+        let mut changes: [Batch; 6] = Default::default();
+        changes[0].append(GROUP, &[entry(1, 31)].into());
+        changes[1].append(GROUP, &[entry(2, 20)].into());
+        changes[2].cut(GROUP, LogId::new(1, 20));
+        changes[3].cut(GROUP, LogId::new(1, 30));
+        changes[4].begin_after(GROUP, LogId::new(2, 20));
+        changes[5].remove(GROUP);
+        let content = |log: &Log| {
+            let group = log.group(GROUP);
+            group
+                .read(&EntriesRequest::new(
+                    group.first_index(),
+                    LogIndex(99),
+                    u64::MAX,
+                    Purpose::Scan,
+                ))
+                .unwrap()
+        };
+        let open = |path: &std::path::Path| {
+            let options = Options {
+                segment_bytes: 64 << 10,
+                allocation_bytes: 1,
+                ..Options::default()
+            };
+            Log::open(Directory::open(path).unwrap(), options).unwrap()
+        };
+        for change in changes {
+            let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let [mut log, mut uncleaned] = directories.each_ref().map(|it| {
+                let (mut log, mut batch) = (open(it.path()), Batch::default());
+                batch.append(GROUP, &(1..=30).map(|it| entry(1, it)).collect());
+                log.write(&batch).unwrap();
+                log
+            });
+            uncleaned.write(&change).unwrap();
+            clean(&mut log, 0, 1, &change);
+            assert!(log.first_number > 1);
+            assert_eq!(content(&log), content(&uncleaned));
+            drop(log);
+            assert_eq!(content(&open(directories[0].path())), content(&uncleaned));
+        }
+    }
+
+    #[test]
+    fn moved_entries_form_few_runs() {
+        let entry = |index: u64| Entry {
+            id: LogId::new(1 + index / 700, index),
+            payload: Payload::Data(index.to_string().into()),
+            context: Bytes::new(),
+        };
+        for is_kept in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            let open = || {
+                Log::open(
+                    Directory::open(directory.path()).unwrap(),
+                    Options::default(),
+                )
+                .unwrap()
+            };
+            let (mut log, mut batch) = (open(), Batch::default());
+            (1..=1000).for_each(|it| batch.append(GROUP, &[entry(it)].into()));
+            log.write(&batch).unwrap();
+            log.roll().unwrap();
+            if is_kept {
+                log.keep(log.draft(1, [GROUP])).unwrap();
+            }
+            clean(&mut log, 0, 0, &Batch::default());
+            drop(log);
+            let log = open();
+            assert_eq!(log.shared.group(GROUP).read().runs.len(), 2);
+            let all = EntriesRequest::new(LogIndex(1), LogIndex(1000), u64::MAX, Purpose::Scan);
+            assert_eq!(
+                log.group(GROUP).entries(&all).unwrap(),
+                (1..=1000).map(entry).collect()
+            );
+        }
+    }
+
+    #[test]
+    fn one_cleaning_keeps_a_limited_number_of_bytes() {
+        const ENTRY_BYTES: u64 = 64 << 10;
+        let directory = tempfile::tempdir().unwrap();
+        let options = Options {
+            segment_bytes: ENTRY_BYTES,
+            ..Options::default()
+        };
+        let mut log = Log::open(Directory::open(directory.path()).unwrap(), options).unwrap();
+        for index in 1..=3 {
+            let entry = Entry {
+                id: LogId::new(1, index),
+                payload: Payload::Data(vec![0; ENTRY_BYTES as usize].into()),
+                context: Bytes::new(),
+            };
+            let mut batch = Batch::default();
+            batch.append(GROUP, &[entry].into_iter().collect());
+            log.write(&batch).unwrap();
+        }
+        for kept in [2, 3] {
+            clean(&mut log, 1 << 10, 2 * ENTRY_BYTES, &Batch::default());
+            assert_eq!(log.kept.len(), kept);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The file `end`, which records the extent of the log.
+//!
+//! The log files themselves do not show that the newest file is missing, or that their last block is damaged. Both look like a
+//! log that ends earlier. The record is a lower bound: the log can be longer, for example after a crash or after a run of a
+//! release that does not write this file.
+//!
+//! The file has two slots, which are overwritten in turn. So an interrupted write leaves the other slot valid, and a full disk
+//! prevents no update. A slot contains four integers of 8 bytes and their CRC-32, all little-endian.
+
+use std::io;
+
+use crate::storage::files::{File, Files, remove_if_exists};
+
+const NAME: &str = "end";
+/// The distance between the slots, in bytes. They are in different sectors.
+const SLOT_BYTES: u64 = 512;
+const CONTENT_BYTES: usize = 32;
+
+/// The part of the log that is known to be durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Extent {
+    /// The numbers of the oldest and of the newest log file.
+    pub(super) first_file: u64,
+    pub(super) last_file: u64,
+    /// The sequence number of the last durable write.
+    pub(super) last_write: u64,
+}
+
+/// The file `end` and its latest content.
+pub(super) struct End<F> {
+    file: Option<F>,
+    /// The number of the latest record, which also selects its slot.
+    count: u64,
+    pub(super) extent: Option<Extent>,
+}
+
+impl<F: File> End<F> {
+    pub(super) const fn missing() -> Self {
+        Self {
+            file: None,
+            count: 0,
+            extent: None,
+        }
+    }
+
+    pub(super) fn open(files: &impl Files<File = F>) -> io::Result<Self> {
+        let file = match files.open(NAME) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::missing()),
+            file => file?,
+        };
+        let records = [read_slot(&file, 0)?, read_slot(&file, 1)?];
+        let latest = records.into_iter().flatten().max_by_key(|it| it.0);
+        Ok(Self {
+            file: Some(file),
+            count: latest.map_or(0, |it| it.0),
+            extent: latest.map(|it| it.1),
+        })
+    }
+
+    /// Makes this extent durable.
+    pub(super) fn record(
+        &mut self,
+        files: &impl Files<File = F>,
+        extent: Extent,
+    ) -> io::Result<()> {
+        if self.extent == Some(extent) {
+            return Ok(());
+        }
+        let file = match &self.file {
+            Some(file) => file,
+            None => {
+                let file = files.create(NAME)?;
+                file.write_at(&[0; 2 * SLOT_BYTES as usize], 0)?;
+                files.sync_names()?;
+                self.file.insert(file)
+            }
+        };
+        let count = self.count + 1;
+        let numbers = [
+            count,
+            extent.first_file,
+            extent.last_file,
+            extent.last_write,
+        ];
+        let mut bytes = numbers.map(u64::to_le_bytes).concat();
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        file.write_at(&bytes, count % 2 * SLOT_BYTES)?;
+        file.sync()?;
+        (self.count, self.extent) = (count, Some(extent));
+        Ok(())
+    }
+
+    /// Removes the file, so that an outdated record cannot prevent the next start.
+    pub(super) fn remove(&mut self, files: &impl Files<File = F>) -> io::Result<()> {
+        *self = Self::missing();
+        remove_if_exists(files, NAME)?;
+        files.sync_names()
+    }
+}
+
+fn read_slot(file: &impl File, slot: u64) -> io::Result<Option<(u64, Extent)>> {
+    let mut bytes = [0; CONTENT_BYTES + 4];
+    if file.size_bytes()? < slot * SLOT_BYTES + bytes.len() as u64 {
+        return Ok(None);
+    }
+    file.read_at(&mut bytes, slot * SLOT_BYTES)?;
+    let (mut content, checksum) = bytes.split_at(CONTENT_BYTES);
+    if checksum != crc32fast::hash(content).to_le_bytes() {
+        return Ok(None);
+    }
+    let [count, first_file, last_file, last_write] =
+        [(); 4].map(|()| bytes::Buf::get_u64_le(&mut content));
+    let extent = Extent {
+        first_file,
+        last_file,
+        last_write,
+    };
+    Ok(Some((count, extent)))
+}

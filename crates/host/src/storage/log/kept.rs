@@ -1,0 +1,233 @@
+//! Entries that were moved out of the shared log, because their group cannot be compacted.
+//!
+//! A closed or stuck group would keep the oldest log file, and with it all later files. So the log copies the entries that such
+//! groups have in the file `N.log` into the file `N.kept`, and removes `N.log`. Readers notice no difference.
+//!
+//! A kept file has the format of a log file. It contains only moved entries, and ends with an empty frame. When the log is
+//! opened, it reads the kept files first. Later records in the log files then cut or replace these entries as usual.
+//!
+//! Three rules hold before any log file is removed:
+//!
+//! 1. No kept file contains replaced entries. Otherwise they would return when the record that has replaced them is gone.
+//! 2. The log contains the list of the kept files, so that it notices a missing one.
+//! 3. The newest log file has the format version 2. So a release that does not know kept files refuses the directory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use almadia::LogIndex;
+
+use super::extract::Extract;
+use super::index::Place;
+use super::record::{Batch, Record, read_batch};
+use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION_WITH_KEPT};
+use super::{GroupId, KEPT, Log, LogError, NEW_KEPT, NUMBER_BITS, Need, io_error, name_of};
+use crate::storage::files::{File, Files, remove_if_exists};
+
+/// The group and the key of the value that lists the numbers of the kept files.
+const LIST: (GroupId, u8) = (GroupId(0), 255);
+
+/// A kept file is synced after this number of frames. The writes of the log would wait behind one large fsync.
+const SYNC_FRAMES: u64 = 4;
+
+/// A kept file.
+pub(super) struct Kept {
+    /// The number under which the index refers to this version of the file.
+    id: u64,
+    /// The last entry of each group in the file, and the size of the group's entries in bytes.
+    groups: BTreeMap<GroupId, (LogIndex, u64)>,
+}
+
+/// A kept file that does not have its name yet. The log can be written meanwhile, but not cleaned.
+pub(super) struct Draft<F: Files> {
+    files: F,
+    header: Header,
+    entries: Extract<F>,
+    written: Option<Result<(), LogError>>,
+}
+
+impl<F: Files> Draft<F> {
+    /// Does the slow part of [`Log::keep`], which needs no access to the log.
+    pub(super) fn prepare(&mut self) {
+        self.written = Some(self.write());
+    }
+
+    fn write(&self) -> Result<(), LogError> {
+        let header = self.header;
+        let error = || io_error(KEPT | header.number);
+        let file = self.files.create(NEW_KEPT).map_err(error())?;
+        file.write_at(&header.to_bytes(), 0).map_err(error())?;
+        let (mut sequence, mut end) = (1, HEADER_BYTES as u64);
+        let mut write = |batch: &Batch| {
+            let mut frame = Vec::new();
+            let framed = header.frame(sequence, &batch.bytes, &mut frame);
+            framed
+                .and_then(|()| file.write_at(&frame, end))
+                .map_err(error())?;
+            if sequence % SYNC_FRAMES == 0 {
+                file.sync().map_err(error())?;
+            }
+            sequence += 1;
+            end += frame.len() as u64;
+            Ok(())
+        };
+        self.entries.copy(&mut write)?;
+        write(&Batch::default())?;
+        planted!(KeptUnsynced => return Ok(()));
+        file.sync().map_err(error())
+    }
+}
+
+impl<F: Files> Log<F> {
+    /// Begins to move the entries of these groups from the file `from` into the kept file with the same number.
+    pub(super) fn draft(&self, from: u64, groups: impl IntoIterator<Item = GroupId>) -> Draft<F> {
+        Draft {
+            files: self.files.clone(),
+            header: Header {
+                version: VERSION_WITH_KEPT,
+                number: from % (1 << NUMBER_BITS),
+                first_sequence: 1,
+                salt: self.options.salt,
+            },
+            entries: self.extract(from, groups),
+            written: None,
+        }
+    }
+
+    /// Completes a kept file.
+    pub(super) fn keep(&mut self, mut draft: Draft<F>) -> Result<(), LogError> {
+        let (from, number) = (draft.entries.from, draft.header.number);
+        if draft
+            .entries
+            .groups()
+            .any(|(group, last)| self.shared.group(group).read().is_replaced(last, from))
+            && !planted!(CopyOutdated)
+        {
+            // The index must not refer to these entries again.
+            draft = self.draft(from, draft.entries.groups().map(|it| it.0));
+        }
+        let written = draft.written.take().unwrap_or_else(|| draft.write());
+        let named = written.and_then(|()| {
+            self.files
+                .rename(NEW_KEPT, &name_of(KEPT | number))
+                .and_then(|()| self.files.sync_names())
+                .map_err(io_error(KEPT | number))
+        });
+        if named.is_err() {
+            // The incomplete file takes space. The next start also removes it.
+            drop(self.files.remove(NEW_KEPT));
+        }
+        named.and_then(|()| self.load_kept(number))
+    }
+
+    /// Reads a kept file, and makes the index refer to it.
+    pub(super) fn load_kept(&mut self, number: u64) -> Result<(), LogError> {
+        // A reader may still use the previous version of the file, in which the entries have other offsets.
+        self.kept_loads += 1;
+        let id = KEPT | self.kept_loads << NUMBER_BITS | number;
+        let (header, file) = self.open_file(id)?;
+        let mut frames = Frames::new(header, &file).map_err(io_error(id))?;
+        let (mut records, mut groups) = (Vec::new(), BTreeMap::new());
+        for sequence in 1.. {
+            let damaged = LogError::Damaged {
+                file: name_of(id),
+                offset: frames.end,
+            };
+            let Found::Frame { batch, offset } = frames.next(sequence).map_err(io_error(id))?
+            else {
+                return Err(damaged);
+            };
+            if batch.is_empty() {
+                break;
+            }
+            let place = Place {
+                segment: id,
+                offset,
+            };
+            read_batch(batch, |group, record| records.push((group, record, place)))
+                .ok_or(damaged)?;
+        }
+        self.shared.segments.write().insert(id, Arc::new(file));
+        for (group, record, place) in records {
+            if let Record::Moved { run, .. } = record {
+                let (last, bytes) = groups.entry(group).or_insert((LogIndex(0), 0));
+                *last = LogIndex(run.first.0 + u64::from(run.count) - 1);
+                *bytes += u64::from(run.length);
+            }
+            self.shared.group(group).write().apply(record, place);
+        }
+        if let Some(old) = self.kept.insert(number, Kept { id, groups }) {
+            self.shared.segments.write().remove(&old.id);
+        }
+        Ok(())
+    }
+
+    /// Returns the groups that still have entries in a kept file, and whether the file contains replaced entries.
+    fn users_of_kept(&self, kept: &Kept) -> (Vec<Need>, bool) {
+        let (mut users, mut has_replaced) = (Vec::new(), false);
+        for (&group, &(last, bytes)) in &kept.groups {
+            let index = self.shared.group(group);
+            let index = index.read();
+            if last <= index.begins_after.index {
+                continue;
+            }
+            let is_whole = !index.is_replaced(last, kept.id);
+            has_replaced |= !is_whole;
+            if is_whole || index.runs_in(kept.id).next().is_some() {
+                users.push(Need { group, last, bytes });
+            }
+        }
+        (users, has_replaced)
+    }
+
+    /// Returns the groups that have entries outside the shared log, once for each kept file.
+    pub(crate) fn kept_needs(&self) -> Vec<Need> {
+        let all = self.kept.values().map(|kept| self.users_of_kept(kept).0);
+        all.flatten().collect()
+    }
+
+    /// Removes the kept files that no group needs, and establishes the three rules in the documentation of this module.
+    pub(super) fn tidy_kept(&mut self) -> Result<(), LogError> {
+        let mut unneeded = Vec::new();
+        for number in self.kept.keys().copied().collect::<Vec<_>>() {
+            let kept = &self.kept[&number];
+            let (users, has_replaced) = self.users_of_kept(kept);
+            if users.is_empty() {
+                unneeded.push(number);
+            } else if has_replaced {
+                self.keep(self.draft(kept.id, users.iter().map(|it| it.group)))?;
+            }
+        }
+        let needed = self.kept.keys().filter(|it| !unneeded.contains(it));
+        let list: Vec<u8> = needed.flat_map(|it| it.to_le_bytes()).collect();
+        if self.group(LIST.0).value(LIST.1).unwrap_or_default() != list {
+            let mut batch = Batch::default();
+            batch.put(LIST.0, LIST.1, &list);
+            self.write(&batch)?;
+        }
+        for number in unneeded {
+            self.remove_kept_file(number)?;
+            if let Some(kept) = self.kept.remove(&number) {
+                self.shared.segments.write().remove(&kept.id);
+            }
+        }
+        if !self.kept.is_empty() && self.newest_version != VERSION_WITH_KEPT {
+            self.roll()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove_kept_file(&self, number: u64) -> Result<(), LogError> {
+        remove_if_exists(&self.files, &name_of(KEPT | number))
+            .and_then(|()| self.files.sync_names())
+            .map_err(io_error(KEPT | number))
+    }
+
+    /// Returns the numbers of the kept files that must exist. `oldest` is the number of the oldest log file. A kept file is not
+    /// needed while the log file with the same number exists.
+    pub(super) fn listed_kept(&self, oldest: u64) -> impl Iterator<Item = u64> + use<F> {
+        let mut list = self.group(LIST.0).value(LIST.1).unwrap_or_default();
+        let numbers = std::iter::from_fn(move || bytes::Buf::try_get_u64_le(&mut list).ok());
+        numbers.filter(move |&number| number < oldest)
+    }
+}

@@ -1,0 +1,298 @@
+//! Opening the log after a restart.
+//!
+//! Decides which batches are valid after a crash, and whether data is missing.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use parking_lot::RwLock;
+
+use super::end::End;
+use super::index::Place;
+use super::reuse::{Reuse, is_unused};
+use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION};
+use super::{
+    KEPT, Log, LogError, NEW, NEW_KEPT, NUMBER_BITS, Open, Options, Shared, io_error, name_of,
+};
+use crate::storage::files::{File, Files};
+
+/// The frame at the end of the log.
+struct Last {
+    /// Whether the frame may not be durable. It is then written again when the log is opened.
+    may_be_lost: bool,
+    header: Header,
+    start: u64,
+    frame: Vec<u8>,
+    /// The position of the batch in the frame.
+    batch: Range<usize>,
+}
+
+impl<F: Files> Log<F> {
+    /// Opens the log in a directory. If the directory is empty, the log is empty.
+    ///
+    /// # Errors
+    ///
+    /// If a file is missing, damaged or unreadable, or if a later release has written it. In all these cases, the log files stay
+    /// unchanged.
+    pub fn open(files: F, options: Options) -> Result<Self, LogError> {
+        let shared = Shared {
+            groups: RwLock::default(),
+            segments: RwLock::default(),
+            last_write: AtomicU64::new(0),
+        };
+        let mut log = Self {
+            files,
+            options,
+            shared: Arc::new(shared),
+            open: None,
+            next_number: 1,
+            next_sequence: 1,
+            buffer: Vec::new(),
+            has_reserve: false,
+            sizes: BTreeMap::new(),
+            first_number: 1,
+            newest_version: VERSION,
+            values_bytes: 0,
+            end: End::missing(),
+            kept: BTreeMap::new(),
+            kept_loads: 0,
+            reuse: Reuse::new(),
+        };
+        log.end = End::open(&log.files).map_err(io_error(0))?;
+        let headers = log.find_segments()?;
+        let mut last = None;
+        for (at, &header) in headers.iter().enumerate() {
+            let next = headers.get(at + 1).map(|next| next.first_sequence);
+            last = log.replay(header, next)?;
+        }
+        log.check_end(last.as_ref())?;
+        log.check_for_gaps()?;
+        log.find_reserve().map_err(io_error(0))?;
+        log.reserve();
+        let is_recorded = log
+            .end
+            .extent
+            .is_some_and(|it| it.last_write == log.next_sequence - 1);
+        // On a full disk, the log has to continue in its last file.
+        if let Some(last) =
+            last.filter(|last| last.may_be_lost && !is_recorded || log.is_disk_full())
+        {
+            log.repeat(&last)?;
+        }
+        log.note_last_write();
+        Ok(log)
+    }
+
+    /// Opens all log files and reads their headers. Returns the headers in the order of the file numbers.
+    fn find_segments(&mut self) -> Result<Vec<Header>, LogError> {
+        let names = self.files.names().map_err(io_error(0))?;
+        // The process may have stopped while it created a file.
+        for name in names
+            .iter()
+            .filter(|&it| it == NEW || it == NEW_KEPT || is_unused(it))
+        {
+            self.files.remove(name).map_err(io_error(0))?;
+        }
+        let numbers_of = |kind: u64| {
+            let numbers = names.iter().filter_map(|name| {
+                let number = u64::from_str_radix(name.split_once('.')?.0, 16).ok()?;
+                (number < 1 << NUMBER_BITS && name_of(kind | number) == *name).then_some(number)
+            });
+            let mut numbers: Vec<u64> = numbers.collect();
+            numbers.sort_unstable();
+            numbers
+        };
+        let numbers = numbers_of(0);
+        self.check_numbers(&numbers)?;
+        self.first_number = numbers.first().copied().unwrap_or(1);
+        // The name of the last file may not be durable yet.
+        self.files.sync_names().map_err(io_error(0))?;
+        for number in numbers_of(KEPT) {
+            match number < self.first_number {
+                true => self.load_kept(number)?,
+                // The log file still contains the same entries.
+                false => self.remove_kept_file(number)?,
+            }
+        }
+        let open = |number| {
+            let (header, file) = self.open_file(number)?;
+            let size = file.size_bytes().map_err(io_error(number))?;
+            self.sizes.insert(number, size);
+            self.newest_version = header.version;
+            self.shared.segments.write().insert(number, Arc::new(file));
+            Ok(header)
+        };
+        numbers.into_iter().map(open).collect()
+    }
+
+    /// Checks that no log file is missing. `numbers` contains the numbers of the existing files in their order.
+    fn check_numbers(&self, numbers: &[u64]) -> Result<(), LogError> {
+        if let Some(pair) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
+            return Err(LogError::missing(pair[0] + 1));
+        }
+        let Some(extent) = self.end.extent else {
+            return Ok(());
+        };
+        match numbers.first().zip(numbers.last()) {
+            None => Err(LogError::missing(extent.last_file)),
+            Some((_, &last)) if last < extent.last_file => Err(LogError::missing(last + 1)),
+            // If there are newer files, a release that does not update the record may have removed old ones.
+            Some((&first, &last)) if last == extent.last_file && first > extent.first_file => {
+                Err(LogError::missing(first - 1))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Checks that the log contains all writes and all kept files that were durable.
+    fn check_end(&self, last: Option<&Last>) -> Result<(), LogError> {
+        let is_short = self
+            .end
+            .extent
+            .is_some_and(|it| it.last_write >= self.next_sequence);
+        // A log file has its name only when its first frame is durable.
+        if is_short && !planted!(DamagedEnd) || last.is_none() && !self.sizes.is_empty() {
+            let end = last.map(|last| last.start + last.frame.len() as u64);
+            return Err(LogError::Damaged {
+                file: name_of(self.next_number - 1),
+                offset: end.unwrap_or(HEADER_BYTES as u64),
+            });
+        }
+        let mut listed = self.listed_kept(self.first_number);
+        let missing = listed.find(|number| !self.kept.contains_key(number));
+        missing.map_or(Ok(()), |number| Err(LogError::missing(KEPT | number)))
+    }
+
+    /// Opens a log file or a kept file, and reads its header.
+    pub(super) fn open_file(&self, number: u64) -> Result<(Header, F::File), LogError> {
+        let file = self
+            .files
+            .open(&name_of(number))
+            .map_err(io_error(number))?;
+        let mut bytes = [0; HEADER_BYTES];
+        let damaged = || LogError::Damaged {
+            file: name_of(number),
+            offset: 0,
+        };
+        if file.size_bytes().map_err(io_error(number))? < HEADER_BYTES as u64 {
+            return Err(damaged());
+        }
+        file.read_at(&mut bytes, 0).map_err(io_error(number))?;
+        let header = Header::read(&bytes).map_err(|version| match version {
+            Some(version) => LogError::Version {
+                file: name_of(number),
+                version,
+            },
+            None => damaged(),
+        })?;
+        if header.number != number % (1 << NUMBER_BITS) {
+            return Err(damaged());
+        }
+        Ok((header, file))
+    }
+
+    /// Reads all batches of a log file, and updates the index. Returns the last batch, if there is no newer log file.
+    ///
+    /// If there is a newer log file, `next` is the sequence number of the first batch in the newer file. This method stops before
+    /// the batch with this number, even if the older file contains further batches. These batches are not needed: either their
+    /// write has failed, or the newer file contains them too.
+    fn replay(&mut self, header: Header, next: Option<u64>) -> Result<Option<Last>, LogError> {
+        let number = header.number;
+        let file = self.shared.segments.read().get(&number).map(Arc::clone);
+        let Some(file) = file else {
+            return Ok(None);
+        };
+        let mut frames = Frames::new(header, &*file).map_err(io_error(number))?;
+        let mut sequence = header.first_sequence;
+        let mut last = None;
+        while next != Some(sequence) {
+            let start = frames.end;
+            let is_damaged = match frames.next(sequence).map_err(io_error(number))? {
+                Found::Frame { batch, offset } => {
+                    let place = Place {
+                        segment: number,
+                        offset,
+                    };
+                    // The first batch of a file is durable before the file gets its name.
+                    let may_be_lost = sequence > header.first_sequence;
+                    last = Some((may_be_lost, start, offset, batch.len()));
+                    self.shared.apply(batch, place).is_none()
+                }
+                Found::End if next.is_none() => break,
+                Found::End | Found::Damage => true,
+            };
+            if is_damaged {
+                return Err(LogError::Damaged {
+                    file: name_of(number),
+                    offset: start,
+                });
+            }
+            sequence += 1;
+        }
+        self.next_number = number + 1;
+        self.next_sequence = sequence;
+        let end = frames.end;
+        let read = |(may_be_lost, start, offset, length)| {
+            let batch = (offset - start) as usize..(offset - start) as usize + length;
+            // The file can end before the zeros after the batch.
+            let mut frame = vec![0; batch.end];
+            file.read_at(&mut frame, start).map_err(io_error(number))?;
+            frame.resize((end - start) as usize, 0);
+            Ok(Last {
+                may_be_lost,
+                header,
+                start,
+                frame,
+                batch,
+            })
+        };
+        last.filter(|_| next.is_none()).map(read).transpose()
+    }
+
+    /// Writes the last batch again, as the first batch of a new file, because it may not be durable.
+    ///
+    /// This is the case if the process ended before the fsync of the batch, or after this fsync had failed. After a failed fsync,
+    /// another fsync of the same data is not enough: a system can report success without writing anything.
+    ///
+    /// The old copy of the batch stays unchanged, because a crash during another write could destroy it. But if the disk is full,
+    /// there is no space for a new file. In this case, the batch is written to the same place again.
+    fn repeat(&mut self, last: &Last) -> Result<(), LogError> {
+        if self.is_disk_full() {
+            return self.rewrite(last);
+        }
+        self.next_sequence -= 1;
+        let batch = last.frame.get(last.batch.clone()).unwrap_or_default();
+        self.open = Some(self.begin_segment(batch)?);
+        Ok(())
+    }
+
+    /// Writes the last frame again, at its old position in its file. Later writes to the log continue after this frame.
+    fn rewrite(&mut self, last: &Last) -> Result<(), LogError> {
+        let number = last.header.number;
+        let file = self.shared.segments.read().get(&number).map(Arc::clone);
+        let Some(file) = file else {
+            return Ok(());
+        };
+        file.write_at(&last.frame, last.start)
+            .and_then(|()| file.sync())
+            .map_err(io_error(number))?;
+        self.open = Some(Open {
+            header: last.header,
+            end: last.start + last.frame.len() as u64,
+            allocated: file.size_bytes().map_err(io_error(number))?,
+            file,
+        });
+        Ok(())
+    }
+
+    fn check_for_gaps(&self) -> Result<(), LogError> {
+        for (&group, index) in &*self.shared.groups.read() {
+            if let Some(index) = index.read().gap() {
+                return Err(LogError::Incomplete { group, index });
+            }
+        }
+        Ok(())
+    }
+}

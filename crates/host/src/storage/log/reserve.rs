@@ -1,0 +1,64 @@
+//! Reserved disk space, which the log uses when the disk is full.
+//!
+//! The reserve is a file with the size of a log file. If the disk has no space for the next log file, the reserve becomes this
+//! file. So a host with a full disk can still store its votes and compact its log.
+
+use std::io;
+
+use super::{Log, NEW};
+use crate::storage::files::{File, Files};
+
+/// The name of the reserve file.
+const RESERVE: &str = "reserve";
+
+impl<F: Files> Log<F> {
+    /// Returns whether the log considers the disk full. This is the case while there is no reserve file. Either the log has
+    /// used this file, or there was too little space to create it.
+    ///
+    /// While the disk is full, write as little as possible, because the log has at most the space of one log file left. When
+    /// the disk has free space again, [`reserve`](Self::reserve) creates a new reserve file.
+    #[must_use]
+    pub const fn is_disk_full(&self) -> bool {
+        !self.has_reserve
+    }
+
+    /// Creates the reserve file if it does not exist. Does nothing if the disk has too little free space.
+    pub fn reserve(&mut self) {
+        if self.has_reserve {
+            return;
+        }
+        let create = || {
+            let file = self.files.create(RESERVE)?;
+            file.allocate(self.reserve_bytes())?;
+            file.sync()?;
+            self.files.sync_names()
+        };
+        if create().is_ok() {
+            self.has_reserve = true;
+            // Writes to the space of a used reserve can be slower, so the next write begins a new segment.
+            self.open = None;
+        } else {
+            // An incomplete reserve may have taken the last space. If the file was never created, removing it fails.
+            drop(self.files.remove(RESERVE));
+        }
+    }
+
+    /// Checks whether an earlier process has left a complete reserve file.
+    pub(super) fn find_reserve(&mut self) -> io::Result<()> {
+        let is_there = self.files.names()?.iter().any(|name| name == RESERVE);
+        self.has_reserve =
+            is_there && self.files.open(RESERVE)?.size_bytes()? == self.reserve_bytes();
+        Ok(())
+    }
+
+    pub(crate) const fn reserve_bytes(&self) -> u64 {
+        self.options.segment_bytes
+    }
+
+    /// Makes the reserve file the next log file, and opens it.
+    pub(super) fn take_reserve(&mut self) -> io::Result<F::File> {
+        self.has_reserve = false;
+        self.files.rename(RESERVE, NEW)?;
+        self.files.open(NEW)
+    }
+}

@@ -1,0 +1,186 @@
+//! The jobs that write and clean the log.
+//!
+//! A write combines all waiting batches, so that they share one fsync. `storage.rs` decides when these jobs run.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+
+use super::files::AnyFiles;
+use super::log::{Batch, Cleaning, Log, LogError, Need};
+use super::snapshots::Snapshots;
+
+/// A write takes the next waiting batch only while it is smaller than this, in bytes.
+const MAX_WRITE_BYTES: u64 = 16 << 20;
+
+pub(crate) enum LogJob {
+    /// Write the waiting batches.
+    Write,
+    /// Remove old files.
+    Clean(Box<Cleaning<AnyFiles>>),
+    /// Write a kept file. Only this job runs beside the others.
+    Copy(Box<Cleaning<AnyFiles>>),
+    /// Check that the files of the log still exist, and record where it ends.
+    Check,
+    /// Write the remaining batches, and record where the log ends.
+    Close,
+}
+
+/// The result of a [`LogJob`].
+pub(crate) struct LogReport {
+    pub(crate) outcome: LogOutcome,
+    /// `None` if the job has not used the log.
+    pub(crate) state: Option<LogState>,
+}
+
+pub(crate) enum LogOutcome {
+    /// This number of batches is durable.
+    Written(usize),
+    WriteFailed(LogError),
+    Copied(Box<Cleaning<AnyFiles>>),
+    Cleaned {
+        /// The groups that keep the oldest file in the log.
+        blocking: Result<Vec<Need>, LogError>,
+        /// The groups with entries in kept files.
+        kept: Vec<Need>,
+        /// The cleaning, if it continues after a copy.
+        rest: Option<Box<Cleaning<AnyFiles>>>,
+    },
+    Checked(Result<(), LogError>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogState {
+    pub(crate) size_bytes: u64,
+    pub(crate) max_bytes: u64,
+    pub(crate) is_disk_full: bool,
+}
+
+impl LogState {
+    pub(crate) fn of(log: &Log<AnyFiles>) -> Self {
+        Self {
+            size_bytes: log.size_bytes(),
+            max_bytes: log.max_bytes(),
+            is_disk_full: log.is_disk_full(),
+        }
+    }
+}
+
+/// The log, and the batches that wait to be written to it.
+pub(crate) struct Writer {
+    log: Mutex<Log<AnyFiles>>,
+    waiting: Mutex<VecDeque<Batch>>,
+    snapshots: Snapshots<AnyFiles>,
+}
+
+impl Writer {
+    pub(crate) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>) -> Self {
+        Self {
+            log: Mutex::new(log),
+            waiting: Mutex::default(),
+            snapshots,
+        }
+    }
+
+    pub(crate) fn add(&self, batch: Batch) {
+        self.waiting.lock().push_back(batch);
+    }
+
+    /// Writes a batch before the waiting ones. These must not concern the same group.
+    pub(crate) fn write_now(&self, batch: &Batch) -> Result<(), LogError> {
+        self.log.lock().write(batch)
+    }
+
+    pub(crate) fn run(&self, job: LogJob) -> Option<LogReport> {
+        match job {
+            LogJob::Write => self.with_log(|log| self.write(log)),
+            LogJob::Clean(cleaning) => self.with_log(|log| Some(self.clean(log, cleaning))),
+            LogJob::Copy(mut cleaning) => {
+                cleaning.copy();
+                Some(LogReport {
+                    outcome: LogOutcome::Copied(cleaning),
+                    state: None,
+                })
+            }
+            LogJob::Check => self.with_log(|log| {
+                // The old record stays true.
+                drop(log.record_end());
+                log.review_reuse();
+                Some(LogOutcome::Checked(log.check_files()))
+            }),
+            LogJob::Close => self.with_log(|log| {
+                while let Some(LogOutcome::Written(_)) = self.write(log) {}
+                drop(log.record_end());
+                log.remove_unused();
+                None
+            }),
+        }
+    }
+
+    fn with_log(
+        &self,
+        work: impl FnOnce(&mut Log<AnyFiles>) -> Option<LogOutcome>,
+    ) -> Option<LogReport> {
+        let mut log = self.log.lock();
+        Some(LogReport {
+            outcome: work(&mut log)?,
+            state: Some(LogState::of(&log)),
+        })
+    }
+
+    /// Returns `None` if an earlier job has already written all batches.
+    fn write(&self, log: &mut Log<AnyFiles>) -> Option<LogOutcome> {
+        // On a full disk, a larger batch would not fit into the reserved space.
+        let max_bytes = MAX_WRITE_BYTES.min(log.reserve_bytes() / 4) as usize;
+        let mut waiting = self.waiting.lock();
+        let mut bytes = 0;
+        let fits = |batch: &&Batch| {
+            let has_room = bytes < max_bytes;
+            bytes += batch.size_bytes();
+            has_room
+        };
+        let count = waiting.iter().take_while(fits).count();
+        let batches: Vec<Batch> = waiting.drain(..count).collect();
+        drop(waiting);
+        let written = match &batches[..] {
+            [] => return None,
+            [batch] => log.write(batch),
+            batches => {
+                let mut all = Batch::default();
+                batches.iter().for_each(|batch| all.append_batch(batch));
+                log.write(&all)
+            }
+        };
+        planted!(BatchDropped => return Some(LogOutcome::Written(count)));
+        let Err(error) = written else {
+            return Some(LogOutcome::Written(count));
+        };
+        let mut waiting = self.waiting.lock();
+        batches
+            .into_iter()
+            .rev()
+            .for_each(|batch| waiting.push_front(batch));
+        Some(LogOutcome::WriteFailed(error))
+    }
+
+    fn clean(&self, log: &mut Log<AnyFiles>, mut cleaning: Box<Cleaning<AnyFiles>>) -> LogOutcome {
+        log.plan_reuse();
+        let max_bytes = if log.is_disk_full() {
+            // Every file that can go helps. Moving entries into kept files would free nothing.
+            cleaning.stuck.clear();
+            2 * log.reserve_bytes()
+        } else {
+            log.max_bytes()
+        };
+        let blocking = log.clean_to(max_bytes, &mut cleaning);
+        // A snapshot frees more space than it takes, but only when it is complete.
+        if !self.snapshots.is_writing() {
+            log.reserve();
+        }
+        LogOutcome::Cleaned {
+            blocking,
+            kept: log.kept_needs(),
+            rest: Some(cleaning).filter(|it| it.is_interrupted()),
+        }
+    }
+}

@@ -1,0 +1,538 @@
+//! The conversations with other hosts: bytes in, bytes out.
+//!
+//! A link is a connection with one [`Purpose`]. This file knows the addresses of the peers, and
+//! passes each link to the part that serves its purpose:
+//!
+//! * `connections` opens links, and `names` keeps the results of DNS.
+//! * `dialing` begins handshakes, and `lane` sends frames. `admission` answers handshakes, and receives frames.
+//! * `sending` and `receiving` transfer snapshots.
+//! * `comparing` sends log entries to a host that recovers the cluster.
+//! * `survey` asks other hosts for their greetings before this host runs.
+//!
+//! The engine passes frames to [`Transport::send`] and events of the network to [`Transport::handle`]. It then collects [`Report`]s, and
+//! finally the effects and jobs.
+
+mod admission;
+mod comparing;
+mod connections;
+mod dialing;
+mod lane;
+mod names;
+pub(crate) mod net;
+mod receiving;
+mod sending;
+mod survey;
+pub(crate) mod wire;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use almadia::{LogId, Message, NodeId};
+use bytes::{Bytes, BytesMut};
+
+use self::admission::Inbound;
+use self::comparing::{Compared, Comparing};
+use self::connections::{Connections, Notice, PROBLEM_TIME};
+use self::lane::{Kind, Lane};
+use self::net::{Link, NetEffect, NetEvent};
+use self::receiving::{Appended, Receiving};
+use self::sending::{Offer, Piece, Sending};
+pub(crate) use self::sending::{Outcome, SendError};
+pub(crate) use self::survey::Survey;
+use self::wire::{Frame, Purpose};
+use crate::api::problem::Problem;
+use crate::api::settings::Settings;
+use crate::api::status::SnapshotTransfer;
+use crate::membership::features::Features;
+use crate::membership::identity::{ClusterId, Greeting, Identity, Member, ReplicaId};
+use crate::membership::key::{FIRST_GROUP, ReplicaKey};
+use crate::membership::members::Members;
+use crate::membership::placed::known_host;
+use crate::membership::starts::{Start, Starts};
+use crate::storage::host::HostDirectory;
+use crate::storage::log::GroupId;
+
+/// The longest time between two calls of [`Transport::tick`].
+pub(crate) const MAX_TRANSPORT_TICK: Duration = Duration::from_millis(100);
+/// The time between two checks whether the TLS files have changed.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+/// A failed transfer is reported after this time, because the leader then tries again at once.
+const TRANSFER_BACKOFF: Duration = Duration::from_millis(500);
+
+/// Something that the engine has to process.
+pub(crate) enum Report {
+    Frame(NodeId, Frame),
+    /// The host at this address has answered with its greeting.
+    Greeted(String, Box<Greeting>),
+    /// This replica is running, and asks to be a member of the cluster.
+    Candidate(ReplicaId, Member),
+    /// [`Transport::starts`] or [`Transport::features`] have changed, and must be stored.
+    OthersChanged,
+    /// Another host has refused a connection, because the directory of this host is an old copy.
+    Outdated,
+    /// Entries or commands for this replica were lost.
+    Unreachable(NodeId),
+    /// Entries and commands reach this replica again.
+    Reachable(NodeId),
+    SnapshotSent(Outcome),
+    /// The link of [`Transport::fetch`] has new bytes (true), or has ended (false).
+    Fetched(bool),
+}
+
+/// Work on files, which the engine runs as a job.
+pub(crate) type TransportJob = Box<dyn FnOnce() -> Option<TransportResult> + Send>;
+
+/// The result of a [`TransportJob`].
+pub(crate) struct TransportResult(Done);
+
+enum Done {
+    Read(Piece),
+    Appended(Appended),
+    Compared(Compared),
+}
+
+/// The part that serves a link.
+enum Role {
+    Greeting(String),
+    Lane(NodeId, Kind),
+    Sending(NodeId),
+    /// Asks for the entries that this host lacks. The bytes describe its logs.
+    Fetching(NodeId, Bytes),
+    Inbound(Inbound),
+    Receiving,
+    Comparing,
+}
+
+#[derive(Default)]
+struct Peer {
+    /// The address at which this host has last reached the replica, or the address that the replica has announced.
+    address: Option<String>,
+    /// The address that the replica has announced. With outdated results of DNS, this host may have reached it at another one.
+    announced: Option<String>,
+    lanes: [Lane; 2],
+    /// The time of the last frame from the replica.
+    heard: Duration,
+    /// Whether the replica has accepted a connection of this process, and so does not know it as an old copy.
+    has_admitted: bool,
+    /// The number of ticks in which frames for the replica were lost, and whether the current tick is such a one.
+    losses: u32,
+    has_lost: bool,
+}
+
+pub(crate) struct Transport {
+    /// The greeting with which this host answers other hosts.
+    pub(crate) greeting: Greeting,
+    /// The cluster to which this host belongs. Once it is set, it never changes.
+    pub(crate) cluster: Option<ClusterId>,
+    /// The last start of each other host. From it, this host notices if a host starts with an old copy of its directory.
+    pub(crate) starts: Starts,
+    /// The features that each other host has announced last.
+    pub(crate) features: BTreeMap<ReplicaId, Features>,
+    own_features: Features,
+    start: Start,
+    /// The address at which other hosts reach this host. If the host reaches itself at a listed address, it is that one.
+    address: Option<String>,
+    /// The addresses of the hosts that have connected to this one. `None` unless this host has to join a cluster, and its settings
+    /// name no other host.
+    callers: Option<BTreeSet<String>>,
+    connections: Connections,
+    roles: BTreeMap<Link, Role>,
+    peers: BTreeMap<NodeId, Peer>,
+    /// The peers whose lanes have new frames.
+    written: Vec<NodeId>,
+    sending: Sending,
+    receiving: Receiving,
+    comparing: Comparing,
+    /// The failed transfers that were not reported yet, and the time for their report.
+    failed: VecDeque<(Duration, Outcome)>,
+    /// The last error of the transfers with each replica, and its time.
+    transfer_errors: BTreeMap<(GroupId, NodeId), (String, Duration)>,
+    /// The time of the next check of the TLS files. `None` without TLS, and during a check.
+    next_reload: Option<Duration>,
+    reports: VecDeque<Report>,
+}
+
+impl Transport {
+    pub(crate) fn new(settings: &Settings, directory: &HostDirectory) -> Self {
+        let piece_bytes = (settings.max_log_bytes / 4).min(256 << 10);
+        let snapshots = || directory.snapshots.clone();
+        let takes_calls = settings.only_joins && settings.others().next().is_none();
+        Self {
+            greeting: Greeting {
+                identity: directory.about.identity.clone(),
+                name: settings.name.clone(),
+                listed: settings.cluster.iter().cloned().collect(),
+                has_leader: None,
+            },
+            cluster: None,
+            starts: directory.starts(),
+            features: directory.features(),
+            own_features: settings.features,
+            start: directory.start,
+            address: settings.address(),
+            callers: takes_calls.then(BTreeSet::new),
+            connections: Connections::new(settings.limits),
+            roles: BTreeMap::new(),
+            peers: BTreeMap::new(),
+            written: Vec::new(),
+            sending: Sending::new(snapshots(), settings.snapshot_bytes_per_second, piece_bytes),
+            receiving: Receiving::new(
+                snapshots(),
+                4 * piece_bytes as usize,
+                settings.limits.receiving,
+            ),
+            comparing: Comparing::new(directory.log.group(FIRST_GROUP)),
+            failed: VecDeque::new(),
+            transfer_errors: BTreeMap::new(),
+            next_reload: settings.has_tls.then_some(RELOAD_INTERVAL),
+            reports: VecDeque::new(),
+        }
+    }
+
+    const fn identity(&self) -> &Identity {
+        &self.greeting.identity
+    }
+
+    /// Returns how often this host was started, including this start.
+    pub(crate) const fn start_count(&self) -> u32 {
+        self.start.count
+    }
+
+    /// Records the address that each replica had when it joined. Keeps an address at which a replica was already reached, because
+    /// that address is newer.
+    pub(crate) fn learn(&mut self, members: &Members) {
+        let me = self.identity().replica;
+        for (id, member) in members.known.iter().filter(|&(&id, _)| id != me) {
+            if let Some(id) = NodeId::new(id.0) {
+                let peer = self.peers.entry(id).or_default();
+                peer.address.get_or_insert_with(|| member.address.clone());
+                peer.announced.get_or_insert_with(|| member.address.clone());
+            }
+        }
+    }
+
+    /// Returns the address at which a replica was reached last, if that is known.
+    pub(crate) fn address(&self, of: NodeId) -> Option<&String> {
+        match of.get() == self.identity().replica.0 {
+            true => self.address.as_ref(),
+            false => self.peers.get(&of)?.address.as_ref(),
+        }
+    }
+
+    /// Returns the known addresses of the other replicas.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (NodeId, &String)> {
+        self.peers
+            .iter()
+            .filter_map(|(&id, it)| Some((id, it.address.as_ref()?)))
+    }
+
+    /// Returns whether this host and all these replicas have announced a feature.
+    pub(crate) fn all_have(&self, replicas: &[NodeId], feature: Features) -> bool {
+        let has = |id: ReplicaId| {
+            id == self.identity().replica
+                || self.features.get(&id).is_some_and(|it| it.has(feature))
+        };
+        self.own_features.has(feature) && replicas.iter().all(|id| has(ReplicaId(id.get())))
+    }
+
+    fn host_of(&self, replica: NodeId) -> NodeId {
+        known_host(replica, |it| self.peers.contains_key(it))
+    }
+
+    /// Queues a frame for a replica. Leaves out what the replica does not know.
+    pub(crate) fn send(&mut self, to: NodeId, mut frame: Frame) {
+        let to = self.host_of(to);
+        if to.get() == self.identity().replica.0 {
+            // A new replica can still know an earlier stay on its own host as a member.
+            return;
+        }
+        if matches!(frame, Frame::Note(..)) && !self.all_have(&[to], Features::NOTES) {
+            return;
+        }
+        let is_of_sleep = matches!(frame, Frame::Sign(..) | Frame::Epoch(_));
+        if is_of_sleep && !self.all_have(&[to], Features::SLEEP) {
+            return;
+        }
+        let kind = Kind::of(&frame);
+        let lane = &mut self.peers.entry(to).or_default().lanes[kind as usize];
+        if !lane.has(Features::SUPERVISION) {
+            if let Frame::Alive(life) = &mut frame {
+                life.is_unfit = false;
+            } else if matches!(frame, Frame::Unfit(_) | Frame::Needed(..)) {
+                return;
+            }
+        }
+        if !lane.push(&frame, &self.connections) {
+            self.lose(to, kind);
+        } else if !self.written.contains(&to) {
+            self.written.push(to);
+        }
+    }
+
+    /// Returns the size of the commands that can be sent to a replica now. The loss of one would make this host repeat all.
+    pub(crate) fn room(&mut self, to: NodeId) -> u64 {
+        let peer = self.peers.entry(self.host_of(to)).or_default();
+        // The other half is for their encoding.
+        peer.lanes[Kind::Data as usize].room(&self.connections) / 2
+    }
+
+    fn lane(&mut self, to: NodeId, kind: Kind) -> &mut Lane {
+        &mut self.peers.entry(to).or_default().lanes[kind as usize]
+    }
+
+    /// Returns the content of [`Frame::Epoch`] for a replica.
+    pub(crate) fn epoch(&self, to: NodeId) -> u64 {
+        let losses = self.peers.get(&self.host_of(to)).map_or(0, |it| it.losses);
+        u64::from(self.start.count) << 32 | u64::from(losses)
+    }
+
+    fn lose(&mut self, to: NodeId, kind: Kind) {
+        self.peers.entry(to).or_default().has_lost = true;
+        if !std::mem::replace(&mut self.lane(to, kind).is_lost, true) && kind == Kind::Data {
+            self.reports.push_back(Report::Unreachable(to));
+        }
+    }
+
+    fn regain(&mut self, to: NodeId, kind: Kind) {
+        if std::mem::take(&mut self.lane(to, kind).is_lost) && kind == Kind::Data {
+            self.reports.push_back(Report::Reachable(to));
+        }
+    }
+
+    /// Sends an `InstallSnapshot` message together with the snapshot file. A [`Report::SnapshotSent`] follows.
+    pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message) {
+        self.failed
+            .retain(|(_, it)| (it.key, it.to) != (key, message.to));
+        self.sending
+            .offer(Offer { key, message }, &mut self.connections);
+    }
+
+    /// Stops sending the snapshots of a group.
+    pub(crate) fn cancel_snapshots(&mut self, group: GroupId) {
+        self.sending
+            .cancel(|offer| offer.key.group == group, &mut self.connections);
+    }
+
+    /// Asks a replica for the log entries that this host lacks. `reaches` is the frame that describes the logs of this host.
+    pub(crate) fn fetch(&mut self, from: NodeId, reaches: Bytes) -> Link {
+        self.dial(from, Purpose::Compare, Role::Fetching(from, reaches))
+    }
+
+    pub(crate) fn buffer(&mut self, link: Link) -> Option<&mut BytesMut> {
+        self.connections.buffer(link)
+    }
+
+    pub(crate) fn handle(&mut self, event: NetEvent) {
+        if matches!(event, NetEvent::Certificates(_)) {
+            self.next_reload = Some(self.connections.now + RELOAD_INTERVAL);
+        }
+        self.connections.handle(event);
+    }
+
+    pub(crate) fn finished(&mut self, TransportResult(done): TransportResult) {
+        match done {
+            Done::Read(piece) => self.sending.was_read(piece, &mut self.connections),
+            Done::Appended(appended) => self.receiving.was_written(appended, &mut self.connections),
+            Done::Compared(compared) => self.comparing.was_read(compared, &mut self.connections),
+        }
+    }
+
+    /// Advances the clock. `is_open` returns whether a group runs on this host.
+    pub(crate) fn tick(&mut self, elapsed: Duration, is_open: &dyn Fn(GroupId) -> bool) {
+        self.connections.tick(elapsed);
+        let now = self.connections.now;
+        for peer in self.peers.values_mut() {
+            // Each new epoch makes the peer look at all its groups.
+            peer.losses = peer
+                .losses
+                .wrapping_add(std::mem::take(&mut peer.has_lost).into());
+            for lane in &mut peer.lanes {
+                lane.tick(&mut self.connections, peer.heard);
+            }
+        }
+        self.written.clear();
+        self.written.extend(self.peers.keys());
+        for (&link, role) in &mut self.roles {
+            if let Role::Inbound(inbound) = role {
+                inbound.tick(link, &mut self.connections);
+            }
+        }
+        self.sending.tick(elapsed, &mut self.connections);
+        self.receiving.tick(is_open, &mut self.connections);
+        self.comparing.tick(&mut self.connections);
+        while self.failed.front().is_some_and(|it| it.0 <= now) {
+            self.reports
+                .extend(self.failed.pop_front().map(|it| Report::SnapshotSent(it.1)));
+        }
+        self.transfer_errors
+            .retain(|_, (_, since)| now - *since < PROBLEM_TIME);
+        if self.next_reload.take_if(|next| now >= *next).is_some() {
+            self.connections
+                .effects
+                .push_back(NetEffect::ReloadCertificates);
+        }
+    }
+
+    /// Returns the next report. `is_open` returns whether a group runs on this host.
+    pub(crate) fn next_report(&mut self, is_open: &dyn Fn(GroupId) -> bool) -> Option<Report> {
+        loop {
+            self.collect_outcomes();
+            if let Some(report) = self.reports.pop_front() {
+                return Some(report);
+            }
+            match self.connections.notices.pop_front()? {
+                Notice::Called(link, hello) => self.called(link, &hello),
+                Notice::Answered(link, address, answer) => self.answered(link, address, *answer),
+                Notice::Received(link) => self.received(link, is_open),
+                Notice::Sent(link) => self.sent(link),
+                Notice::Ended(link) => self.ended(link),
+            }
+        }
+    }
+
+    fn collect_outcomes(&mut self) {
+        let now = self.connections.now;
+        while let Some(outcome) = self.sending.outcomes.pop() {
+            let name = (outcome.key.group, outcome.to);
+            if let Err(error) = &outcome.result {
+                self.transfer_errors.insert(name, (error.to_string(), now));
+                self.failed.push_back((now + TRANSFER_BACKOFF, outcome));
+            } else {
+                self.transfer_errors.remove(&name);
+                self.reports.push_back(Report::SnapshotSent(outcome));
+            }
+        }
+        while let Some((group, from, result)) = self.receiving.outcomes.pop() {
+            match result {
+                Ok(message) => {
+                    self.transfer_errors.remove(&(group, from));
+                    self.reports
+                        .push_back(Report::Frame(from, Frame::Message(group, message)));
+                }
+                Err(error) => drop(
+                    self.transfer_errors
+                        .insert((group, from), (error.to_string(), now)),
+                ),
+            }
+        }
+    }
+
+    fn received(&mut self, link: Link, is_open: &dyn Fn(GroupId) -> bool) {
+        match self.roles.get(&link) {
+            Some(Role::Inbound(_)) => self.receive_frames(link),
+            Some(&Role::Lane(peer, kind)) => {
+                self.connections.buffer(link).map(std::mem::take);
+                self.lane(peer, kind).confirmed();
+            }
+            Some(Role::Sending(_)) => self.sending.received(link, &mut self.connections),
+            Some(Role::Receiving) => self
+                .receiving
+                .received(link, is_open, &mut self.connections),
+            Some(Role::Comparing) => self.comparing.received(link, &mut self.connections),
+            Some(Role::Fetching(..)) => self.reports.push_back(Report::Fetched(true)),
+            Some(Role::Greeting(_)) | None => {}
+        }
+    }
+
+    fn sent(&mut self, link: Link) {
+        match self.roles.get(&link) {
+            Some(&Role::Lane(peer, kind)) => {
+                self.lane(peer, kind).drained = self.connections.now;
+                if self.connections.backlog(link) == 0 {
+                    self.regain(peer, kind);
+                }
+            }
+            Some(Role::Sending(_)) => self.sending.sent(link, &self.connections),
+            Some(Role::Comparing) => self.comparing.sent(link, &mut self.connections),
+            Some(Role::Greeting(_) | Role::Fetching(..) | Role::Inbound(_) | Role::Receiving)
+            | None => {}
+        }
+    }
+
+    fn ended(&mut self, link: Link) {
+        let now = self.connections.now;
+        match self.roles.remove(&link) {
+            Some(Role::Lane(peer, kind)) if self.lane(peer, kind).link == Some(link) => {
+                self.lane(peer, kind).failed(now);
+                self.lose(peer, kind);
+            }
+            Some(Role::Sending(_)) => self.sending.ended(link, &mut self.connections),
+            Some(Role::Receiving) => self.receiving.ended(link, now),
+            Some(Role::Comparing) => self.comparing.ended(link),
+            Some(Role::Fetching(..)) => self.reports.push_back(Report::Fetched(false)),
+            Some(Role::Lane(..) | Role::Greeting(_) | Role::Inbound(_)) | None => {}
+        }
+    }
+
+    /// Passes the new frames to their links, and opens the links that are needed. Returns the work for the network.
+    pub(crate) fn effects(&mut self) -> impl Iterator<Item = NetEffect> {
+        let now = self.connections.now;
+        while let Some(to) = self.written.pop() {
+            for kind in [Kind::Data, Kind::Control] {
+                if self.lane(to, kind).wants_link(now) {
+                    self.lane(to, kind).link =
+                        Some(self.dial(to, Purpose::Frames, Role::Lane(to, kind)));
+                }
+                self.peers.entry(to).or_default().lanes[kind as usize].flush(&mut self.connections);
+            }
+        }
+        while let Some(offer) = self.sending.next_offer() {
+            let to = self.host_of(offer.message.to);
+            let link = self.dial(to, Purpose::Snapshot, Role::Sending(to));
+            self.sending.begin(link, offer);
+        }
+        self.connections.effects.drain(..)
+    }
+
+    pub(crate) fn jobs(&mut self) -> impl Iterator<Item = TransportJob> {
+        fn boxed(job: impl FnOnce() -> Option<Done> + Send + 'static) -> TransportJob {
+            Box::new(|| job().map(TransportResult))
+        }
+        let reads = self
+            .sending
+            .jobs
+            .drain(..)
+            .map(|job| boxed(|| Some(Done::Read(job.run()))));
+        let writes = self
+            .receiving
+            .jobs
+            .drain(..)
+            .map(|job| boxed(|| job.run().map(Done::Appended)));
+        let scans = self
+            .comparing
+            .jobs
+            .drain(..)
+            .map(|job| boxed(|| Some(Done::Compared(job.run()))));
+        reads.chain(writes).chain(scans)
+    }
+
+    /// Returns why connections to this address fail, although a host may run there.
+    pub(crate) fn problem(&self, address: &str) -> Option<&Problem> {
+        self.connections.problem(address)
+    }
+
+    pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
+        let transfers = self
+            .transfer_errors
+            .iter()
+            .map(|((group, replica), (error, _))| Problem::Transfer {
+                group: group.0,
+                replica: self.host_of(*replica).get(),
+                error: error.clone(),
+            });
+        self.connections.problems().cloned().chain(transfers)
+    }
+
+    /// See [`Sending::withdraw`].
+    pub(crate) fn withdraw_snapshots(
+        &mut self,
+        group: GroupId,
+        before: LogId,
+    ) -> Vec<(ReplicaKey, NodeId)> {
+        self.sending.withdraw(group, before, &mut self.connections)
+    }
+
+    pub(crate) fn transfers(&self) -> impl Iterator<Item = SnapshotTransfer> {
+        self.sending.describe().chain(self.receiving.describe())
+    }
+}

@@ -1,0 +1,227 @@
+//! The links that other hosts open.
+//!
+//! Decides which hosts may connect: those of this cluster, unless their directory is an old copy. Receives their frames.
+
+use std::time::Duration;
+
+use almadia::{Body, LogIndex, Message, NodeId};
+use bytes::Bytes;
+
+use super::connections::Connections;
+use super::lane::{CONFIRM_INTERVAL, Lane};
+use super::net::Link;
+use super::wire::{Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_frame};
+use super::{Report, Role, Transport};
+use crate::membership::features::Features;
+use crate::membership::identity::{ClusterId, Member, ReplicaId};
+use crate::membership::starts::{Start, Verdict};
+
+/// The maximum number of addresses that a new host remembers of the hosts that connect to it.
+const MAX_CALLERS: usize = 16;
+/// A link on which nothing arrives for this time is closed. The first time applies to senders that test their idle lanes.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+const UNTESTED_SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A link on which another host sends frames.
+pub(super) struct Inbound {
+    from: NodeId,
+    start: Start,
+    confirms: bool,
+    has_news: bool,
+    /// The times of the last bytes, and of the last confirmation.
+    received: Duration,
+    confirmed: Duration,
+}
+
+impl Inbound {
+    pub(super) fn tick(&mut self, link: Link, connections: &mut Connections) {
+        let now = connections.now;
+        if self.confirms && self.has_news && now - self.confirmed >= CONFIRM_INTERVAL {
+            (self.confirmed, self.has_news) = (now, false);
+            connections.send(link, Bytes::from_static(&[0]));
+        }
+        let limit = if self.confirms {
+            SILENCE_TIMEOUT
+        } else {
+            UNTESTED_SILENCE_TIMEOUT
+        };
+        if now - self.received > limit {
+            connections.close(link);
+        }
+    }
+}
+
+impl Transport {
+    /// Answers the handshake of another host.
+    pub(super) fn called(&mut self, link: Link, hello: &Hello) {
+        let features = hello.features.shared_with(self.own_features);
+        let answer = self.answer(hello, features);
+        self.connections.answer(link, &answer);
+        let nodes = NodeId::new(hello.from.0).zip(NodeId::new(self.identity().replica.0));
+        let Some((from, me)) =
+            nodes.filter(|_| matches!(answer, Answer::Welcome | Answer::WelcomeWith(_)))
+        else {
+            return self.connections.close(link);
+        };
+        let now = self.connections.now;
+        let peer = self.peers.entry(from).or_default();
+        if hello.address.is_some() {
+            (peer.address, peer.announced) = (hello.address.clone(), hello.address.clone());
+        }
+        peer.lanes.iter_mut().for_each(Lane::hurry);
+        let role = match hello.purpose {
+            Purpose::Greet | Purpose::Frames(..) => Role::Inbound(Inbound {
+                from,
+                start: hello.start,
+                confirms: features.has(Features::SUPERVISION),
+                has_news: false,
+                received: now,
+                confirmed: now,
+            }),
+            Purpose::Snapshot(..) => {
+                self.receiving
+                    .opened(link, from, features, &mut self.connections);
+                Role::Receiving
+            }
+            Purpose::Compare(..) => {
+                self.comparing.opened(link, me, from, now);
+                Role::Comparing
+            }
+        };
+        self.roles.insert(link, role);
+    }
+
+    fn answer(&mut self, hello: &Hello, features: Features) -> Answer {
+        if hello.version != VERSION {
+            return Answer::Refused(format!(
+                "this host uses version {VERSION} of the protocol, but the other host uses version {}; install the same release on both",
+                hello.version
+            ));
+        }
+        let (Purpose::Frames(cluster, to)
+        | Purpose::Snapshot(cluster, to)
+        | Purpose::Compare(cluster, to)) = hello.purpose
+        else {
+            self.was_greeted(hello);
+            return Answer::Greeting(self.greeting.clone());
+        };
+        if let Some(refusal) = self.refusal(cluster, to) {
+            return refusal;
+        }
+        let verdict = self.starts.admit(hello.from, hello.start);
+        if verdict == Verdict::Outdated {
+            tracing::warn!(
+                replica = hello.from.0,
+                "another host uses an old copy of its directory. Start it with an empty directory"
+            );
+            return Answer::Outdated;
+        }
+        if verdict == Verdict::New {
+            self.reports.push_back(Report::OthersChanged);
+        }
+        self.note_features(hello);
+        match features {
+            Features::NONE => Answer::Welcome,
+            features => Answer::WelcomeWith(features),
+        }
+    }
+
+    fn note_features(&mut self, hello: &Hello) {
+        let count = self.features.len();
+        for &(id, features) in &hello.others {
+            self.features.entry(id).or_insert(features);
+        }
+        if self.features.insert(hello.from, hello.features) != Some(hello.features)
+            || self.features.len() > count
+        {
+            self.reports.push_back(Report::OthersChanged);
+        }
+    }
+
+    fn was_greeted(&mut self, hello: &Hello) {
+        let Some(address) = &hello.address else {
+            return;
+        };
+        // A first member may fail before it sends any frames.
+        if self.cluster.is_none() && self.greeting.listed.contains(address) {
+            self.note_features(hello);
+        }
+        if self.cluster.is_none() {
+            let callers = self.callers.as_mut().filter(|it| it.len() < MAX_CALLERS);
+            callers.map(|callers| callers.insert(address.clone()));
+        } else if hello.cluster == self.cluster {
+            // A new member may fail as soon as the leader has added it.
+            self.note_features(hello);
+            let name = hello.name.as_ref().unwrap_or(address).clone();
+            let member = Member {
+                name,
+                address: address.clone(),
+            };
+            self.reports
+                .push_back(Report::Candidate(hello.from, member));
+            if let Some(peer) = NodeId::new(hello.from.0).and_then(|id| self.peers.get_mut(&id)) {
+                peer.lanes.iter_mut().for_each(Lane::hurry);
+            }
+        }
+    }
+
+    fn refusal(&self, ClusterId(cluster): ClusterId, to: ReplicaId) -> Option<Answer> {
+        let Some(ClusterId(own)) = self.cluster else {
+            return Some(Answer::Other);
+        };
+        if own != cluster {
+            return Some(Answer::Refused(format!(
+                "this host belongs to cluster {own}, but the other host belongs to cluster {cluster}; correct the addresses. After a recovery, the hosts of the old cluster need empty directories"
+            )));
+        }
+        (self.identity().replica != to).then_some(Answer::Other)
+    }
+
+    pub(super) fn receive_frames(&mut self, link: Link) {
+        let now = self.connections.now;
+        let (Some(Role::Inbound(inbound)), Some(buffer)) =
+            (self.roles.get_mut(&link), self.connections.buffer(link))
+        else {
+            return;
+        };
+        (inbound.received, inbound.has_news) = (now, true);
+        let (from, replica) = (inbound.from, ReplicaId(inbound.from.get()));
+        if !self.starts.is_last(replica, inbound.start) {
+            // The host was started again, perhaps with another copy of its directory.
+            return self.connections.close(link);
+        }
+        let peer = self.peers.entry(from).or_default();
+        peer.heard = now;
+        while let Some(content) = read_frame(buffer, MAX_FRAME_BYTES).transpose() {
+            let frame = content.and_then(|content| Frame::decode_from(content, from));
+            let Some(mut frame) = frame
+                .ok()
+                .filter(|it| inbound.confirms || !it.needs_supervision())
+            else {
+                return self.connections.close(link);
+            };
+            if let Frame::Alive(life) = frame {
+                self.starts.reported(replica, life.last_write);
+            }
+            if !peer.has_admitted && !planted!(OldCopyApplies) {
+                distrust_commit(&mut frame);
+            }
+            self.reports.push_back(Report::Frame(from, frame));
+        }
+    }
+}
+
+/// Removes the commit index from a heartbeat. The leader relies on what an earlier process has acknowledged. If the directory is an
+/// old copy, the log can contain other entries up to this index, and the host would apply them.
+fn distrust_commit(frame: &mut Frame) {
+    if let Frame::Message(
+        _,
+        Message {
+            body: Body::Heartbeat(heartbeat),
+            ..
+        },
+    ) = frame
+    {
+        heartbeat.leader_commit = LogIndex::ZERO;
+    }
+}

@@ -1,0 +1,162 @@
+//! The log entries that this host sends to a host that recovers the cluster.
+//!
+//! The other host first reports where each of its logs ends. Jobs then read the entries that it lacks, one message at a time.
+
+use std::collections::BTreeMap;
+use std::iter;
+use std::time::Duration;
+
+use almadia::{Body, Message, NodeId, StorageError};
+use bytes::BytesMut;
+
+use super::connections::Connections;
+use super::net::Link;
+use super::sending::PROGRESS_TIMEOUT;
+use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, write_frame};
+use crate::storage::files::AnyFiles;
+use crate::storage::group::is_placed;
+use crate::storage::log::{GroupId, GroupLog};
+use crate::storage::reach::{Reach, later_entries, reaches};
+
+type Frames = Box<dyn Iterator<Item = Result<Frame, StorageError>> + Send>;
+
+/// A job that reads the next message.
+pub(super) struct CompareJob(Link, Frames);
+
+pub(super) struct Compared(Link, Frames, Option<Result<Frame, StorageError>>);
+
+impl CompareJob {
+    pub(super) fn run(mut self) -> Compared {
+        let next = self.1.next();
+        Compared(self.0, self.1, next)
+    }
+}
+
+enum Stage {
+    AwaitsReaches { from: NodeId, to: NodeId },
+    Reading,
+    Sending(Frames),
+    SendingEnd,
+}
+
+pub(super) struct Comparing {
+    log: GroupLog<AnyFiles>,
+    /// The stage of each link, and the time of its last progress.
+    links: BTreeMap<Link, (Stage, Duration)>,
+    pub(super) jobs: Vec<CompareJob>,
+}
+
+impl Comparing {
+    pub(super) const fn new(log: GroupLog<AnyFiles>) -> Self {
+        Self {
+            log,
+            links: BTreeMap::new(),
+            jobs: Vec::new(),
+        }
+    }
+
+    pub(super) fn opened(&mut self, link: Link, from: NodeId, to: NodeId, now: Duration) {
+        self.links
+            .insert(link, (Stage::AwaitsReaches { from, to }, now));
+    }
+
+    pub(super) fn received(&mut self, link: Link, connections: &mut Connections) {
+        let (Some((stage, _)), Some(buffer)) =
+            (self.links.get_mut(&link), connections.buffer(link))
+        else {
+            return;
+        };
+        let Stage::AwaitsReaches { from, to } = *stage else {
+            return connections.close(link);
+        };
+        let others = match read_frame(buffer, MAX_FRAME_BYTES) {
+            Ok(None) => return,
+            Ok(Some(json)) => serde_json::from_slice::<Vec<Reach>>(&json).ok(),
+            Err(_) => None,
+        };
+        let Some(others) = others else {
+            return connections.close(link);
+        };
+        *stage = Stage::Reading;
+        let log = self.log.clone();
+        let frames = iter::once_with(move || frames(log, others, from, to)).flatten();
+        self.jobs.push(CompareJob(link, Box::new(frames)));
+    }
+
+    pub(super) fn was_read(
+        &mut self,
+        Compared(link, rest, next): Compared,
+        connections: &mut Connections,
+    ) {
+        let Some(state) = self.links.get_mut(&link) else {
+            return;
+        };
+        let mut bytes = BytesMut::new();
+        let stage = match next {
+            Some(Ok(frame)) => {
+                frame.encode(&mut bytes);
+                Stage::Sending(rest)
+            }
+            Some(Err(_)) => return connections.close(link),
+            None => {
+                write_frame(&mut bytes, |_| {});
+                Stage::SendingEnd
+            }
+        };
+        *state = (stage, connections.now);
+        connections.send_watched(link, bytes.freeze());
+    }
+
+    pub(super) fn sent(&mut self, link: Link, connections: &mut Connections) {
+        let Some((stage, _)) = self.links.get_mut(&link) else {
+            return;
+        };
+        match std::mem::replace(stage, Stage::Reading) {
+            Stage::Sending(rest) => self.jobs.push(CompareJob(link, rest)),
+            Stage::SendingEnd => connections.close(link),
+            other @ (Stage::AwaitsReaches { .. } | Stage::Reading) => *stage = other,
+        }
+    }
+
+    pub(super) fn ended(&mut self, link: Link) {
+        self.links.remove(&link);
+    }
+
+    pub(super) fn tick(&self, connections: &mut Connections) {
+        for (&link, &(_, progressed)) in &self.links {
+            if connections.now - progressed > PROGRESS_TIMEOUT {
+                connections.close(link);
+            }
+        }
+    }
+}
+
+/// Returns the messages that bring all logs of another host up to date. `others` describes these logs.
+fn frames(log: GroupLog<AnyFiles>, others: Vec<Reach>, from: NodeId, to: NodeId) -> Frames {
+    let mut owns = match reaches(&log) {
+        Ok(owns) => owns,
+        Err(error) => return Box::new(iter::once(Err(error))),
+    };
+    let mut others: BTreeMap<u64, Reach> = others.into_iter().map(|it| (it.group, it)).collect();
+    // Only the catalog gives a host a replica of a placed group.
+    owns.retain(|it| others.contains_key(&it.group) || !is_placed(&log.other(GroupId(it.group))));
+    Box::new(owns.into_iter().flat_map(move |own| {
+        // The other host may not know all groups.
+        let other = others
+            .remove(&own.group)
+            .unwrap_or_else(|| Reach::nothing(own.group));
+        let (group, term) = (GroupId(own.group), own.last().term);
+        later_entries(&log.other(group), &own, &other).map(move |later| {
+            let body = Body::AppendEntries(later?);
+            Ok(Frame::Message(
+                group,
+                Message {
+                    from,
+                    to,
+                    term,
+                    body,
+                },
+            ))
+        })
+    }))
+}

@@ -1,0 +1,409 @@
+//! Connections from their opening to the end of their handshake, and the bytes that wait on them.
+//!
+//! A dialed link tries a list of addresses, until the wanted host answers its [`Hello`]. The other modules of `links` then decide
+//! what the bytes mean.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+
+use super::names::Names;
+use super::net::{ConnectionId, Link, NetEffect, NetEvent};
+use super::wire::{Answer, Hello, MAX_HELLO_BYTES, read_frame, write_json};
+use crate::api::problem::Problem;
+use crate::api::settings::Limits;
+
+/// The time limit for connecting to one address and for the handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The network is asked to report its progress after this number of bytes.
+const RECEIPT_BYTES: u64 = 64 << 10;
+/// A problem is forgotten if it does not occur again within this time.
+pub(super) const PROBLEM_TIME: Duration = Duration::from_secs(10);
+/// The address under which the problems of all incoming connections are reported.
+const INCOMING: &str = "incoming connection";
+
+/// Something that has happened on a link.
+pub(super) enum Notice {
+    /// Another host has opened the link, and waits for an [answer](Connections::answer).
+    Called(Link, Box<Hello>),
+    /// The host at this address has answered.
+    Answered(Link, String, Box<Answer>),
+    /// The [buffer](Connections::buffer) contains new bytes.
+    Received(Link),
+    /// The [backlog](Connections::backlog) has become smaller.
+    Sent(Link),
+    Ended(Link),
+}
+
+#[derive(Default)]
+pub(super) struct Connections {
+    pub(super) limits: Limits,
+    /// The time for which the host has run. A pause of the process does not count, because the host could not read during it.
+    pub(super) now: Duration,
+    pub(super) effects: VecDeque<NetEffect>,
+    pub(super) notices: VecDeque<Notice>,
+    all: BTreeMap<Link, Connection>,
+    dialed: u64,
+    names: Names,
+    /// The last problem at each address, and its time.
+    problems: BTreeMap<String, (Problem, Duration)>,
+}
+
+#[derive(Default)]
+struct Connection {
+    attempt: u32,
+    stage: Stage,
+    /// The end of the time for the handshake.
+    deadline: Duration,
+    buffer: BytesMut,
+    /// The numbers of bytes that were passed to the network, for which a report was requested, and that were reported as sent.
+    queued: u64,
+    requested: u64,
+    sent: u64,
+    dial: Option<Dial>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Stage {
+    /// There is no connection, because the socket addresses are not known.
+    #[default]
+    Resolving,
+    Handshake,
+    Open,
+}
+
+struct Dial {
+    hello: Bytes,
+    address: String,
+    untried: VecDeque<String>,
+}
+
+fn json(value: &impl serde::Serialize) -> Bytes {
+    let mut bytes = BytesMut::new();
+    write_json(&mut bytes, value);
+    bytes.freeze()
+}
+
+impl Connections {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            ..Self::default()
+        }
+    }
+
+    /// Opens a link, which tries these addresses in their order.
+    pub(super) fn dial(&mut self, hello: &Hello, addresses: VecDeque<String>) -> Link {
+        self.dialed += 1;
+        let link = Link::Dialed(self.dialed);
+        let dial = Some(Dial {
+            hello: json(hello),
+            address: String::new(),
+            untried: addresses,
+        });
+        self.all.insert(
+            link,
+            Connection {
+                dial,
+                ..Connection::default()
+            },
+        );
+        self.try_next(link);
+        link
+    }
+
+    /// Gives up the current address of a link, and tries the next one. Ends the link if there is none.
+    pub(super) fn try_next(&mut self, link: Link) {
+        let Some(Connection {
+            attempt,
+            dial,
+            stage,
+            ..
+        }) = self.remove(link)
+        else {
+            return;
+        };
+        let Some(mut dial) = dial else {
+            return;
+        };
+        if stage != Stage::Resolving {
+            self.look_up(&dial.address);
+        }
+        while let Some(address) = dial.untried.pop_front() {
+            let is_known = !self.names.sockets(&address).is_empty();
+            if !is_known && !address.is_empty() {
+                self.look_up(&address);
+            }
+            if is_known || self.names.is_awaited(&address) {
+                let connection = Connection {
+                    attempt: attempt + 1,
+                    deadline: self.now + CONNECT_TIMEOUT,
+                    dial: Some(Dial { address, ..dial }),
+                    ..Connection::default()
+                };
+                self.all.insert(link, connection);
+                return self.connect(link);
+            }
+        }
+        self.notices.push_back(Notice::Ended(link));
+    }
+
+    fn look_up(&mut self, address: &str) {
+        if self.names.doubt(address, self.now) {
+            self.effects
+                .push_back(NetEffect::Resolve(address.to_owned()));
+        }
+    }
+
+    /// Forgets the socket addresses behind an address.
+    pub(super) fn forget(&mut self, address: &str) {
+        self.names.forget(address);
+    }
+
+    /// Connects a link to its current address, if its socket addresses are known.
+    fn connect(&mut self, link: Link) {
+        let Some(connection) = self.all.get_mut(&link) else {
+            return;
+        };
+        let Some(Dial { hello, address, .. }) = &connection.dial else {
+            return;
+        };
+        let sockets = self.names.sockets(address);
+        if !sockets.is_empty() {
+            let id = ConnectionId {
+                link,
+                attempt: connection.attempt,
+            };
+            connection.stage = Stage::Handshake;
+            connection.deadline = self.now + CONNECT_TIMEOUT;
+            self.effects
+                .push_back(NetEffect::Connect(id, address.clone(), sockets));
+            self.effects
+                .push_back(NetEffect::Send(id, hello.clone(), None));
+        }
+    }
+
+    pub(super) fn answer(&mut self, link: Link, answer: &Answer) {
+        self.send(link, json(answer));
+    }
+
+    pub(super) fn send(&mut self, link: Link, bytes: Bytes) {
+        self.queue(link, bytes, RECEIPT_BYTES);
+    }
+
+    /// Like [`send`](Self::send), but always causes a [`Notice::Sent`].
+    pub(super) fn send_watched(&mut self, link: Link, bytes: Bytes) {
+        self.queue(link, bytes, 0);
+    }
+
+    fn queue(&mut self, link: Link, bytes: Bytes, receipt_bytes: u64) {
+        let Some(connection) = self.all.get_mut(&link) else {
+            return;
+        };
+        connection.queued += bytes.len() as u64;
+        let is_watched = connection.queued - connection.requested >= receipt_bytes;
+        let receipt = is_watched.then_some(connection.queued);
+        connection.requested = receipt.unwrap_or(connection.requested);
+        let id = ConnectionId {
+            link,
+            attempt: connection.attempt,
+        };
+        self.effects.push_back(NetEffect::Send(id, bytes, receipt));
+    }
+
+    /// Returns the number of bytes that wait until the system accepts them. The last few small writes do not count.
+    pub(super) fn backlog(&self, link: Link) -> u64 {
+        self.all.get(&link).map_or(0, |it| it.requested - it.sent)
+    }
+
+    /// Returns the received bytes that were not used yet, or `None` if the link has ended.
+    pub(super) fn buffer(&mut self, link: Link) -> Option<&mut BytesMut> {
+        self.all.get_mut(&link).map(|it| &mut it.buffer)
+    }
+
+    pub(super) fn set_reading(&mut self, link: Link, is_reading: bool) {
+        if let Some(&Connection { attempt, .. }) = self.all.get(&link) {
+            self.effects
+                .push_back(NetEffect::Read(ConnectionId { link, attempt }, is_reading));
+        }
+    }
+
+    /// Closes a link. A [`Notice::Ended`] follows, as if the other host had closed it.
+    pub(super) fn close(&mut self, link: Link) {
+        if self.remove(link).is_some() {
+            self.notices.push_back(Notice::Ended(link));
+        }
+    }
+
+    fn remove(&mut self, link: Link) -> Option<Connection> {
+        let connection = self.all.remove(&link)?;
+        if connection.stage != Stage::Resolving {
+            let attempt = connection.attempt;
+            self.effects
+                .push_back(NetEffect::Close(ConnectionId { link, attempt }));
+        }
+        Some(connection)
+    }
+
+    pub(super) fn tick(&mut self, elapsed: Duration) {
+        self.now += elapsed;
+        let now = self.now;
+        let late = self
+            .all
+            .iter()
+            .filter(|(_, it)| it.stage != Stage::Open && now >= it.deadline);
+        for link in late.map(|(&link, _)| link).collect::<Vec<_>>() {
+            self.try_next(link);
+        }
+        self.problems
+            .retain(|_, (_, since)| now - *since < PROBLEM_TIME);
+    }
+
+    pub(super) fn handle(&mut self, event: NetEvent) {
+        match event {
+            NetEvent::Resolved(address, sockets) => self.resolved(&address, sockets),
+            NetEvent::Accepted(id)
+                if self.all.range(Link::Accepted(0)..).count() >= self.limits.accepted =>
+            {
+                self.effects.push_back(NetEffect::Close(id));
+            }
+            NetEvent::Accepted(id) => {
+                let connection = Connection {
+                    stage: Stage::Handshake,
+                    deadline: self.now + CONNECT_TIMEOUT,
+                    ..Connection::default()
+                };
+                self.all.insert(id.link, connection);
+            }
+            NetEvent::Received(id, bytes) => {
+                if let Some(connection) = self.current(id) {
+                    connection.buffer.unsplit(bytes);
+                    match connection.stage {
+                        Stage::Open => self.notices.push_back(Notice::Received(id.link)),
+                        Stage::Resolving | Stage::Handshake => self.shake_hands(id.link),
+                    }
+                }
+            }
+            NetEvent::Sent(id, sent) => {
+                if let Some(connection) = self.current(id) {
+                    connection.sent = sent;
+                    self.notices.push_back(Notice::Sent(id.link));
+                }
+            }
+            NetEvent::Closed(id, tls_error) => self.closed(id, tls_error),
+            NetEvent::Certificates(Ok(())) => drop(self.problems.remove("")),
+            NetEvent::Certificates(Err(error)) => self.report("", Problem::Certificates { error }),
+        }
+    }
+
+    /// Returns the state of a connection, unless its link has ended or has moved on to another address.
+    fn current(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+        self.all
+            .get_mut(&id.link)
+            .filter(|it| it.attempt == id.attempt)
+    }
+
+    fn closed(&mut self, id: ConnectionId, tls_error: Option<String>) {
+        let Some(connection) = self.current(id) else {
+            return;
+        };
+        let stage = connection.stage;
+        if let Some(error) = tls_error {
+            let address = connection
+                .dial
+                .as_ref()
+                .map_or(INCOMING, |it| &it.address)
+                .to_owned();
+            self.report(&address.clone(), Problem::Tls { address, error });
+        }
+        match stage {
+            Stage::Open => self.close(id.link),
+            Stage::Resolving | Stage::Handshake => self.try_next(id.link),
+        }
+    }
+
+    fn resolved(&mut self, address: &str, sockets: Result<Vec<core::net::SocketAddr>, String>) {
+        self.names
+            .resolved(address, sockets.as_deref().unwrap_or_default(), self.now);
+        let waits = |it: &Connection| {
+            it.stage == Stage::Resolving && it.dial.as_ref().is_some_and(|it| it.address == address)
+        };
+        let waiting = self.all.iter().filter(|(_, it)| waits(it));
+        for link in waiting.map(|(&link, _)| link).collect::<Vec<_>>() {
+            match sockets {
+                Ok(_) => self.connect(link),
+                Err(_) => self.try_next(link),
+            }
+        }
+        if let Err(error) = sockets {
+            self.report(
+                address,
+                Problem::Dns {
+                    address: address.to_owned(),
+                    error,
+                },
+            );
+        }
+    }
+
+    fn shake_hands(&mut self, link: Link) {
+        let Some(connection) = self.all.get_mut(&link) else {
+            return;
+        };
+        let frame = match read_frame(&mut connection.buffer, MAX_HELLO_BYTES) {
+            Ok(Some(frame)) => frame,
+            Ok(None) => return,
+            Err(_) => return self.try_next(link),
+        };
+        let notice = match &connection.dial {
+            Some(dial) => serde_json::from_slice(&frame)
+                .map(|answer| Notice::Answered(link, dial.address.clone(), answer)),
+            None => serde_json::from_slice(&frame).map(|hello| Notice::Called(link, hello)),
+        };
+        let Ok(notice) = notice else {
+            return self.try_next(link);
+        };
+        connection.stage = Stage::Open;
+        let has_more = !connection.buffer.is_empty();
+        if let Notice::Answered(_, address, answer) = &notice {
+            match &**answer {
+                Answer::Refused(reason) => {
+                    let problem = Problem::Refused {
+                        address: address.clone(),
+                        reason: reason.clone(),
+                    };
+                    self.report(address, problem);
+                }
+                Answer::Greeting(_)
+                | Answer::Welcome
+                | Answer::WelcomeWith(_)
+                | Answer::Other
+                | Answer::Outdated => {
+                    self.problems.remove(address);
+                }
+            }
+        }
+        self.notices.push_back(notice);
+        self.notices
+            .extend(has_more.then_some(Notice::Received(link)));
+    }
+
+    fn report(&mut self, address: &str, problem: Problem) {
+        self.problems
+            .insert(address.to_owned(), (problem, self.now));
+    }
+
+    pub(super) fn problem(&self, address: &str) -> Option<&Problem> {
+        self.problems.get(address).map(|(problem, _)| problem)
+    }
+
+    pub(super) fn problems(&self) -> impl Iterator<Item = &Problem> {
+        self.problems.values().map(|(problem, _)| problem)
+    }
+
+    /// Returns whether the first lookup of this address has not ended yet.
+    pub(super) fn is_resolving(&self, address: &str) -> bool {
+        self.names.is_awaited(address) && self.problem(address).is_none()
+    }
+}

@@ -1,0 +1,140 @@
+//! The links that this host opens: the addresses that it tries, its handshake, and the answers of other hosts.
+
+use std::collections::BTreeSet;
+
+use almadia::NodeId;
+
+use super::net::Link;
+use super::wire::{Answer, Hello, Purpose, VERSION};
+use super::{Report, Role, Transport};
+use crate::membership::features::Features;
+use crate::membership::identity::{ClusterId, ReplicaId};
+
+/// The maximum number of other replicas whose features a handshake passes on.
+const MAX_OTHERS: usize = 256;
+
+impl Transport {
+    fn hello(&self, purpose: Purpose) -> Hello {
+        Hello {
+            version: VERSION,
+            from: self.identity().replica,
+            cluster: self.cluster,
+            name: self.greeting.name.clone(),
+            address: self.address.clone(),
+            purpose,
+            start: self.start,
+            features: self.own_features,
+            others: self.features_of_peers(),
+        }
+    }
+
+    fn features_of_peers(&self) -> Vec<(ReplicaId, Features)> {
+        let ids = self.peers.keys().map(|id| ReplicaId(id.get()));
+        let known = ids.filter_map(|id| Some((id, *self.features.get(&id)?)));
+        known.take(MAX_OTHERS).collect()
+    }
+
+    /// Opens a link to a replica. Tries its known addresses first, and then all listed addresses.
+    pub(super) fn dial(
+        &mut self,
+        to: NodeId,
+        purpose: fn(ClusterId, ReplicaId) -> Purpose,
+        role: Role,
+    ) -> Link {
+        let peer = self.peers.get(&to).into_iter();
+        let known = peer.flat_map(|it| it.address.iter().chain(&it.announced));
+        let listed = self
+            .greeting
+            .listed
+            .iter()
+            .filter(|&it| Some(it) != self.address.as_ref());
+        let mut seen = BTreeSet::new();
+        let addresses = known.chain(listed).filter(|&it| seen.insert(it));
+        let hello = self.hello(purpose(
+            self.cluster.unwrap_or(ClusterId(0)),
+            ReplicaId(to.get()),
+        ));
+        let link = self.connections.dial(&hello, addresses.cloned().collect());
+        self.roles.insert(link, role);
+        link
+    }
+
+    /// Asks the host at this address for its greeting, unless this is already under way.
+    pub(crate) fn call(&mut self, address: String) {
+        if !self
+            .roles
+            .values()
+            .any(|it| matches!(it, Role::Greeting(at) if *at == address))
+        {
+            let link = self
+                .connections
+                .dial(&self.hello(Purpose::Greet), [address.clone()].into());
+            self.roles.insert(link, Role::Greeting(address));
+        }
+    }
+
+    /// Makes sure that the next greeting from an address comes from the host that a new lookup finds there.
+    pub(crate) fn distrust(&mut self, address: &str) {
+        self.connections.forget(address);
+        for (&link, role) in &self.roles {
+            if matches!(role, Role::Greeting(at) if at == address) {
+                self.connections.close(link);
+            }
+        }
+    }
+
+    /// Asks all known hosts for their greetings: the listed ones, the peers, and those that have connected to this one.
+    pub(crate) fn greet(&mut self) {
+        let mut addresses = self.greeting.listed.clone();
+        addresses.extend(self.peers.values().filter_map(|peer| peer.address.clone()));
+        addresses.extend(self.callers.iter().flatten().cloned());
+        addresses.into_iter().for_each(|address| self.call(address));
+    }
+
+    pub(super) fn answered(&mut self, link: Link, address: String, answer: Answer) {
+        let features = match answer {
+            Answer::Welcome => Features::NONE,
+            Answer::WelcomeWith(features) => features.shared_with(self.own_features),
+            Answer::Greeting(greeting)
+                if matches!(self.roles.get(&link), Some(Role::Greeting(_))) =>
+            {
+                if greeting.identity.replica == self.identity().replica {
+                    self.address = Some(address.clone());
+                }
+                self.reports
+                    .push_back(Report::Greeted(address, Box::new(greeting)));
+                return self.connections.close(link);
+            }
+            Answer::Outdated => {
+                self.reports.push_back(Report::Outdated);
+                return self.connections.close(link);
+            }
+            Answer::Greeting(_) | Answer::Other | Answer::Refused(_) => {
+                return self.connections.try_next(link);
+            }
+        };
+        let now = self.connections.now;
+        let peer = match self.roles.get(&link) {
+            Some(&Role::Lane(peer, kind)) => {
+                self.lane(peer, kind).opened(features, now);
+                self.written.push(peer);
+                self.regain(peer, kind);
+                peer
+            }
+            Some(&Role::Sending(peer)) => {
+                self.sending.opened(link, features);
+                peer
+            }
+            Some(Role::Fetching(peer, reaches)) => {
+                self.connections.send(link, reaches.clone());
+                *peer
+            }
+            Some(Role::Greeting(_) | Role::Inbound(_) | Role::Receiving | Role::Comparing)
+            | None => {
+                return self.connections.close(link);
+            }
+        };
+        let peer = self.peers.entry(peer).or_default();
+        (peer.address, peer.has_admitted) = (Some(address), true);
+    }
+}

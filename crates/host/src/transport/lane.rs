@@ -1,0 +1,234 @@
+//! One direction of the messages between two hosts.
+//!
+//! A host sends frames only over links that it has dialed. It has two lanes to each peer, so that heartbeats and votes do not
+//! wait behind large entries. The receiver confirms from time to time that bytes have arrived. A lane whose bytes are not
+//! confirmed is replaced, even if the opposite direction works.
+//!
+//! Frames that cannot be sent are dropped. That is safe, because Raft and the callers' hosts send important ones again.
+
+use std::time::Duration;
+
+use almadia::{Body, LogId};
+use bytes::BytesMut;
+
+use super::connections::Connections;
+use super::net::Link;
+use super::wire::{Frame, MAX_FRAME_BYTES};
+use crate::membership::features::Features;
+use crate::storage::log::GroupId;
+
+/// The time between two confirmations of the receiver.
+pub(super) const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
+/// A lane counts as dead if its bytes are not confirmed within this time.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// A host of the first release confirms nothing. Its lane is replaced if nothing arrives from it for this time.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
+/// A lane to a host of the first release is replaced after this time, because it may be dead without any sign.
+const UNCONFIRMED_LIFETIME: Duration = Duration::from_secs(10);
+/// A lane without frames is tested after this time.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// A lane without frames is closed after this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The shortest and the longest time between a failure and the next attempt to connect.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// A larger note contains results or a piece of a state, and must not delay heartbeats.
+const MAX_CONTROL_BYTES: usize = 2048;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Small frames that keep leaders in place.
+    Control,
+    /// Entries, commands, and the frames that must keep their order with them.
+    Data,
+}
+
+impl Kind {
+    pub(super) fn of(frame: &Frame) -> Self {
+        let Frame::Message(_, message) = frame else {
+            return if is_bulk(frame) {
+                Self::Data
+            } else {
+                Self::Control
+            };
+        };
+        match message.body {
+            Body::AppendEntries(_)
+            | Body::AppendEntriesResponse(_)
+            | Body::InstallSnapshot(_)
+            | Body::TimeoutNow
+            | Body::Propose(_) => Self::Data,
+            Body::RequestVote(_)
+            | Body::RequestVoteResponse(_)
+            | Body::PreVote(_)
+            | Body::PreVoteResponse(_)
+            | Body::Heartbeat(_)
+            | Body::HeartbeatResponse(_)
+            | Body::ReadIndex(_)
+            | Body::ReadIndexResponse(_)
+            | Body::TransferLeader { .. } => Self::Control,
+        }
+    }
+}
+
+/// Returns whether a frame contains users' data.
+fn is_bulk(frame: &Frame) -> bool {
+    if let Frame::Message(_, message) = frame {
+        return matches!(&message.body, Body::AppendEntries(it) if !it.entries.is_empty());
+    }
+    matches!(frame, Frame::Commands(..) | Frame::Relay(..))
+        || matches!(frame, Frame::Note(_, note) if note.len() > MAX_CONTROL_BYTES)
+}
+
+#[derive(Default)]
+pub(super) struct Lane {
+    pub(super) link: Option<Link>,
+    /// The features of the open link. `None` until its handshake is complete.
+    features: Option<Features>,
+    /// Encoded frames that were not passed to the link yet.
+    pending: BytesMut,
+    /// The last large message, while the link has a backlog. A leader repeats its probe after each answered heartbeat, and the
+    /// copies would delay a slow link further.
+    large: Option<(GroupId, LogId, Option<LogId>)>,
+    opened: Duration,
+    /// The times of the last frame, and of the last frame or ping.
+    used: Duration,
+    tested: Duration,
+    /// The time of the first write after the last confirmation.
+    unconfirmed_since: Option<Duration>,
+    /// The last time at which the link had no backlog, or has reduced it.
+    pub(super) drained: Duration,
+    retry_at: Duration,
+    backoff: Duration,
+    /// Whether frames were lost, and the lane has not worked since.
+    pub(super) is_lost: bool,
+}
+
+impl Lane {
+    /// Returns the number of bytes that wait in the lane and in its link.
+    fn queued_bytes(&self, connections: &Connections) -> u64 {
+        self.backlog(connections) + self.pending.len() as u64
+    }
+
+    fn backlog(&self, connections: &Connections) -> u64 {
+        self.link.map_or(0, |link| connections.backlog(link))
+    }
+
+    /// Returns the number of bytes from which on further frames with users' data are dropped.
+    pub(super) fn room(&self, connections: &Connections) -> u64 {
+        connections
+            .limits
+            .queued_bytes
+            .saturating_sub(self.queued_bytes(connections))
+    }
+
+    /// Adds a frame. Returns false if the frame is dropped, because too many bytes wait.
+    pub(super) fn push(&mut self, frame: &Frame, connections: &Connections) -> bool {
+        // Repeated commands could otherwise displace the acknowledgements without which they are never committed.
+        let reserve = if is_bulk(frame) { 0 } else { MAX_FRAME_BYTES };
+        if self.queued_bytes(connections) > connections.limits.queued_bytes + reserve as u64 {
+            return false;
+        }
+        if let Frame::Message(
+            group,
+            almadia::Message {
+                body: Body::AppendEntries(append),
+                ..
+            },
+        ) = frame
+        {
+            let id = Some((*group, append.prev_log, append.entries.last_id()));
+            if self.large == id && self.backlog(connections) > 0 {
+                return true;
+            }
+            if append.entries.size_bytes() > connections.limits.large_bytes {
+                self.large = id;
+            }
+        }
+        self.used = connections.now;
+        frame.encode(&mut self.pending);
+        true
+    }
+
+    /// Returns whether the lane has frames, and may try to connect now.
+    pub(super) fn wants_link(&self, now: Duration) -> bool {
+        self.link.is_none() && !self.pending.is_empty() && now >= self.retry_at
+    }
+
+    /// Passes the waiting frames to the link, if it is open.
+    pub(super) fn flush(&mut self, connections: &mut Connections) {
+        if let Some(link) = self
+            .link
+            .filter(|_| self.features.is_some() && !self.pending.is_empty())
+        {
+            self.tested = connections.now;
+            self.unconfirmed_since.get_or_insert(connections.now);
+            connections.send(link, self.pending.split().freeze());
+            if self.pending.capacity() > 1 << 20 {
+                self.pending = BytesMut::new();
+            }
+        }
+    }
+
+    /// Returns whether the link is open, and the other host knows this feature.
+    pub(super) fn has(&self, feature: Features) -> bool {
+        self.features.is_some_and(|it| it.has(feature))
+    }
+
+    pub(super) fn opened(&mut self, features: Features, now: Duration) {
+        self.features = Some(features);
+        (self.opened, self.drained) = (now, now);
+        self.backoff = Duration::ZERO;
+    }
+
+    pub(super) const fn confirmed(&mut self) {
+        self.unconfirmed_since = None;
+    }
+
+    /// Ends the wait before the next attempt to connect, because the other host runs again.
+    pub(super) const fn hurry(&mut self) {
+        self.retry_at = Duration::ZERO;
+    }
+
+    /// Records that the link has failed. The waiting frames are dropped, because they are too old when the host runs again.
+    pub(super) fn failed(&mut self, now: Duration) {
+        let backoff = (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+        *self = Self {
+            retry_at: now + backoff,
+            backoff,
+            is_lost: self.is_lost,
+            ..Self::default()
+        };
+    }
+
+    /// Tests an open link, and closes it if it is dead or no longer needed. `heard` is the time of the last frame from the peer.
+    pub(super) fn tick(&mut self, connections: &mut Connections, heard: Duration) {
+        let (Some(link), Some(_), now) = (self.link, self.features, connections.now) else {
+            return;
+        };
+        let confirms = self.has(Features::SUPERVISION);
+        let limit = if confirms {
+            CONFIRM_TIMEOUT
+        } else {
+            SILENCE_TIMEOUT
+        };
+        let since = self
+            .unconfirmed_since
+            .map(|it| if confirms { it } else { it.max(heard) });
+        let is_old = !confirms && now - self.opened > UNCONFIRMED_LIFETIME;
+        let backlog = connections.backlog(link);
+        let is_blocked = !confirms && backlog > 0 && now - self.drained > SILENCE_TIMEOUT;
+        if backlog == 0 {
+            self.drained = now;
+        }
+        if is_blocked || since.is_some_and(|since| now - since > limit) {
+            connections.close(link);
+        } else if now - self.used > IDLE_TIMEOUT || is_old && backlog == 0 {
+            // The lane forgets the link first, so that its end does not count as a failure.
+            (self.link, self.features, self.unconfirmed_since) = (None, None, None);
+            connections.close(link);
+        } else if confirms && now - self.tested >= PING_INTERVAL {
+            Frame::Ping.encode(&mut self.pending);
+        }
+    }
+}

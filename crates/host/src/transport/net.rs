@@ -1,0 +1,66 @@
+//! What the engine asks of the network, and what the network reports.
+
+use core::net::SocketAddr;
+
+use bytes::{Bytes, BytesMut};
+
+/// The id of a byte stream between two hosts. No id is used twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionId {
+    pub(crate) link: Link,
+    /// A link can try several addresses, each with a connection of its own.
+    pub(crate) attempt: u32,
+}
+
+/// The id of a conversation with another host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Link {
+    Dialed(u64),
+    Accepted(u64),
+}
+
+impl ConnectionId {
+    /// Returns the id of the incoming connection with this number.
+    #[must_use]
+    pub const fn accepted(number: u64) -> Self {
+        Self {
+            link: Link::Accepted(number),
+            attempt: 0,
+        }
+    }
+}
+
+/// Work for the network.
+#[derive(Debug)]
+pub enum NetEffect {
+    /// Look up the addresses of this name, and report [`NetEvent::Resolved`].
+    Resolve(String),
+    /// Connect to the first of these addresses that answers. The text is the name for which its certificate must be valid.
+    Connect(ConnectionId, String, Vec<SocketAddr>),
+    /// Write these bytes after all earlier ones, as soon as the connection is open. If there is a number, report it in
+    /// [`NetEvent::Sent`] when the system has accepted the bytes.
+    Send(ConnectionId, Bytes, Option<u64>),
+    /// Stop reading from the connection (false), or continue (true).
+    Read(ConnectionId, bool),
+    /// Close the connection. Bytes that the system has not accepted yet are lost.
+    Close(ConnectionId),
+    /// Use the TLS files again if they have changed, and report [`NetEvent::Certificates`].
+    ReloadCertificates,
+}
+
+/// A report of the network.
+#[derive(Debug)]
+pub enum NetEvent {
+    /// The result of [`NetEffect::Resolve`].
+    Resolved(String, Result<Vec<SocketAddr>, String>),
+    /// Another host has connected.
+    Accepted(ConnectionId),
+    /// Bytes have arrived.
+    Received(ConnectionId, BytesMut),
+    /// The system has accepted the bytes of the [`NetEffect::Send`] with this number.
+    Sent(ConnectionId, u64),
+    /// The connection has ended, or could not be opened. There is a text if the cause is an error of TLS.
+    Closed(ConnectionId, Option<String>),
+    /// The result of [`NetEffect::ReloadCertificates`].
+    Certificates(Result<(), String>),
+}

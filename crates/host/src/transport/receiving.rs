@@ -1,0 +1,407 @@
+//! The snapshots that this host receives.
+//!
+//! Jobs write the arriving bytes into a file. The Raft node gets the `InstallSnapshot` message only when this file is complete,
+//! checked and durable. The file of an interrupted transfer stays for a while, so that the next attempt can continue it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use almadia::{Body, LogId, Message, NodeId};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use crc32fast::Hasher;
+
+use super::connections::Connections;
+use super::lane::CONFIRM_INTERVAL;
+use super::net::Link;
+use super::sending::PROGRESS_TIMEOUT;
+use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame};
+use crate::api::status::SnapshotTransfer;
+use crate::membership::features::Features;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::GroupId;
+use crate::storage::snapshots::{Partial, Snapshots, damaged};
+
+/// The time for which the file of an interrupted transfer is kept.
+const KEEP_TIME: Duration = Duration::from_secs(60);
+
+/// Identifies the content of a snapshot. Two replicas can write different bytes for the same state.
+#[derive(Clone, Copy, PartialEq)]
+struct Name {
+    group: GroupId,
+    id: LogId,
+    from: NodeId,
+    size: u64,
+}
+
+/// The part of a snapshot that has arrived.
+pub(super) struct Download {
+    name: Name,
+    file: Option<Partial<AnyFiles>>,
+    received: u64,
+    hasher: Hasher,
+}
+
+pub(super) enum WriteJob {
+    Append {
+        link: Link,
+        download: Download,
+        snapshots: Snapshots<AnyFiles>,
+        content: Bytes,
+        /// The checksum, if `content` is the end of the snapshot.
+        checksum: Option<u32>,
+    },
+    /// Removes the file.
+    Discard(Download),
+}
+
+pub(super) struct Appended {
+    link: Link,
+    /// The download, unless it is complete.
+    result: io::Result<Option<Download>>,
+}
+
+impl WriteJob {
+    pub(super) fn run(self) -> Option<Appended> {
+        match self {
+            Self::Append {
+                link,
+                download,
+                snapshots,
+                content,
+                checksum,
+            } => {
+                let result = download.append(&snapshots, &content, checksum);
+                Some(Appended { link, result })
+            }
+            Self::Discard(download) => {
+                drop(download);
+                None
+            }
+        }
+    }
+}
+
+impl Download {
+    fn append(
+        mut self,
+        snapshots: &Snapshots<AnyFiles>,
+        content: &[u8],
+        checksum: Option<u32>,
+    ) -> io::Result<Option<Self>> {
+        let mut file = self.file.take().map_or_else(|| snapshots.begin(), Ok)?;
+        file.append(content)?;
+        self.hasher.update(content);
+        self.received += content.len() as u64;
+        let Some(checksum) = checksum else {
+            return Ok(Some(Self {
+                file: Some(file),
+                ..self
+            }));
+        };
+        if checksum != self.hasher.finalize() && !planted!(TransferUnchecked) {
+            return Err(damaged());
+        }
+        file.append(&checksum.to_le_bytes())?;
+        file.finish(self.name.group, self.name.id).map(|()| None)
+    }
+}
+
+struct Transfer {
+    from: NodeId,
+    resumes: bool,
+    message: Option<(GroupId, Message)>,
+    /// `None` until the size has arrived.
+    name: Option<Name>,
+    /// `None` before the name is known, and while a job has it.
+    download: Option<Download>,
+    received: u64,
+    is_paused: bool,
+    /// The times of the last progress, and of the last confirmation.
+    progressed: Duration,
+    confirmed: Duration,
+}
+
+/// The end of a transfer: the message for the Raft node, or the error of the disk.
+pub(super) type Outcome = (GroupId, NodeId, io::Result<Message>);
+
+pub(super) struct Receiving {
+    snapshots: Snapshots<AnyFiles>,
+    /// The link is not read while more bytes than this wait for the disk.
+    buffer_bytes: usize,
+    max_transfers: usize,
+    transfers: BTreeMap<Link, Transfer>,
+    /// The interrupted transfers, and the time until which they are kept.
+    interrupted: BTreeMap<GroupId, (Download, Duration)>,
+    pub(super) jobs: Vec<WriteJob>,
+    pub(super) outcomes: Vec<Outcome>,
+}
+
+impl Receiving {
+    pub(super) const fn new(
+        snapshots: Snapshots<AnyFiles>,
+        buffer_bytes: usize,
+        max_transfers: usize,
+    ) -> Self {
+        Self {
+            snapshots,
+            buffer_bytes,
+            max_transfers,
+            transfers: BTreeMap::new(),
+            interrupted: BTreeMap::new(),
+            jobs: Vec::new(),
+            outcomes: Vec::new(),
+        }
+    }
+
+    pub(super) fn opened(
+        &mut self,
+        link: Link,
+        from: NodeId,
+        features: Features,
+        connections: &mut Connections,
+    ) {
+        if self.transfers.len() >= self.max_transfers {
+            return connections.close(link);
+        }
+        let transfer = Transfer {
+            from,
+            resumes: features.has(Features::RESUMPTION),
+            message: None,
+            name: None,
+            download: None,
+            received: 0,
+            is_paused: false,
+            progressed: connections.now,
+            confirmed: connections.now,
+        };
+        self.transfers.insert(link, transfer);
+    }
+
+    /// Processes new bytes. `is_open` returns whether a group runs on this host.
+    pub(super) fn received(
+        &mut self,
+        link: Link,
+        is_open: &dyn Fn(GroupId) -> bool,
+        connections: &mut Connections,
+    ) {
+        let now = connections.now;
+        let (Some(transfer), Some(buffer)) =
+            (self.transfers.get_mut(&link), connections.buffer(link))
+        else {
+            return;
+        };
+        transfer.progressed = now;
+        if transfer.name.is_none() {
+            match transfer.read_name(buffer) {
+                Ok(Some(name)) if is_open(name.group) => self.begin(link, name, connections),
+                Ok(None) => return,
+                Ok(Some(_)) | Err(Malformed) => return connections.close(link),
+            }
+        }
+        self.write(link, connections);
+    }
+
+    fn begin(&mut self, link: Link, name: Name, connections: &mut Connections) {
+        // The sender has given up an earlier link, which may not have ended on this side.
+        let earlier = self
+            .transfers
+            .iter()
+            .find(|(_, it)| it.name.is_some_and(|it| it.group == name.group));
+        if let Some((&earlier, transfer)) = earlier {
+            let is_writing = transfer.download.is_none();
+            connections.close(earlier);
+            self.ended(earlier, connections.now);
+            if is_writing {
+                // The next attempt can continue the file.
+                return connections.close(link);
+            }
+        }
+        let Some(transfer) = self.transfers.get_mut(&link) else {
+            return;
+        };
+        let mut kept = self
+            .interrupted
+            .remove(&name.group)
+            .map(|(download, _)| download);
+        let same = kept.take_if(|it| it.name == name && transfer.resumes);
+        self.jobs.extend(kept.map(WriteJob::Discard));
+        let download = same.unwrap_or_else(|| Download {
+            name,
+            file: None,
+            received: 0,
+            hasher: Hasher::new(),
+        });
+        if transfer.resumes {
+            let mut answer = BytesMut::new();
+            answer.put_u64_le(download.received);
+            answer.put_u32_le(download.hasher.clone().finalize());
+            connections.send(link, answer.freeze());
+        }
+        transfer.received = download.received;
+        (transfer.name, transfer.download) = (Some(name), Some(download));
+    }
+
+    /// Passes the received bytes to a job, unless one runs. Stops reading while the disk is too far behind.
+    fn write(&mut self, link: Link, connections: &mut Connections) {
+        let (Some(transfer), Some(buffer)) =
+            (self.transfers.get_mut(&link), connections.buffer(link))
+        else {
+            return;
+        };
+        let rest = transfer
+            .name
+            .map_or(0, |name| name.size - transfer.received);
+        let length = rest.min(buffer.len() as u64) as usize;
+        let is_last = length as u64 == rest && buffer.len() >= length + 4;
+        if let Some(download) = transfer.download.take_if(|_| length > 0 || is_last) {
+            let content = buffer.split_to(length).freeze();
+            let checksum = is_last.then(|| buffer.get_u32_le());
+            transfer.received += length as u64;
+            let snapshots = self.snapshots.clone();
+            self.jobs.push(WriteJob::Append {
+                link,
+                download,
+                snapshots,
+                content,
+                checksum,
+            });
+        }
+        let is_paused = buffer.len() > self.buffer_bytes;
+        if std::mem::replace(&mut transfer.is_paused, is_paused) != is_paused {
+            connections.set_reading(link, !is_paused);
+        }
+    }
+
+    pub(super) fn was_written(
+        &mut self,
+        Appended { link, result }: Appended,
+        connections: &mut Connections,
+    ) {
+        let Some(transfer) = self.transfers.get_mut(&link) else {
+            return;
+        };
+        let result = match result {
+            Ok(Some(download)) => {
+                (transfer.download, transfer.progressed) = (Some(download), connections.now);
+                return match connections.buffer(link) {
+                    Some(_) => self.write(link, connections),
+                    None => self.ended(link, connections.now),
+                };
+            }
+            Ok(None) => Ok(()),
+            Err(error) => Err(error),
+        };
+        if result.is_ok() {
+            connections.send(link, Bytes::from_static(&[1]));
+        }
+        connections.close(link);
+        if let Some(Transfer {
+            from,
+            message: Some((group, message)),
+            ..
+        }) = self.transfers.remove(&link)
+        {
+            self.outcomes.push((group, from, result.map(|()| message)));
+        }
+    }
+
+    /// Keeps the file of a transfer whose link has ended. If a job has the file, this happens after the job.
+    pub(super) fn ended(&mut self, link: Link, now: Duration) {
+        if self.transfers.get(&link).is_none_or(Transfer::is_writing) {
+            return;
+        }
+        if let Some(download) = self.transfers.remove(&link).and_then(|it| it.download) {
+            match self.interrupted.len() < self.max_transfers {
+                true => drop(
+                    self.interrupted
+                        .insert(download.name.group, (download, now + KEEP_TIME)),
+                ),
+                false => self.jobs.push(WriteJob::Discard(download)),
+            }
+        }
+    }
+
+    /// Ends the transfers of the groups that no longer run, and of senders that are silent.
+    pub(super) fn tick(
+        &mut self,
+        is_open: &dyn Fn(GroupId) -> bool,
+        connections: &mut Connections,
+    ) {
+        let now = connections.now;
+        for (&link, transfer) in &mut self.transfers {
+            let is_silent = !transfer.is_writing() && now - transfer.progressed > PROGRESS_TIMEOUT;
+            if is_silent || transfer.name.is_some_and(|it| !is_open(it.group)) {
+                connections.close(link);
+                continue;
+            }
+            // A confirmation shows the sender that its bytes arrive.
+            let has_news = transfer.is_writing() || transfer.progressed >= transfer.confirmed;
+            if transfer.resumes
+                && transfer.name.is_some()
+                && has_news
+                && now - transfer.confirmed >= CONFIRM_INTERVAL
+            {
+                transfer.confirmed = now;
+                connections.send(link, Bytes::from_static(&[0]));
+            }
+        }
+        let old = self
+            .interrupted
+            .iter()
+            .filter(|&(&group, it)| now > it.1 || !is_open(group));
+        for group in old.map(|(&group, _)| group).collect::<Vec<_>>() {
+            let download = self.interrupted.remove(&group);
+            self.jobs
+                .extend(download.map(|(download, _)| WriteJob::Discard(download)));
+        }
+    }
+
+    pub(super) fn describe(&self) -> impl Iterator<Item = SnapshotTransfer> {
+        self.transfers.values().filter_map(|transfer| {
+            let name = transfer.name?;
+            Some(SnapshotTransfer {
+                group: name.group.0,
+                replica: name.from.get(),
+                is_sending: false,
+                done_bytes: transfer.received,
+                size_bytes: name.size,
+            })
+        })
+    }
+}
+
+impl Transfer {
+    const fn is_writing(&self) -> bool {
+        self.name.is_some() && self.download.is_none()
+    }
+
+    /// Reads the message and the size with which a transfer begins. Returns `None` if they have not arrived completely.
+    fn read_name(&mut self, buffer: &mut BytesMut) -> Result<Option<Name>, Malformed> {
+        if self.message.is_none() {
+            let Some(frame) = read_frame(buffer, MAX_HELLO_BYTES)? else {
+                return Ok(None);
+            };
+            if let Frame::Message(group, message) = Frame::decode_from(frame, self.from)? {
+                self.message = Some((group, message));
+            }
+        }
+        let Some((
+            group,
+            Message {
+                body: Body::InstallSnapshot(snapshot),
+                ..
+            },
+        )) = &self.message
+        else {
+            return Err(Malformed);
+        };
+        let (group, id, from) = (*group, snapshot.last_included, self.from);
+        Ok(buffer.try_get_u64_le().ok().map(|size| Name {
+            group,
+            id,
+            from,
+            size,
+        }))
+    }
+}

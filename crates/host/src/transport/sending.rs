@@ -1,0 +1,410 @@
+//! The snapshots that this host sends.
+//!
+//! Each snapshot has a link of its own, so that it does not delay other messages. Jobs read the file in pieces, as fast as the
+//! link and the rate limit allow. They also compute its checksum, so the sender notices if its own file is damaged.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::time::Duration;
+
+use almadia::{Body, LogId, Message, NodeId};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use crc32fast::Hasher;
+
+use super::connections::Connections;
+use super::net::Link;
+use super::wire::Frame;
+use crate::api::status::SnapshotTransfer;
+use crate::membership::features::Features;
+use crate::membership::key::ReplicaKey;
+use crate::storage::files::{AnyFile, AnyFiles, File};
+use crate::storage::log::GroupId;
+use crate::storage::snapshots::{Snapshots, damaged};
+
+/// The maximum number of snapshots that are sent at the same time. Further ones wait.
+const MAX_SENDING: usize = 4;
+/// A transfer fails if a receiver that confirms its progress sends nothing for this time.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
+/// A transfer fails after this time without progress. It is long, because the receiver has to write to its disk.
+pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A snapshot that has to be sent.
+pub(super) struct Offer {
+    pub(super) key: ReplicaKey,
+    pub(super) message: Message,
+}
+
+/// The end of a transfer.
+pub(crate) struct Outcome {
+    pub(crate) key: ReplicaKey,
+    pub(crate) to: NodeId,
+    pub(crate) result: Result<(), SendError>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SendError {
+    #[error("the connection has failed, or the other host cannot store the snapshot")]
+    Connection,
+    /// The file is missing or damaged, so the group has to write it again.
+    #[error(transparent)]
+    Lost(io::Error),
+    #[error(transparent)]
+    Disk(io::Error),
+}
+
+/// The part of a snapshot file that was not read yet.
+pub(super) struct Source {
+    file: Option<AnyFile>,
+    size: u64,
+    offset: u64,
+    hasher: Hasher,
+    /// Whether the file does not match its checksum. This is known after the last piece.
+    is_damaged: bool,
+}
+
+/// A job that opens the file of a snapshot, or reads its next piece.
+pub(super) struct ReadJob {
+    link: Link,
+    source: Source,
+    snapshots: Snapshots<AnyFiles>,
+    name: (ReplicaKey, LogId),
+    bytes: u64,
+}
+
+pub(super) struct Piece {
+    link: Link,
+    source: Source,
+    /// The bytes, and whether they end with the checksum. `None` if the job has opened the file.
+    read: io::Result<Option<(Bytes, bool)>>,
+}
+
+impl ReadJob {
+    pub(super) fn run(mut self) -> Piece {
+        let read = self.read();
+        Piece {
+            link: self.link,
+            source: self.source,
+            read,
+        }
+    }
+
+    fn read(&mut self) -> io::Result<Option<(Bytes, bool)>> {
+        let source = &mut self.source;
+        let Some(file) = &source.file else {
+            let (size, file) = self.snapshots.open_file(self.name.0.group, self.name.1)?;
+            // The file stays open even if a newer snapshot replaces it.
+            (source.size, source.file) = (size, Some(file));
+            return Ok(None);
+        };
+        let length = self.bytes.min(source.size - source.offset) as usize;
+        let is_last = source.offset + length as u64 == source.size;
+        let mut piece = vec![0; length + if is_last { 4 } else { 0 }];
+        file.read_at(&mut piece, source.offset)?;
+        let (content, checksum) = piece.split_at(length);
+        source.hasher.update(content);
+        source.offset += length as u64;
+        source.is_damaged = is_last && checksum != source.hasher.clone().finalize().to_le_bytes();
+        Ok(Some((piece.into(), is_last)))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    Connecting,
+    /// The receiver has to report how much of the snapshot it already has.
+    AwaitsOffset,
+    Content,
+    AwaitsEnd,
+}
+
+struct Transfer {
+    offer: Offer,
+    stage: Stage,
+    /// `None` while a job has it.
+    source: Option<Source>,
+    resumes: bool,
+    /// Copies of the offset and the size in `source`.
+    progress: (u64, u64),
+    deadline: Duration,
+}
+
+pub(super) struct Sending {
+    snapshots: Snapshots<AnyFiles>,
+    waiting: VecDeque<Offer>,
+    transfers: BTreeMap<Link, Transfer>,
+    bytes_per_second: u64,
+    piece_bytes: u64,
+    /// The number of bytes that the rate limit still allows. It becomes negative by at most one piece for each transfer.
+    allowance: i64,
+    pub(super) jobs: Vec<ReadJob>,
+    pub(super) outcomes: Vec<Outcome>,
+}
+
+impl Sending {
+    pub(super) fn new(
+        snapshots: Snapshots<AnyFiles>,
+        bytes_per_second: u64,
+        piece_bytes: u64,
+    ) -> Self {
+        Self {
+            snapshots,
+            waiting: VecDeque::new(),
+            transfers: BTreeMap::new(),
+            bytes_per_second,
+            piece_bytes: piece_bytes.min(bytes_per_second / 8).max(1),
+            allowance: 1,
+            jobs: Vec::new(),
+            outcomes: Vec::new(),
+        }
+    }
+
+    /// Adds a snapshot. It replaces an earlier one of the same group for the same replica.
+    pub(super) fn offer(&mut self, offer: Offer, connections: &mut Connections) {
+        let (group, to) = (offer.key.group, offer.message.to);
+        self.cancel(
+            |it| it.key.group == group && it.message.to == to,
+            connections,
+        );
+        self.waiting.push_back(offer);
+    }
+
+    /// Ends transfers without an [`Outcome`].
+    pub(super) fn cancel(
+        &mut self,
+        is_cancelled: impl Fn(&Offer) -> bool,
+        connections: &mut Connections,
+    ) {
+        self.waiting.retain(|offer| !is_cancelled(offer));
+        self.transfers.retain(|&link, transfer| {
+            let stays = !is_cancelled(&transfer.offer);
+            if !stays {
+                connections.close(link);
+            }
+            stays
+        });
+    }
+
+    /// Cancels the offers of older snapshots whose files are not open yet, because these files will be removed. Returns their receivers.
+    pub(super) fn withdraw(
+        &mut self,
+        group: GroupId,
+        before: LogId,
+        connections: &mut Connections,
+    ) -> Vec<(ReplicaKey, NodeId)> {
+        let connecting = self
+            .transfers
+            .values()
+            .filter(|it| it.stage == Stage::Connecting);
+        let offers = connecting.map(|it| &it.offer).chain(&self.waiting);
+        let is_old = |body: &Body| matches!(body, Body::InstallSnapshot(it) if it.last_included.index < before.index);
+        let old = offers.filter(|it| it.key.group == group && is_old(&it.message.body));
+        let old: Vec<_> = old.map(|it| (it.key, it.message.to)).collect();
+        self.cancel(|it| old.contains(&(it.key, it.message.to)), connections);
+        old
+    }
+
+    /// Removes and returns a waiting snapshot, if another transfer may begin.
+    pub(super) fn next_offer(&mut self) -> Option<Offer> {
+        (self.transfers.len() < MAX_SENDING).then(|| self.waiting.pop_front())?
+    }
+
+    pub(super) fn begin(&mut self, link: Link, offer: Offer) {
+        let transfer = Transfer {
+            offer,
+            stage: Stage::Connecting,
+            source: None,
+            resumes: false,
+            progress: (0, 0),
+            deadline: Duration::MAX,
+        };
+        self.transfers.insert(link, transfer);
+    }
+
+    pub(super) fn opened(&mut self, link: Link, features: Features) {
+        if let Some(transfer) = self.transfers.get_mut(&link) {
+            transfer.resumes = features.has(Features::RESUMPTION);
+            let source = Source {
+                file: None,
+                size: 0,
+                offset: 0,
+                hasher: Hasher::new(),
+                is_damaged: false,
+            };
+            self.read(link, source);
+        }
+    }
+
+    fn read(&mut self, link: Link, source: Source) {
+        let offer = self.transfers.get(&link).map(|it| &it.offer);
+        if let Some(Offer {
+            key,
+            message:
+                Message {
+                    body: Body::InstallSnapshot(snapshot),
+                    ..
+                },
+        }) = offer
+        {
+            self.jobs.push(ReadJob {
+                link,
+                source,
+                snapshots: self.snapshots.clone(),
+                name: (*key, snapshot.last_included),
+                bytes: self.piece_bytes,
+            });
+        }
+    }
+
+    /// Sends the result of a [`ReadJob`].
+    pub(super) fn was_read(
+        &mut self,
+        Piece { link, source, read }: Piece,
+        connections: &mut Connections,
+    ) {
+        let Some(transfer) = self.transfers.get_mut(&link) else {
+            return;
+        };
+        match read {
+            Ok(None) => {
+                let mut header = BytesMut::new();
+                let Offer { key, message } = &transfer.offer;
+                Frame::Message(key.group, message.clone()).encode(&mut header);
+                header.put_u64_le(source.size);
+                connections.send(link, header.freeze());
+                transfer.stage = if transfer.resumes {
+                    Stage::AwaitsOffset
+                } else {
+                    Stage::Content
+                };
+                transfer.extend(connections.now);
+            }
+            Ok(Some((piece, is_last))) => {
+                metrics::counter!("almadia_snapshot_bytes_sent").increment(piece.len() as u64);
+                // Also a wrong checksum is sent, so that the receiver discards what it has.
+                connections.send_watched(link, piece);
+                transfer.stage = if is_last {
+                    Stage::AwaitsEnd
+                } else {
+                    Stage::Content
+                };
+            }
+            Err(error) => {
+                use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+                let is_lost = matches!(error.kind(), NotFound | InvalidData | UnexpectedEof);
+                let error = if is_lost {
+                    SendError::Lost(error)
+                } else {
+                    SendError::Disk(error)
+                };
+                return self.finish(link, Err(error), connections);
+            }
+        }
+        transfer.progress = (source.offset, source.size);
+        transfer.source = Some(source);
+        self.continue_all(connections);
+    }
+
+    pub(super) fn received(&mut self, link: Link, connections: &mut Connections) {
+        let now = connections.now;
+        let (Some(transfer), Some(buffer)) =
+            (self.transfers.get_mut(&link), connections.buffer(link))
+        else {
+            return;
+        };
+        transfer.extend(now);
+        if let Some(source) = transfer
+            .source
+            .as_mut()
+            .filter(|_| transfer.stage == Stage::AwaitsOffset)
+        {
+            if buffer.len() < 12 {
+                return;
+            }
+            source.offset = buffer.get_u64_le().min(source.size);
+            source.hasher = Hasher::new_with_initial(buffer.get_u32_le());
+            transfer.stage = Stage::Content;
+        }
+        match buffer.split().contains(&1) && transfer.stage == Stage::AwaitsEnd {
+            true => self.finish(link, Ok(()), connections),
+            false => self.continue_all(connections),
+        }
+    }
+
+    pub(super) fn sent(&mut self, link: Link, connections: &Connections) {
+        if let Some(transfer) = self.transfers.get_mut(&link).filter(|it| !it.resumes) {
+            transfer.extend(connections.now);
+        }
+        self.continue_all(connections);
+    }
+
+    /// Reads the next piece of each transfer whose link has room, if the rate limit allows it.
+    fn continue_all(&mut self, connections: &Connections) {
+        if self.allowance <= 0 {
+            return;
+        }
+        let mut ready = Vec::new();
+        for (&link, transfer) in &mut self.transfers {
+            if transfer.stage == Stage::Content && connections.backlog(link) <= self.piece_bytes {
+                ready.extend(transfer.source.take().map(|source| (link, source)));
+            }
+        }
+        for (link, source) in ready {
+            self.allowance -= self.piece_bytes.min(source.size - source.offset) as i64;
+            self.read(link, source);
+        }
+    }
+
+    pub(super) fn ended(&mut self, link: Link, connections: &mut Connections) {
+        let source = self.transfers.get(&link).and_then(|it| it.source.as_ref());
+        let error = match source.is_some_and(|it| it.is_damaged) {
+            true => SendError::Lost(damaged()),
+            false => SendError::Connection,
+        };
+        self.finish(link, Err(error), connections);
+    }
+
+    fn finish(&mut self, link: Link, result: Result<(), SendError>, connections: &mut Connections) {
+        if let Some(Transfer { offer, .. }) = self.transfers.remove(&link) {
+            connections.close(link);
+            self.outcomes.push(Outcome {
+                key: offer.key,
+                to: offer.message.to,
+                result,
+            });
+        }
+    }
+
+    pub(super) fn tick(&mut self, elapsed: Duration, connections: &mut Connections) {
+        let earned = (self.bytes_per_second as f64 * elapsed.as_secs_f64()).clamp(1.0, 1e15) as i64;
+        self.allowance = earned.min(self.allowance + earned);
+        for (&link, transfer) in &self.transfers {
+            if connections.now > transfer.deadline {
+                connections.close(link);
+            }
+        }
+        self.continue_all(connections);
+    }
+
+    pub(super) fn describe(&self) -> impl Iterator<Item = SnapshotTransfer> {
+        let running = self.transfers.values().map(|it| (&it.offer, it.progress));
+        let all = running.chain(self.waiting.iter().map(|offer| (offer, (0, 0))));
+        all.map(|(offer, (done_bytes, size_bytes))| SnapshotTransfer {
+            group: offer.key.group.0,
+            replica: offer.message.to.get(),
+            is_sending: true,
+            done_bytes,
+            size_bytes,
+        })
+    }
+}
+
+impl Transfer {
+    fn extend(&mut self, now: Duration) {
+        self.deadline = now
+            + if self.resumes {
+                CONFIRM_TIMEOUT
+            } else {
+                PROGRESS_TIMEOUT
+            };
+    }
+}

@@ -1,0 +1,107 @@
+//! Asking other hosts for their greetings, without a running host.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::connections::{Connections, Notice};
+use super::net::{Link, NetEffect, NetEvent};
+use super::wire::{Answer, Hello, Purpose, VERSION};
+use crate::membership::features::Features;
+use crate::membership::identity::{Greeting, ReplicaId};
+use crate::membership::starts::Start;
+
+/// The time between two questions to the same address.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Asks each address at least once, and again until a given time has passed.
+pub(crate) struct Survey {
+    connections: Connections,
+    duration: Duration,
+    addresses: BTreeMap<String, Question>,
+    /// The last greeting from each address.
+    pub(crate) greetings: BTreeMap<String, Greeting>,
+}
+
+#[derive(Default)]
+struct Question {
+    link: Option<Link>,
+    next: Duration,
+    /// Whether an attempt has ended. An attempt that still waits for DNS does not count, because a host may run there.
+    was_asked: bool,
+}
+
+impl Survey {
+    pub(crate) fn new(addresses: impl Iterator<Item = String>, duration: Duration) -> Self {
+        let mut survey = Self {
+            connections: Connections::default(),
+            duration,
+            addresses: addresses.map(|it| (it, Question::default())).collect(),
+            greetings: BTreeMap::new(),
+        };
+        survey.tick(Duration::ZERO);
+        survey
+    }
+
+    pub(crate) fn tick(&mut self, elapsed: Duration) {
+        self.connections.tick(elapsed);
+        let now = self.connections.now;
+        for (address, question) in &mut self.addresses {
+            let is_wanted = !question.was_asked || now < self.duration;
+            if is_wanted && question.link.is_none() && now >= question.next {
+                let hello = Hello {
+                    version: VERSION,
+                    from: ReplicaId(0),
+                    cluster: None,
+                    name: None,
+                    address: None,
+                    purpose: Purpose::Greet,
+                    start: Start::default(),
+                    features: Features::NONE,
+                    others: Vec::new(),
+                };
+                question.link = Some(self.connections.dial(&hello, [address.clone()].into()));
+            }
+        }
+        self.take_notices();
+    }
+
+    pub(crate) fn handle(&mut self, event: NetEvent) {
+        self.connections.handle(event);
+        self.take_notices();
+    }
+
+    fn take_notices(&mut self) {
+        while let Some(notice) = self.connections.notices.pop_front() {
+            match notice {
+                Notice::Answered(link, address, answer) => {
+                    if let Answer::Greeting(greeting) = *answer {
+                        self.greetings.insert(address, greeting);
+                    }
+                    self.connections.close(link);
+                }
+                Notice::Ended(link) => {
+                    for (address, question) in self
+                        .addresses
+                        .iter_mut()
+                        .filter(|it| it.1.link == Some(link))
+                    {
+                        question.link = None;
+                        question.next = self.connections.now + INTERVAL;
+                        question.was_asked |= !self.connections.is_resolving(address);
+                    }
+                }
+                Notice::Called(link, _) => self.connections.close(link),
+                Notice::Received(_) | Notice::Sent(_) => {}
+            }
+        }
+    }
+
+    pub(crate) fn next_effect(&mut self) -> Option<NetEffect> {
+        self.connections.effects.pop_front()
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        let are_asked = self.addresses.values().all(|it| it.was_asked);
+        self.addresses.is_empty() || are_asked && self.connections.now >= self.duration
+    }
+}

@@ -1,0 +1,423 @@
+//! The messages between hosts.
+//!
+//! Owns the format of all data on a connection. Knows no sockets.
+//!
+//! A frame consists of the length of its content, a CRC-32 of the content, and the content itself. The length and the CRC-32 have
+//! 4 bytes each. A connection begins with a [`Hello`], which the other host answers with an [`Answer`], both as JSON. All
+//! integers are little-endian.
+//!
+//! A host closes a connection on a frame that it does not know. So each host announces its [`Features`] in its `Hello`, and the
+//! other host uses only these.
+
+use almadia::{Body, LogIndex, Message, NodeId, Term};
+use almadia_proto::{Decode, Encode};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use crate::membership::features::Features;
+use crate::membership::identity::{ClusterId, Greeting, Member, ReplicaId};
+use crate::membership::placed::host_node;
+use crate::membership::starts::Start;
+use crate::storage::log::GroupId;
+
+/// The version of the message format. Two hosts can exchange messages only if they have the same version.
+pub(crate) const VERSION: u32 = 1;
+/// The size of the header before the content of a frame, in bytes.
+const HEADER_BYTES: usize = 8;
+/// The maximum size of a [`Hello`] or an [`Answer`], in bytes. A host refuses a larger one.
+pub(crate) const MAX_HELLO_BYTES: usize = 64 << 10;
+/// The maximum size of the content of a frame, in bytes. A host refuses a larger one. The largest Raft message contains one entry
+/// of [`MAX_WRITE_BYTES`](crate::MAX_WRITE_BYTES).
+pub(crate) const MAX_FRAME_BYTES: usize = 64 << 20;
+
+const MESSAGE: u8 = 1;
+const COMMANDS: u8 = 2;
+const REMOVED: u8 = 3;
+const CANDIDATE: u8 = 4;
+const ALIVE: u8 = 5;
+const PING: u8 = 6;
+const UNFIT: u8 = 7;
+const NEEDED: u8 = 8;
+const NOTE: u8 = 9;
+const EPOCH: u8 = 10;
+const SLEEP: u8 = 11;
+const AWAKE: u8 = 12;
+const NOT_LEADING: u8 = 13;
+const RELAY: u8 = 14;
+
+/// The first frame on a connection. The host that has opened the connection sends it. Later releases can add fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    pub(crate) version: u32,
+    pub(crate) from: ReplicaId,
+    /// The cluster of the sender, if it belongs to one.
+    pub(crate) cluster: Option<ClusterId>,
+    /// The name of the sender, if its settings contain one.
+    pub(crate) name: Option<String>,
+    /// The address at which other hosts can reach the sender, if it is known.
+    pub(crate) address: Option<String>,
+    pub(crate) purpose: Purpose,
+    /// Describes the last start of the sender: how often it was started, and the last write in its log at that time. From this,
+    /// the receiver detects whether the directory of the sender is an old copy.
+    #[serde(default)]
+    pub(crate) start: Start,
+    #[serde(default)]
+    pub(crate) features: Features,
+    /// The features that other replicas have announced to the sender. A new host may never hear from a lost member.
+    #[serde(default)]
+    pub(crate) others: Vec<(ReplicaId, Features)>,
+}
+
+/// The purpose for which a host has opened a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// To ask the other host for its greeting. The answer is an [`Answer::Greeting`].
+    Greet,
+    /// To send any number of frames to this replica of this cluster.
+    Frames(ClusterId, ReplicaId),
+    /// To send one snapshot to this replica. The caller is the host that has opened the connection. It first sends a frame with
+    /// the InstallSnapshot message, and then the size of the snapshot as an integer of 8 bytes. The snapshot and its checksum
+    /// follow. When the snapshot is durable, the replica answers with the byte 1.
+    ///
+    /// With [`Features::RESUMPTION`], the caller waits after the size. The replica answers with the number of bytes that it already
+    /// has (8 bytes), and their CRC-32 (4 bytes). The caller continues from there. Until the end, the replica sends the byte 0
+    /// from time to time.
+    Snapshot(ClusterId, ReplicaId),
+    /// To ask this replica for the log entries that the caller lacks. The caller sends a frame with a JSON list. For each Raft
+    /// group of the caller, the list contains a [`Reach`](crate::machine::recovery::Reach), which describes where the log of the
+    /// group ends. The replica answers with frames that contain the missing entries, and then with an empty frame.
+    Compare(ClusterId, ReplicaId),
+}
+
+/// The answer to a [`Hello`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    Greeting(Greeting),
+    /// The caller may send its data.
+    Welcome,
+    /// Like [`Welcome`](Self::Welcome), and both hosts know these features. Only sent to a caller that has announced features.
+    WelcomeWith(Features),
+    /// The receiver of the [`Hello`] is not the replica that the sender wants to reach, or it belongs to no cluster yet.
+    Other,
+    /// The host refuses the connection. The text contains the reason, for example that the caller belongs to another cluster.
+    Refused(String),
+    /// The sender of the [`Hello`] uses an old copy of its directory, for example from a backup. So the sender must not take part
+    /// in the cluster.
+    Outdated,
+}
+
+/// A message from one host to another. Most of these messages belong to a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Frame {
+    Message(GroupId, Message),
+    /// Commands that the leader of the group has to append to its log.
+    Commands(GroupId, Vec<Bytes>),
+    /// The receiver is no longer a member of the group.
+    Removed(GroupId),
+    /// This replica wants to be a member of the group. The message goes to the leader, because only the leader can decide.
+    Candidate(GroupId, ReplicaId, Member),
+    /// A keepalive message, which shows that the sender is running. The heartbeats of idle groups are too rare for this purpose.
+    Alive(Life),
+    /// Tests a connection that has nothing else to carry.
+    Ping,
+    /// The replica of the sender must not become the leader of the group.
+    Unfit(GroupId),
+    /// The group still needs the vote of the receiver, which the first group has removed. Contains the first voters of the group.
+    Needed(GroupId, Bytes),
+    /// A message of `checks`.
+    Note(GroupId, Bytes),
+    /// A number that changes when the sender restarts, or has lost frames for the receiver.
+    Epoch(u64),
+    Sign(GroupId, Sign),
+    /// A message of `relay`.
+    Relay(GroupId, Bytes),
+}
+
+/// What replicas tell each other so that their group can sleep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sign {
+    /// The leader sends no more heartbeats. The number is its [epoch](Frame::Epoch).
+    Sleep(u64, Lull),
+    /// The sender does not lead, and waits for a heartbeat or for a request for its vote.
+    Awake,
+    /// The replica of the sender does not lead, and may have ended.
+    NotLeading,
+}
+
+/// The information in a keepalive message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Life {
+    /// The number of the sender's last durable write to its log.
+    pub(crate) last_write: u64,
+    pub(crate) is_disk_full: bool,
+    /// Whether the sender must lead no group, because it is about to stop or its log does not work.
+    pub(crate) is_unfit: bool,
+}
+
+/// The error for bytes that are not a frame of this format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Malformed;
+
+/// Appends a frame to `out`. The closure `content` writes its content.
+pub(crate) fn write_frame(out: &mut BytesMut, content: impl FnOnce(&mut BytesMut)) {
+    let start = out.len();
+    out.put_bytes(0, HEADER_BYTES);
+    content(out);
+    let (header, content) = out[start..].split_at_mut(HEADER_BYTES);
+    header[..4].copy_from_slice(&(content.len() as u32).to_le_bytes());
+    header[4..].copy_from_slice(&crc32fast::hash(content).to_le_bytes());
+}
+
+/// Removes the next frame from the buffer, and returns its content. Returns `None` if the buffer does not contain the whole frame
+/// yet.
+pub(crate) fn read_frame(
+    buffer: &mut BytesMut,
+    max_bytes: usize,
+) -> Result<Option<Bytes>, Malformed> {
+    let Some(mut header) = buffer.get(..HEADER_BYTES) else {
+        return Ok(None);
+    };
+    let (length, checksum) = (header.get_u32_le() as usize, header.get_u32_le());
+    if length > max_bytes {
+        return Err(Malformed);
+    }
+    if buffer.len() < HEADER_BYTES + length {
+        return Ok(None);
+    }
+    buffer.advance(HEADER_BYTES);
+    let content = buffer.split_to(length).freeze();
+    match crc32fast::hash(&content) == checksum {
+        true => Ok(Some(content)),
+        false => Err(Malformed),
+    }
+}
+
+/// Appends a [`Hello`] or an [`Answer`] as a frame.
+pub(crate) fn write_json(out: &mut BytesMut, value: &impl Serialize) {
+    let json = serde_json::to_vec(value).expect("all keys are text");
+    write_frame(out, |out| out.put_slice(&json));
+}
+
+impl Frame {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        let (kind, number) = match *self {
+            Self::Message(group, _) => (MESSAGE, group.0),
+            Self::Commands(group, _) => (COMMANDS, group.0),
+            Self::Removed(group) => (REMOVED, group.0),
+            Self::Candidate(group, ..) => (CANDIDATE, group.0),
+            Self::Alive(life) => (ALIVE, life.last_write),
+            Self::Ping => (PING, 0),
+            Self::Unfit(group) => (UNFIT, group.0),
+            Self::Needed(group, _) => (NEEDED, group.0),
+            Self::Note(group, _) => (NOTE, group.0),
+            Self::Relay(group, _) => (RELAY, group.0),
+            Self::Epoch(epoch) => (EPOCH, epoch),
+            Self::Sign(group, Sign::Sleep(..)) => (SLEEP, group.0),
+            Self::Sign(group, Sign::Awake) => (AWAKE, group.0),
+            Self::Sign(group, Sign::NotLeading) => (NOT_LEADING, group.0),
+        };
+        write_frame(out, |out| {
+            out.put_u8(kind);
+            out.put_u64_le(number);
+            self.encode_rest(out);
+        });
+    }
+
+    fn encode_rest(&self, out: &mut BytesMut) {
+        match self {
+            Self::Message(_, message) => message.encode_to(out),
+            Self::Commands(_, commands) => {
+                for command in commands {
+                    out.put_u32_le(command.len() as u32);
+                    out.put_slice(command);
+                }
+            }
+            Self::Candidate(_, replica, member) => {
+                let json = serde_json::to_vec(&(replica, member)).expect("it is text");
+                out.put_slice(&json);
+            }
+            Self::Alive(life) => {
+                out.put_u8(u8::from(life.is_disk_full) | u8::from(life.is_unfit) << 1);
+            }
+            Self::Needed(_, content) | Self::Note(_, content) | Self::Relay(_, content) => {
+                out.put_slice(content)
+            }
+            Self::Sign(_, Sign::Sleep(epoch, Lull { term, last })) => {
+                for number in [*epoch, term.0, last.0] {
+                    out.put_u64_le(number);
+                }
+            }
+            Self::Removed(_)
+            | Self::Ping
+            | Self::Unfit(_)
+            | Self::Epoch(_)
+            | Self::Sign(_, Sign::Awake | Sign::NotLeading) => {}
+        }
+    }
+
+    pub(crate) fn decode(mut content: Bytes) -> Result<Self, Malformed> {
+        let mut header = || Some((content.try_get_u8().ok()?, content.try_get_u64_le().ok()?));
+        let (kind, group) = header().ok_or(Malformed)?;
+        let group = GroupId(group);
+        match kind {
+            MESSAGE => {
+                let message = Message::decode(content).map_err(|_| Malformed)?;
+                Ok(Self::Message(group, message))
+            }
+            COMMANDS => {
+                let mut commands = Vec::new();
+                while !content.is_empty() {
+                    let length = content.try_get_u32_le().map_err(|_| Malformed)? as usize;
+                    if length > content.len() {
+                        return Err(Malformed);
+                    }
+                    commands.push(content.split_to(length));
+                }
+                Ok(Self::Commands(group, commands))
+            }
+            REMOVED if content.is_empty() => Ok(Self::Removed(group)),
+            PING if content.is_empty() => Ok(Self::Ping),
+            UNFIT if content.is_empty() => Ok(Self::Unfit(group)),
+            NEEDED if !content.is_empty() => Ok(Self::Needed(group, content)),
+            NOTE => Ok(Self::Note(group, content)),
+            RELAY => Ok(Self::Relay(group, content)),
+            EPOCH if content.is_empty() => Ok(Self::Epoch(group.0)),
+            AWAKE if content.is_empty() => Ok(Self::Sign(group, Sign::Awake)),
+            NOT_LEADING if content.is_empty() => Ok(Self::Sign(group, Sign::NotLeading)),
+            SLEEP if content.len() == 24 => {
+                let [epoch, term, last] = [(); 3].map(|()| content.get_u64_le());
+                let (term, last) = (Term(term), LogIndex(last));
+                Ok(Self::Sign(group, Sign::Sleep(epoch, Lull { term, last })))
+            }
+            CANDIDATE => {
+                let candidate = serde_json::from_slice(&content);
+                let (replica, member) = candidate.map_err(|_| Malformed)?;
+                Ok(Self::Candidate(group, replica, member))
+            }
+            ALIVE => match *content {
+                [flags @ 0..=3] => Ok(Self::Alive(Life {
+                    last_write: group.0,
+                    is_disk_full: flags & 1 != 0,
+                    is_unfit: flags & 2 != 0,
+                })),
+                _ => Err(Malformed),
+            },
+            _ => Err(Malformed),
+        }
+    }
+
+    /// Returns whether only a host with [`Features::SUPERVISION`] knows this frame.
+    pub(crate) const fn needs_supervision(&self) -> bool {
+        matches!(
+            self,
+            Self::Ping
+                | Self::Unfit(_)
+                | Self::Needed(..)
+                | Self::Epoch(_)
+                | Self::Sign(..)
+                | Self::Alive(Life { is_unfit: true, .. })
+        )
+    }
+
+    /// Decodes a frame that arrives on a connection of the replica `sender`. Refuses a Raft message that names another sender.
+    pub(crate) fn decode_from(content: Bytes, sender: NodeId) -> Result<Self, Malformed> {
+        let mut frame = Self::decode(content)?;
+        if let Self::Message(_, message) = &mut frame {
+            // This request is encoded with the id of the next leader in place of the sender.
+            if matches!(message.body, Body::TransferLeader { .. }) {
+                message.from = sender;
+            }
+            if message.from != sender && host_node(message.from) != sender {
+                return Err(Malformed);
+            }
+        }
+        Ok(frame)
+    }
+}
+
+/// The term of a sleeping leader, and the index of its last entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lull {
+    pub(crate) term: Term,
+    pub(crate) last: LogIndex,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frames() -> [Frame; 14] {
+        let message = Message {
+            from: NodeId::new(7).unwrap(),
+            to: NodeId::new(1 << 52).unwrap(),
+            term: Term(3),
+            body: Body::TimeoutNow,
+        };
+        let member = Member {
+            name: "a".to_owned(),
+            address: "localhost:7001".to_owned(),
+        };
+        let commands = ["", "a", "command"].map(|text| Bytes::from_static(text.as_bytes()));
+        [
+            Frame::Message(GroupId(1), message),
+            Frame::Commands(GroupId(u64::MAX), commands.to_vec()),
+            Frame::Commands(GroupId(0), Vec::new()),
+            Frame::Removed(GroupId(3)),
+            Frame::Candidate(GroupId(1), ReplicaId(5), member),
+            Frame::Alive(Life {
+                last_write: u64::MAX,
+                is_disk_full: true,
+                is_unfit: true,
+            }),
+            Frame::Ping,
+            Frame::Epoch(u64::MAX),
+            Frame::Sign(
+                GroupId(2),
+                Sign::Sleep(
+                    1,
+                    Lull {
+                        term: Term(2),
+                        last: LogIndex(3),
+                    },
+                ),
+            ),
+            Frame::Sign(GroupId(2), Sign::Awake),
+            Frame::Sign(GroupId(2), Sign::NotLeading),
+            Frame::Unfit(GroupId(4)),
+            Frame::Note(GroupId(6), Bytes::from_static(b"note")),
+            Frame::Needed(GroupId(5), Bytes::from_static(&[7; 16])),
+        ]
+    }
+
+    #[test]
+    fn frames_come_back_from_any_pieces() {
+        let mut bytes = BytesMut::new();
+        for frame in frames() {
+            frame.encode(&mut bytes);
+        }
+        for piece in [1, 3, 1000] {
+            let (mut buffer, mut read) = (BytesMut::new(), Vec::new());
+            for piece in bytes.chunks(piece) {
+                buffer.extend_from_slice(piece);
+                while let Some(content) = read_frame(&mut buffer, 1000).unwrap() {
+                    read.push(Frame::decode(content).unwrap());
+                }
+            }
+            assert_eq!(read, frames());
+        }
+    }
+
+    #[test]
+    fn changed_and_too_long_frames_are_refused() {
+        let mut bytes = BytesMut::new();
+        frames()[1].encode(&mut bytes);
+        for at in 4..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 0x10;
+            assert_eq!(read_frame(&mut changed, 1000), Err(Malformed), "byte {at}");
+        }
+        // A client of another protocol.
+        let mut request = BytesMut::from("GET / HTTP/1.1\r\n\r\n");
+        assert_eq!(read_frame(&mut request, MAX_FRAME_BYTES), Err(Malformed));
+    }
+}
