@@ -40,7 +40,7 @@ pub use self::replicated::Replicated;
 pub use self::service::ServiceHandle;
 use self::status::published::Published;
 use crate::node::event::{Call, Event, Request};
-use crate::placement::kinds::Kinds;
+use crate::placement::Kinds;
 use crate::runtime::mailbox::Address;
 
 /// A running host. It keeps a replica of each group in its directory, and runs the Raft nodes of these replicas.

@@ -1,11 +1,30 @@
-//! The Raft groups on this host.
+//! The Raft groups on this host. Groups on all hosts and placed groups use the same code.
+//!
+//! * `raft` is the Raft node of one group, with its unfinished `writes` and `reads`. `pipeline` orders its output.
+//! * `running` adds the callers of the group, and the condition of its state machine.
+//! * `groups` owns all running groups. It passes messages and ticks to them, and lets idle ones sleep.
+//! * `life_cycle` opens, closes and removes groups. `opener` is its job.
+//! * `compaction` decides which groups save their state, and which writes wait for room in the log.
+//!
+//! The way of a message: `Groups::step` passes it to the Raft node, and marks the group as *touched*. In the next round,
+//! `Groups::work` adds the new entries to the batch of the log, sends the answers, and starts a job for the committed entries.
 
-pub(crate) mod opener;
-pub(crate) mod pace;
+mod compaction;
+mod groups;
+mod life_cycle;
+mod opener;
+mod pace;
 mod peers;
 pub(crate) mod pipeline;
+mod proposals;
 pub(crate) mod raft;
 mod reads;
-pub(crate) mod running;
-pub(crate) mod turns;
+mod running;
 mod writes;
+
+pub(crate) use self::compaction::{Compaction, CompactionDone};
+pub(crate) use self::groups::{Finished, GroupDone, Groups};
+pub(crate) use self::life_cycle::{LifeCycle, LifeDone, LifeEvent, OpenRequest, Opened};
+pub(crate) use self::proposals::Proposals;
+pub(crate) use self::raft::Group;
+pub(crate) use self::running::RunningGroup;

@@ -2,30 +2,43 @@
 //!
 //! Defines [`StateMachine`] and its commands. State machines with their own disk are in `machine/disk.rs`.
 
-pub(crate) mod applier;
-pub(crate) mod callers;
+mod applier;
+mod callers;
 pub(crate) mod command;
 mod disk;
-pub(crate) mod group_file;
-pub(crate) mod group_list;
-pub(crate) mod items;
+mod group_file;
+mod group_list;
+mod items;
 pub(crate) mod opening;
 mod output;
 pub(crate) mod recovery;
 pub(crate) mod replica;
 pub(crate) mod results;
-pub(crate) mod saving;
+mod saving;
 mod service;
 pub(crate) mod shared;
 pub(crate) mod state;
 
 use std::io::{self, Read};
 
-pub(crate) use self::disk::panic_message;
-pub use self::disk::{DiskStateMachine, Machine, OnDisk};
-pub use self::output::Output;
-pub use self::service::{Agenda, CheckKind, IsSame, Rules, Stamp};
+pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport, Saved};
+pub(crate) use self::callers::{Caller, Callers, Delivery, QUEUE_BYTES, WRITE_BYTES, Waiter};
+pub(crate) use self::command::{Decoded, LogCommand, is_routed, is_thaw, is_write};
 use almadia::LogIndex;
+
+pub use self::disk::{DiskStateMachine, Machine, OnDisk};
+pub(crate) use self::group_file::GroupFile;
+pub(crate) use self::group_list::GroupNews;
+pub(crate) use self::items::{Contents, Items};
+pub(crate) use self::opening::{Backup, Beginning, Create, Opening, PlacedBeginning};
+pub use self::output::Output;
+pub(crate) use self::recovery::{begin_with_state, look_ahead, replace_log, replay};
+pub(crate) use self::replica::{Applied, Replica, Task, first_voters};
+pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId};
+pub(crate) use self::saving::Saving;
+pub use self::service::{Agenda, CheckKind, IsSame, Rules, Stamp};
+pub(crate) use self::shared::{AnyReplica, SharedReplica, Summary, guarded};
+pub(crate) use self::state::Owner;
 
 /// A state machine that keeps its state in memory.
 ///

@@ -7,28 +7,50 @@
 //! 3. The leader of the group changes its members. Each remaining voter confirms this to the catalog.
 //! 4. The catalog drops the old replica, and its host destroys it.
 //!
-//! These modules are pure functions of the catalog. `host_engine/host/placement` acts on them.
+//! The catalog, the planner, the orders and the `report` are pure functions of a `view` of the cluster. These parts act on them:
+//!
+//! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader.
+//! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
+//! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
+//! * `surveys` asks all hosts about their replicas.
 
-pub(crate) mod catalog;
+mod catalog;
 mod choice;
+mod coordinator;
+mod copy;
 mod error;
 pub(crate) mod kinds;
 pub(crate) mod machine;
-pub(crate) mod orders;
-pub(crate) mod planner;
-pub(crate) mod record;
-pub(crate) mod relay;
+mod orders;
+mod planner;
+mod reconciler;
+mod record;
+mod relay;
 pub(crate) mod report;
 pub(crate) mod request;
-pub(crate) mod route;
-pub(crate) mod view;
+mod router;
+mod server;
+pub(crate) mod surveys;
+mod view;
 
 use std::{fmt, io};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::coordinator::{Coordinator, CoordinatorDone};
+pub(crate) use self::copy::CatalogCopy;
 pub use self::error::PlacementError;
+pub(crate) use self::kinds::{Kinds, encode_limited};
+pub(crate) use self::orders::{GroupOrder, Order};
+pub(crate) use self::reconciler::{Local, Reconciler};
+pub(crate) use self::record::{Description, Record};
+pub(crate) use self::relay::{Outbox, Outgoing, Question, Relay};
+pub(crate) use self::report::PlacementReport;
+pub(crate) use self::request::{Orderer, Outlook, PlacedReplica, PlacementRequest};
+pub(crate) use self::router::Router;
+pub(crate) use self::server::{Server, send_results};
+pub(crate) use self::surveys::{Surveys, local_replicas};
 use crate::machine::OnDisk;
 use crate::service::{Served, Service};
 

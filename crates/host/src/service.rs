@@ -16,6 +16,7 @@ mod served;
 
 use std::time::{Duration, SystemTime};
 
+pub(crate) use self::consistency::{CheckResult, Checks, Condition, Likeness, Moment};
 pub use self::envelope::{Key, REPEATED, decode_reply, encode_call};
 pub use self::served::Served;
 use almadia::LogIndex;

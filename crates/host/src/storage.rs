@@ -1,4 +1,8 @@
-//! What is written to the log, when the log is cleaned, and how much room it has for further writes.
+//! The directory of a host: what is written to the log, when the log is cleaned, and how much room it has for further writes.
+//!
+//! * `log` and `snapshots` define the formats of the files. They access the disk through `files`.
+//! * `group` and `host` define the values that a group and the host itself store in the log. `reach` compares logs.
+//! * `writer` contains the jobs. [`Storage`] decides when they run, and reports what has become durable.
 //!
 //! All changes of one round of the engine form one batch. The log is compacted above its limit, and users' writes wait from one
 //! and a half times the limit on. The rest, up to twice the limit, is for votes, for the last accepted command, and for the
@@ -6,47 +10,48 @@
 
 pub(crate) mod files;
 pub(crate) mod group;
-pub(crate) mod host;
+mod host;
 pub mod log;
 pub(crate) mod reach;
 pub mod snapshots;
-pub(crate) mod writer;
+mod writer;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use almadia::LogId;
+use almadia::{LogId, LogIndex};
 use metrics::{counter, histogram};
 
 use self::files::AnyFiles;
-use self::log::{Batch, Cleaning, GroupId, Log, LogError, Need};
+pub(crate) use self::group::{
+    GroupStorage, PLACED, has_state, is_placed, is_to_recover, read_diverged, read_first_voters,
+    read_version, write_diverged, write_durable, write_first_voters, write_snapshot,
+    write_to_recover, write_version,
+};
+use self::host::{About, write_others};
+pub(crate) use self::host::{HostDirectory, Random, read_acted, write_acted, write_outdated};
+use self::log::{Batch, Cleaning, GroupId, GroupLog, Log, LogError, Need};
+pub(crate) use self::reach::{Reach, entries_from, later_entries, reaches, take_over};
 use self::snapshots::Snapshots;
-use self::writer::{LogJob, LogOutcome, LogReport, LogState, Writer};
+pub(crate) use self::writer::{LogJob, LogReport, Writer};
+use self::writer::{LogOutcome, LogState};
 use crate::api::problem::Problem;
-use crate::membership::key::ReplicaKey;
-use crate::node::tuning::ELECTION_TICKS;
-
-/// The number of ticks before a failed write is tried again.
-const RETRY_TICKS: u64 = 4;
-/// The number of ticks between two attempts to clean a log that needs it.
-const CLEAN_TICKS: u64 = 10;
-/// The number of ticks between two checks that the files of the log still exist.
-const CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
-/// A write is brief up to this size, if the last one has taken at most this time.
-const INLINE_BYTES: usize = 32 << 10;
-const INLINE_TIME: Duration = Duration::from_millis(1);
+use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::membership::{FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
+use crate::node::tuning::{
+    CLEAN_TICKS, ELECTION_TICKS, INLINE_WRITE_BYTES, INLINE_WRITE_TIME, LOG_CHECK_TICKS,
+    WRITE_RETRY_TICKS,
+};
 
 /// Something that waits until a batch is durable.
 #[derive(Debug)]
 pub(crate) enum Written {
     /// The `Ready` with this number.
     Ready(ReplicaKey, u64),
-    /// The log no longer refers to snapshots before this entry.
-    Snapshot(GroupId, LogId),
-    /// Entries were removed, so files may be unneeded.
-    Cut(GroupId),
+    /// Entries were removed, so files may be unneeded. The log no longer refers to snapshots before the given entry.
+    Compaction(GroupId, Option<LogId>),
     /// The identity of this host, while the cluster forms.
     Identity,
     /// A higher number of starts, with which this group can be opened again.
@@ -70,6 +75,10 @@ pub(crate) enum Consequence {
 }
 
 pub(crate) struct Storage {
+    /// The data that this host stores about itself.
+    pub(crate) about: About,
+    log: GroupLog<AnyFiles>,
+    pub(crate) snapshots: Arc<Snapshots<AnyFiles>>,
     pub(crate) writer: Arc<Writer>,
     /// The changes of the current round.
     pub(crate) batch: Batch,
@@ -79,7 +88,7 @@ pub(crate) struct Storage {
     unwritten_bytes: u64,
     /// The size of the entries that followers have accepted in this round, and that are not in the batch yet.
     accepted_bytes: u64,
-    pub(crate) state: LogState,
+    state: LogState,
     /// Whether writes wait for room. False if they would wait forever, because the entries of stuck groups cannot be moved.
     pub(crate) is_limited: bool,
     jobs: Vec<LogJob>,
@@ -109,8 +118,16 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    pub(crate) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>, kept_bytes: u64) -> Self {
+    pub(crate) fn new(
+        log: Log<AnyFiles>,
+        snapshots: Snapshots<AnyFiles>,
+        about: About,
+        kept_bytes: u64,
+    ) -> Self {
         Self {
+            about,
+            log: log.group(FIRST_GROUP),
+            snapshots: Arc::new(snapshots.clone()),
             state: LogState::of(&log),
             writer: Arc::new(Writer::new(log, snapshots)),
             kept_bytes,
@@ -132,14 +149,75 @@ impl Storage {
             has_cleaned: false,
             brakes: false,
             next_clean: 0,
-            next_check: CHECK_TICKS,
+            next_check: LOG_CHECK_TICKS,
             write_time: Duration::ZERO,
         }
     }
 
-    /// Makes sure that the batch of this round is written, and that `written` is reported afterwards.
-    pub(crate) fn report(&mut self, written: Written) {
+    /// Returns the id of this directory.
+    pub(crate) const fn me(&self) -> u64 {
+        self.about.identity.replica.0
+    }
+
+    pub(crate) fn cluster(&self) -> u64 {
+        let plan = self.about.identity.plan.as_ref();
+        plan.map_or(0, |it| it.cluster.0)
+    }
+
+    /// Returns the durable log of a group.
+    pub(crate) fn log(&self, id: GroupId) -> GroupLog<AnyFiles> {
+        self.log.other(id)
+    }
+
+    pub(crate) fn has_entries(&self, id: GroupId) -> bool {
+        self.log(id).last_index() > LogIndex::ZERO
+    }
+
+    pub(crate) fn logged_groups(&self) -> Vec<GroupId> {
+        self.log.groups()
+    }
+
+    pub(crate) const fn size_bytes(&self) -> u64 {
+        self.state.size_bytes
+    }
+
+    pub(crate) const fn max_bytes(&self) -> u64 {
+        self.state.max_bytes
+    }
+
+    pub(crate) const fn is_disk_full(&self) -> bool {
+        self.state.is_disk_full
+    }
+
+    /// Returns the batch of this round. Makes sure that it is written, and that `written` is reported afterwards.
+    pub(crate) fn report(&mut self, written: Written) -> &mut Batch {
         self.reports.push(written);
+        &mut self.batch
+    }
+
+    pub(crate) fn store_about(&mut self, written: Written) {
+        self.about.write(&mut self.batch);
+        self.report(written);
+    }
+
+    pub(crate) fn store_others(
+        &mut self,
+        starts: &Starts,
+        features: &BTreeMap<ReplicaId, Features>,
+    ) {
+        write_others(self.report(Written::Nothing), starts, features);
+    }
+
+    /// Returns a job for the writer. Its result contains the time that it has taken.
+    pub(crate) fn job(&self, job: LogJob) -> TypedJob<(LogReport, Duration)> {
+        let (writer, is_copy) = (Arc::clone(&self.writer), matches!(job, LogJob::Copy(_)));
+        let queue = if is_copy { Queue::Copy } else { Queue::Log };
+        TypedJob::new(queue, move |worker| {
+            let start = (worker.now)();
+            if let Some(report) = writer.run(job) {
+                (worker.report)((report, (worker.now)() - start));
+            }
+        })
     }
 
     /// Returns the number of bytes that the log still accepts for users' writes.
@@ -173,8 +251,8 @@ impl Storage {
     /// Returns whether this round ends with a write that will probably be brief.
     pub(crate) fn has_inline_write(&self) -> bool {
         !self.reports.is_empty()
-            && self.batch.size_bytes() <= INLINE_BYTES
-            && self.write_time <= INLINE_TIME
+            && self.batch.size_bytes() <= INLINE_WRITE_BYTES
+            && self.write_time <= INLINE_WRITE_TIME
             && self.is_idle()
     }
 
@@ -182,7 +260,7 @@ impl Storage {
     pub(crate) fn jobs(
         &mut self,
         stuck: impl FnOnce() -> BTreeSet<GroupId>,
-    ) -> impl Iterator<Item = LogJob> {
+    ) -> Jobs<(LogReport, Duration)> {
         self.accepted_bytes = 0;
         if !self.reports.is_empty() {
             let bytes = self.batch.size_bytes() as u64;
@@ -203,7 +281,8 @@ impl Storage {
             let cleaning = Cleaning::new(stuck(), self.kept_bytes);
             self.jobs.push(LogJob::Clean(Box::new(cleaning)));
         }
-        self.jobs.drain(..)
+        let jobs = mem::take(&mut self.jobs).into_iter();
+        jobs.map(|it| self.job(it)).collect()
     }
 
     /// Returns whether the log has been written since the last tick, or is being written.
@@ -234,9 +313,9 @@ impl Storage {
             self.jobs.push(LogJob::Write);
         }
         if !is_voter {
-            self.next_check = self.now + CHECK_TICKS;
+            self.next_check = self.now + LOG_CHECK_TICKS;
         } else if self.now >= self.next_check && !self.is_checking {
-            (self.is_checking, self.next_check) = (true, self.now + CHECK_TICKS);
+            (self.is_checking, self.next_check) = (true, self.now + LOG_CHECK_TICKS);
             self.jobs.push(LogJob::Check);
         }
     }
@@ -249,7 +328,7 @@ impl Storage {
         let consequence = match report.outcome {
             LogOutcome::Written(count) => self.written(count, took),
             LogOutcome::WriteFailed(error) => {
-                self.write_failure = Some((error, self.now + RETRY_TICKS));
+                self.write_failure = Some((error, self.now + WRITE_RETRY_TICKS));
                 Consequence::Nothing
             }
             LogOutcome::Copied(cleaning) => {
@@ -323,6 +402,12 @@ impl Storage {
     /// Returns whether the log cannot be written at the moment.
     pub(crate) const fn is_failing(&self) -> bool {
         self.is_hanging() || self.write_failure.is_some()
+    }
+
+    /// Asserts that the room counts each unwritten batch once.
+    pub(crate) fn check_invariants(&self) {
+        let bytes: u64 = self.unwritten.iter().map(|it| it.0).sum();
+        assert_eq!(self.unwritten_bytes, bytes, "the room of the log is wrong");
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {

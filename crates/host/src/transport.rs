@@ -32,32 +32,28 @@ use bytes::{Bytes, BytesMut};
 
 use self::admission::Inbound;
 use self::comparing::{Compared, Comparing};
-use self::connections::{Connections, Notice, PROBLEM_TIME};
+use self::connections::{Connections, Notice};
 use self::lane::{Kind, Lane};
-use self::net::{Link, NetEffect, NetEvent};
+pub(crate) use self::net::{ConnectionId, Link, NetEffect, NetEvent};
 use self::receiving::{Appended, Receiving};
 use self::sending::{Offer, Piece, Sending};
-pub(crate) use self::sending::{Outcome, SendError};
+pub(crate) use self::sending::{SendError, Transferred};
 pub(crate) use self::survey::Survey;
-use self::wire::{Frame, Purpose};
+use self::wire::Purpose;
+pub(crate) use self::wire::{
+    Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts, read_frame, write_json,
+};
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
 use crate::api::status::SnapshotTransfer;
-use crate::membership::features::Features;
-use crate::membership::identity::{ClusterId, Greeting, Identity, Member, ReplicaId};
-use crate::membership::key::{FIRST_GROUP, ReplicaKey};
-use crate::membership::members::Members;
-use crate::membership::placed::known_host;
-use crate::membership::starts::{Start, Starts};
-use crate::storage::host::HostDirectory;
+use crate::jobs::TypedJob;
+use crate::membership::{
+    ClusterId, FIRST_GROUP, Features, Greeting, Identity, Member, Members, ReplicaId, ReplicaKey,
+    Start, Starts, known_host,
+};
+use crate::node::tuning::{PROBLEM_TIME, RELOAD_INTERVAL, TRANSFER_BACKOFF};
+use crate::storage::HostDirectory;
 use crate::storage::log::GroupId;
-
-/// The longest time between two calls of [`Transport::tick`].
-pub(crate) const MAX_TRANSPORT_TICK: Duration = Duration::from_millis(100);
-/// The time between two checks whether the TLS files have changed.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
-/// A failed transfer is reported after this time, because the leader then tries again at once.
-const TRANSFER_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Something that the engine has to process.
 pub(crate) enum Report {
@@ -74,15 +70,12 @@ pub(crate) enum Report {
     Unreachable(NodeId),
     /// Entries and commands reach this replica again.
     Reachable(NodeId),
-    SnapshotSent(Outcome),
+    SnapshotSent(Transferred),
     /// The link of [`Transport::fetch`] has new bytes (true), or has ended (false).
     Fetched(bool),
 }
 
-/// Work on files, which the engine runs as a job.
-pub(crate) type TransportJob = Box<dyn FnOnce() -> Option<TransportResult> + Send>;
-
-/// The result of a [`TransportJob`].
+/// The result of a job.
 pub(crate) struct TransportResult(Done);
 
 enum Done {
@@ -144,7 +137,7 @@ pub(crate) struct Transport {
     receiving: Receiving,
     comparing: Comparing,
     /// The failed transfers that were not reported yet, and the time for their report.
-    failed: VecDeque<(Duration, Outcome)>,
+    failed: VecDeque<(Duration, Transferred)>,
     /// The last error of the transfers with each replica, and its time.
     transfer_errors: BTreeMap<(GroupId, NodeId), (String, Duration)>,
     /// The time of the next check of the TLS files. `None` without TLS, and during a check.
@@ -191,11 +184,6 @@ impl Transport {
 
     const fn identity(&self) -> &Identity {
         &self.greeting.identity
-    }
-
-    /// Returns how often this host was started, including this start.
-    pub(crate) const fn start_count(&self) -> u32 {
-        self.start.count
     }
 
     /// Records the address that each replica had when it joined. Keeps an address at which a replica was already reached, because
@@ -484,9 +472,9 @@ impl Transport {
         self.connections.effects.drain(..)
     }
 
-    pub(crate) fn jobs(&mut self) -> impl Iterator<Item = TransportJob> {
-        fn boxed(job: impl FnOnce() -> Option<Done> + Send + 'static) -> TransportJob {
-            Box::new(|| job().map(TransportResult))
+    pub(crate) fn jobs(&mut self) -> impl Iterator<Item = TypedJob<TransportResult>> {
+        fn boxed(job: impl FnOnce() -> Option<Done> + Send + 'static) -> TypedJob<TransportResult> {
+            TypedJob::background(|| job().map(TransportResult))
         }
         let reads = self
             .sending
@@ -521,6 +509,24 @@ impl Transport {
                 error: error.clone(),
             });
         self.connections.problems().cloned().chain(transfers)
+    }
+
+    /// Asserts that each lane uses a link of its own.
+    pub(crate) fn check_invariants(&self) {
+        for (id, peer) in &self.peers {
+            for (at, link) in peer
+                .lanes
+                .iter()
+                .enumerate()
+                .filter_map(|(at, it)| Some((at, it.link?)))
+            {
+                let is_own = matches!(self.roles.get(&link), Some(Role::Lane(to, kind)) if to == id && *kind as usize == at);
+                assert!(
+                    is_own,
+                    "the frames for {id} use a link with another purpose"
+                );
+            }
+        }
     }
 
     /// See [`Sending::withdraw`].

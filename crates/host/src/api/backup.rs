@@ -5,7 +5,7 @@ use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 
 use super::error::OpenError;
-use crate::machine::opening::Backup;
+use crate::machine::Backup;
 use crate::runtime::directory::sync_name;
 use crate::storage::snapshots::{Checked, write_checked};
 

@@ -10,10 +10,7 @@ use super::Host;
 use super::waiting::{race, within};
 use crate::node::event::Request;
 use crate::node::tuning::ELECTION_TICKS;
-use crate::placement::PlacementError;
-use crate::placement::orders::Order;
-use crate::placement::record::Record;
-use crate::placement::request::{Orderer, Outlook, PlacementRequest};
+use crate::placement::{Order, Orderer, Outlook, PlacementError, PlacementRequest, Record};
 
 pub(super) type Outcome<T> = Result<T, PlacementError>;
 

@@ -317,7 +317,7 @@ enum Cause {
 }
 
 impl ReadError {
-    pub(crate) const STOPPED: Self = Self {
+    pub(super) const STOPPED: Self = Self {
         cause: Cause::Stopped,
     };
     pub(crate) const DISK_FULL: Self = Self {
@@ -326,7 +326,7 @@ impl ReadError {
     pub(crate) const PAUSED: Self = Self {
         cause: Cause::Paused,
     };
-    pub(crate) const TIMED_OUT: Self = Self {
+    pub(super) const TIMED_OUT: Self = Self {
         cause: Cause::TimedOut,
     };
 

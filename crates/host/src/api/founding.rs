@@ -9,9 +9,9 @@ use std::time::Instant;
 use super::builder::HostBuilder;
 use super::error::OpenError;
 use super::replicated::Replicated;
-use crate::cluster::start::find_cluster;
+use crate::cluster::find_cluster;
 use crate::machine::Machine;
-use crate::membership::identity::{ClusterId, Member, Plan, ReplicaId};
+use crate::membership::{ClusterId, Member, Plan, ReplicaId};
 use crate::node::launch;
 
 /// A member of the new cluster that [`HostBuilder::found`] starts.

@@ -9,11 +9,10 @@ use tokio::sync::oneshot::Receiver;
 use super::error::{OpenError, WriteError};
 use super::replicated::Replicated;
 use super::{Host, backup};
-use crate::machine::Machine;
-use crate::machine::opening::{Backup, Beginning};
-use crate::machine::shared::SharedReplica;
-use crate::membership::placed::CATALOG;
-use crate::node::event::{OpenRequest, Opened, Request};
+use crate::group::{OpenRequest, Opened};
+use crate::machine::{Backup, Beginning, Machine, SharedReplica};
+use crate::membership::CATALOG;
+use crate::node::event::Request;
 use crate::runtime::block_on;
 use crate::storage::log::GroupId;
 

@@ -3,8 +3,7 @@
 use super::error::WriteError;
 use super::replicated::Replicated;
 use crate::machine::Machine;
-use crate::membership::members::NamesChange;
-use crate::membership::roles::RoleChange;
+use crate::membership::{NamesChange, RoleChange};
 use crate::node::event::Request;
 use crate::runtime::block_on;
 

@@ -18,11 +18,9 @@ use super::stopwatch::Stopwatch;
 use super::waiting::within;
 use super::writing::measured;
 use crate::machine::Machine;
-use crate::placement::kinds::encode_limited;
-use crate::placement::orders::{GroupOrder, Order};
-use crate::placement::relay::Question;
-use crate::placement::request::PlacementRequest;
-use crate::placement::{Placeable, PlacementError};
+use crate::placement::{
+    GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, encode_limited,
+};
 use crate::runtime::block_on;
 use crate::service::{Served, Service, decode_reply, encode_call, format};
 use crate::storage::log::GroupId;

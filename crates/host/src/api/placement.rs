@@ -15,15 +15,12 @@ use super::placed::Placed;
 use super::replicated::Replicated;
 use super::status::Status;
 use super::status::published::{GroupStatus, Published};
-use crate::machine::Machine;
-use crate::machine::opening::Backup;
-use crate::machine::shared::AnyReplica;
-use crate::membership::placed::{CATALOG, host_of};
-use crate::placement::orders::{GroupOrder, Order};
-use crate::placement::record::Description;
-use crate::placement::report::PlacementReport;
-use crate::placement::request::PlacementRequest;
-use crate::placement::{GroupInfo, Placeable, PlacementError, Policy};
+use crate::machine::{AnyReplica, Backup, Machine};
+use crate::membership::{CATALOG, host_of};
+use crate::placement::{
+    Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
+    PlacementRequest, Policy,
+};
 use crate::storage::log::GroupId;
 
 /// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.

@@ -6,7 +6,7 @@ use super::backup;
 use super::builder::HostBuilder;
 use super::error::OpenError;
 use super::replicated::Replicated;
-use crate::cluster::recovery::{self, RecoveredGroup};
+use crate::cluster::{RecoveredGroup, recovery};
 use crate::machine::Machine;
 use crate::node::launch;
 

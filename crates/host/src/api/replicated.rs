@@ -19,11 +19,10 @@ use super::status::published::{GroupStatus, Leader};
 use super::status::{State, Status, Verification};
 use super::stopwatch::Stopwatch;
 use super::{Host, backup};
-use crate::machine::Machine;
-use crate::machine::callers::QUEUE_BYTES;
-use crate::machine::shared::{AnyReplica, SharedReplica};
+use crate::machine::{AnyReplica, Machine, QUEUE_BYTES, SharedReplica};
+use crate::membership::CallTarget;
 use crate::node::Engine;
-use crate::node::event::{Request, Target};
+use crate::node::event::Request;
 use crate::node::launch::Started;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::{block_on, with_large_stack};
@@ -32,7 +31,7 @@ use crate::runtime::{block_on, with_large_stack};
 /// handle is dropped, or at [`shutdown`](Self::shutdown).
 pub struct Replicated<M> {
     pub(super) host: Arc<Host>,
-    pub(super) target: Target,
+    pub(super) target: CallTarget,
     /// The memory that is left for unfinished writes of this group, in bytes.
     pub(super) room: Arc<Semaphore>,
     status: Arc<Mutex<GroupStatus>>,
@@ -64,7 +63,7 @@ impl<M> fmt::Debug for Replicated<M> {
 impl<M: Machine> Replicated<M> {
     pub(super) fn new(
         host: Arc<Host>,
-        target: Target,
+        target: CallTarget,
         status: Arc<Mutex<GroupStatus>>,
         room: Arc<Semaphore>,
         replica: Arc<SharedReplica<M>>,

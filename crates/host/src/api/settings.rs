@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::membership::features::Features;
+use crate::membership::Features;
 use crate::node::tuning::ELECTION_TICKS;
 use crate::storage::log::Options;
 use crate::storage::snapshots::SYNC_BYTES;
@@ -109,7 +109,7 @@ pub struct Settings {
     pub(crate) name: Option<String>,
     pub(crate) advertised: Option<String>,
     pub(crate) only_joins: bool,
-    pub(crate) election_timeout: Duration,
+    pub(super) election_timeout: Duration,
     pub(crate) replace_after: Duration,
     /// The limit of the log in bytes. The sizes of log files, messages and pieces of snapshots follow it.
     pub max_log_bytes: u64,
@@ -117,7 +117,7 @@ pub struct Settings {
     pub(crate) has_leases: bool,
     pub(crate) may_poll: bool,
     pub(crate) zone: String,
-    pub(crate) repair_after: Duration,
+    pub(super) repair_after: Duration,
     pub(crate) max_moves: usize,
     pub(crate) min_free_bytes: Option<u64>,
     /// Whether the connections use TLS, whose files can change.

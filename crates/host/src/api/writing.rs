@@ -16,9 +16,9 @@ use super::Host;
 use super::error::{MAX_WRITE_BYTES, WriteError};
 use super::replicated::Replicated;
 use super::stopwatch::Stopwatch;
-use crate::machine::callers::{Caller, Delivery, WRITE_BYTES};
-use crate::machine::{Machine, Output};
-use crate::node::event::{Request, Target};
+use crate::machine::{Caller, Delivery, Machine, Output, WRITE_BYTES};
+use crate::membership::CallTarget;
+use crate::node::event::Request;
 
 type Written = Result<Option<Bytes>, WriteError>;
 
@@ -29,7 +29,7 @@ enum Stage<'a> {
 }
 
 impl Stage<'_> {
-    fn send(host: &Host, target: Target, command: Bytes, permit: OwnedSemaphorePermit) -> Self {
+    fn send(host: &Host, target: CallTarget, command: Bytes, permit: OwnedSemaphorePermit) -> Self {
         let caller = |result| Caller {
             result,
             _permit: permit,

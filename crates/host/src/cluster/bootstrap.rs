@@ -1,3 +1,84 @@
-//! The bootstrap of a new cluster.
+//! The time in which this host belongs to no cluster yet.
+//!
+//! `agreement` decides with the greetings of the other hosts. This module makes each decision durable before other hosts learn of it.
 
 pub(crate) mod agreement;
+
+use self::agreement::{Formation, Next, Waiting};
+use crate::api::problem::Problem;
+use crate::membership::{ClusterId, Greeting};
+use crate::storage::{Storage, Written};
+use crate::transport::Transport;
+
+pub(crate) struct Bootstrap {
+    agreement: Formation,
+    is_storing: bool,
+}
+
+impl Bootstrap {
+    pub(crate) fn new(cluster: ClusterId, only_joins: bool, transport: &mut Transport) -> Self {
+        let mut agreement = Formation::new(transport.greeting.clone(), cluster);
+        if only_joins {
+            agreement = agreement.only_joining();
+        }
+        transport.greet();
+        Self {
+            agreement,
+            is_storing: false,
+        }
+    }
+
+    pub(crate) fn greeted(&mut self, address: &str, greeting: Greeting, transport: &mut Transport) {
+        let earlier = self.agreement.doubtful().clone();
+        self.agreement.greeted(address, greeting);
+        for address in self.agreement.doubtful().difference(&earlier) {
+            transport.distrust(address);
+        }
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.agreement.tick();
+    }
+
+    /// Other hosts learn of a new identity only now, when it is durable.
+    pub(crate) fn stored(&mut self, storage: &Storage, transport: &mut Transport) {
+        transport.greeting.identity = storage.about.identity.clone();
+        self.is_storing = false;
+    }
+
+    /// Takes the next step. Returns whether the first group can start, or else why this host waits.
+    pub(crate) fn advance(
+        &mut self,
+        storage: &mut Storage,
+        transport: &Transport,
+    ) -> Result<bool, String> {
+        match (!self.is_storing).then(|| self.agreement.decide()) {
+            Some(Next::Start) => return Ok(true),
+            Some(Next::Wait(waiting)) => {
+                return Err(explain(&waiting, transport.problems().next()));
+            }
+            Some(Next::Store) => {
+                storage.about.identity = self.agreement.identity().clone();
+                storage.store_about(Written::Identity);
+                self.is_storing = true;
+            }
+            None => {}
+        }
+        Ok(false)
+    }
+}
+
+/// Describes why the cluster does not form. Does not advise to start a host if the connection to it is the problem.
+fn explain(waiting: &Waiting, problem: Option<Problem>) -> String {
+    match (waiting, problem) {
+        (Waiting::Unreachable(addresses), Some(problem)) => {
+            let (addresses, remedy) = (addresses.join(", "), problem.remedy());
+            format!("no host answers at {addresses}, and {problem}. {remedy}")
+        }
+        (Waiting::ForCluster, Some(problem)) => {
+            let remedy = problem.remedy();
+            format!("no host of a cluster answers, and {problem}. {remedy}")
+        }
+        (waiting, _) => waiting.to_string(),
+    }
+}

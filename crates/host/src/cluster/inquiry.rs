@@ -9,17 +9,13 @@ use bytes::BytesMut;
 use crate::api::error::OpenError;
 use crate::api::settings::Settings;
 use crate::clock::Clock;
-use crate::membership::identity::Greeting;
-use crate::membership::key::FIRST_GROUP;
-use crate::membership::members::Members;
-use crate::storage::host::HostDirectory;
-use crate::storage::reach::{reaches, take_over};
-use crate::transport::net::{Link, NetEffect, NetEvent};
-use crate::transport::wire::{Frame, MAX_FRAME_BYTES, read_frame, write_json};
-use crate::transport::{MAX_TRANSPORT_TICK, Report, Survey, Transport};
-
-/// A host that sends none of the requested entries for this time counts as unreachable.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::membership::{FIRST_GROUP, Greeting, Members};
+use crate::node::tuning::{FETCH_TIMEOUT, MAX_TRANSPORT_TICK};
+use crate::storage::{HostDirectory, reaches, take_over};
+use crate::transport::{
+    Frame, Link, MAX_FRAME_BYTES, NetEffect, NetEvent, Report, Survey, Transport, read_frame,
+    write_json,
+};
 
 /// An exchange with other hosts. It needs only the network and the time.
 pub trait Conversation: Send {

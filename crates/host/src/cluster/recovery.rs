@@ -4,7 +4,6 @@
 //! cluster. `parts/recovery.rs` decides which log each group continues with.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use almadia::NodeId;
 
@@ -12,21 +11,12 @@ use super::inquiry::{FetchError, Network, ask, fetch};
 use super::start::{alone, begin_cluster, first_replica};
 use crate::api::error::OpenError;
 use crate::api::settings::Settings;
-use crate::machine::Machine;
-use crate::machine::recovery::{look_ahead, replay};
-use crate::machine::replica::Replica;
-use crate::machine::state::Owner;
-use crate::membership::identity::ReplicaId;
-use crate::membership::key::FIRST_GROUP;
-use crate::membership::members::Members;
+use crate::machine::{Machine, Owner, Replica, look_ahead, replay};
+use crate::membership::{FIRST_GROUP, Members, ReplicaId};
+use crate::node::tuning::ANSWER_TIME;
 use crate::storage::files::AnyFiles;
-use crate::storage::group::GroupStorage;
-use crate::storage::host::HostDirectory;
 use crate::storage::log::GroupLog;
-use crate::storage::reach::{Reach, reaches};
-
-/// The time for which the other hosts are asked whether they know a leader.
-const ANSWER_TIME: Duration = Duration::from_secs(3);
+use crate::storage::{GroupStorage, HostDirectory, Reach, reaches};
 
 /// The replicas that have answered, and whether each of them knows a leader. `None` if the replica has just started.
 type Answers = BTreeMap<ReplicaId, Option<bool>>;

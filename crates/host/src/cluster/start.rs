@@ -10,20 +10,14 @@ use almadia::{Entry, LogIndex, NodeId, Payload};
 use super::inquiry::{Network, ask};
 use crate::api::error::OpenError;
 use crate::api::settings::Settings;
-use crate::machine::Machine;
-use crate::machine::opening::Backup;
-use crate::machine::recovery::{begin_with_state, replace_log};
-use crate::machine::replica::Replica;
-use crate::machine::state::Owner;
-use crate::membership::identity::{ClusterId, Identity, Member, Plan, ReplicaId};
-use crate::membership::key::FIRST_GROUP;
+use crate::machine::{Backup, Machine, Owner, Replica, begin_with_state, replace_log};
+use crate::membership::{ClusterId, FIRST_GROUP, Identity, Member, Plan, ReplicaId};
 use crate::storage::files::AnyFiles;
-use crate::storage::group::{
-    is_placed, read_diverged, write_diverged, write_first_voters, write_to_recover,
-};
-use crate::storage::host::HostDirectory;
 use crate::storage::log::{Batch, GroupLog};
-use crate::storage::reach::entries_from;
+use crate::storage::{
+    HostDirectory, entries_from, is_placed, read_diverged, write_diverged, write_first_voters,
+    write_to_recover,
+};
 
 /// Opens the directory. A host without a list of other hosts forms a cluster with only itself.
 pub(crate) fn open(settings: &Settings, files: AnyFiles) -> Result<HostDirectory, OpenError> {
@@ -170,7 +164,7 @@ fn join(directory: &mut HostDirectory, plan: Plan, batch: Batch) -> Result<(), O
 
 /// Makes the directory belong to a new cluster that begins with the state of `replica`. Marks all other groups with data, so that
 /// each of them is recovered when it is opened.
-pub(crate) fn begin_cluster<M: Machine>(
+pub(super) fn begin_cluster<M: Machine>(
     directory: &mut HostDirectory,
     replica: &mut Replica<M>,
     plan: Plan,

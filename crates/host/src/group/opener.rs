@@ -12,14 +12,10 @@ use super::running::RunningGroup;
 use crate::api::error::OpenError;
 use crate::api::settings::Settings;
 use crate::api::status::published::GroupStatus;
-use crate::machine::applier::Applier;
-use crate::machine::callers::Callers;
-use crate::machine::opening::{Beginning, Opening};
-use crate::machine::results::Origin;
-use crate::machine::shared::{AnyReplica, Summary};
-use crate::membership::key::{FIRST_GROUP, ReplicaKey};
+use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, Summary};
+use crate::membership::{FIRST_GROUP, ReplicaKey};
 use crate::node::tuning::ELECTION_TICKS;
-use crate::service::consistency::Checks;
+use crate::service::Checks;
 
 /// One group that has to be opened.
 pub(crate) struct Opener {

@@ -6,11 +6,7 @@
 //!
 //! This code does not access the Raft nodes.
 
-/// A group becomes idle after this number of ticks without requests and without messages other than heartbeats.
-const IDLE_AFTER: u64 = 60;
-
-/// The Raft node of an idle group gets only one of this number of ticks.
-const SLOWNESS: u64 = 10;
+use crate::node::tuning::{IDLE_AFTER_TICKS, IDLE_SLOWNESS};
 
 /// The clock speed of one group.
 #[derive(Clone, Copy, Debug)]
@@ -24,14 +20,14 @@ pub(crate) struct Pace {
 impl Pace {
     pub(crate) const fn new(offset: u64) -> Self {
         Self {
-            busy_until: IDLE_AFTER,
+            busy_until: IDLE_AFTER_TICKS,
             offset,
         }
     }
 
     /// Records a request or a message, so that the group is not idle for the next ticks.
     pub(crate) const fn wake(&mut self, now: u64) {
-        self.busy_until = now + IDLE_AFTER;
+        self.busy_until = now + IDLE_AFTER_TICKS;
     }
 
     /// Returns whether the group is idle, because it has had no requests and no messages except heartbeats for some time.
@@ -42,12 +38,12 @@ impl Pace {
     /// Returns whether the Raft node of this group receives the current tick. `now` is the number of this tick. An idle group
     /// skips most ticks.
     pub(crate) const fn is_due(&self, now: u64) -> bool {
-        !self.is_idle(now) || now.wrapping_add(self.offset) % SLOWNESS == 0
+        !self.is_idle(now) || now.wrapping_add(self.offset) % IDLE_SLOWNESS == 0
     }
 
     /// Returns the number of ticks until the next one that an idle node receives.
     pub(crate) const fn until_due(&self, now: u64) -> u64 {
-        SLOWNESS - now.wrapping_add(self.offset) % SLOWNESS
+        IDLE_SLOWNESS - now.wrapping_add(self.offset) % IDLE_SLOWNESS
     }
 }
 

@@ -8,15 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use almadia::{ConfState, LogIndex, NodeId};
 use litemap::LiteMap;
 
-use crate::membership::identity::{Member, ReplicaId};
-
-/// A replica that wants to become a member repeatedly asks the leader for this. The leader forgets the replica when its last
-/// request is older than this number of ticks.
-const FRESH_TICKS: u64 = 100;
-
-/// A replica has caught up if it lacks only entries that were committed within the last few ticks. This constant is the number of
-/// these ticks.
-const CAUGHT_UP_TICKS: usize = 10;
+use crate::membership::{Member, ReplicaId};
+use crate::node::tuning::{CANDIDATE_TICKS, CAUGHT_UP_TICKS};
 
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
@@ -102,7 +95,7 @@ impl Peers {
     /// Returns the replicas that have recently asked to become members.
     pub(crate) fn candidates(&mut self, now: u64) -> BTreeMap<ReplicaId, Member> {
         self.candidates
-            .retain(|_, (_, asked)| now - *asked <= FRESH_TICKS);
+            .retain(|_, (_, asked)| now - *asked <= CANDIDATE_TICKS);
         let candidates = self.candidates.iter();
         candidates
             .map(|(&id, (member, _))| (id, member.clone()))

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use almadia::{HardState, LogIndex, Message, NodeId, Ready};
 use bytes::Bytes;
 
-use crate::machine::replica::Task;
+use crate::machine::Task;
 use crate::small::append;
 use crate::storage::group::write;
 use crate::storage::log::{Batch, GroupId};
@@ -115,12 +115,12 @@ impl Pipeline {
     }
 
     /// Returns whether this node has received a snapshot from the leader that is not durable yet.
-    pub(crate) fn has_snapshot(&self) -> bool {
+    pub(super) fn has_snapshot(&self) -> bool {
         self.unwritten.iter().any(|it| it.ready.snapshot.is_some())
     }
 
     /// Removes and returns the hard state that waits for the next write, if there is one.
-    pub(crate) const fn take_deferred(&mut self) -> Option<HardState> {
+    pub(super) const fn take_deferred(&mut self) -> Option<HardState> {
         self.deferred.take()
     }
 

@@ -28,22 +28,11 @@ use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
 use super::writes::Writes;
-use crate::machine::command::is_write;
-use crate::machine::replica::Applied;
-use crate::machine::results::Origin;
-use crate::membership::identity::Member;
-use crate::membership::liveness::Liveness;
-use crate::membership::members::Members;
-use crate::membership::roles::Roles;
-use crate::storage::group::GroupStorage;
+use crate::machine::{Applied, Origin, is_write};
+use crate::membership::{Liveness, Member, Members, Roles};
+use crate::node::tuning::REQUESTED_TICKS;
+use crate::storage::GroupStorage;
 use crate::storage::log::{Batch, Directory, Files};
-
-/// A leader assumes that a replica is running if a message from it has arrived within this number of ticks.
-const MOMENT: u64 = 10;
-
-/// After a request from another host, the leader sends each new commit index immediately for this number of ticks. So the caller
-/// on that host gets its result without waiting for the next heartbeat.
-const REQUESTED: u64 = 20;
 
 /// A Raft group on one host.
 #[derive(Debug)]
@@ -112,7 +101,7 @@ pub struct Group<F: Files = Directory> {
     /// Whether the group began with data that no log entry contains, for example a part of the state of another group.
     has_first_state: bool,
     /// Whether each new commit index is made durable.
-    pub(crate) stores_commits: bool,
+    pub(super) stores_commits: bool,
     stamping: Stamping,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
     unfit_until: BTreeMap<NodeId, u64>,
@@ -243,7 +232,7 @@ impl<F: Files> Group<F> {
         if self.now >= self.requested_until {
             self.node.set_skip_commit_broadcast(false);
         }
-        self.requested_until = self.now + REQUESTED;
+        self.requested_until = self.now + REQUESTED_TICKS;
     }
 
     /// Records whether the disk of this host is full.
@@ -421,7 +410,7 @@ impl<F: Files> Group<F> {
     }
 
     /// Like [`work`](Self::work), but appends or forwards users' writes only while `room` is above zero. Subtracts their bytes from `room`.
-    pub(crate) fn work_within(
+    pub(super) fn work_within(
         &mut self,
         batch: &mut Batch,
         room: &mut u64,

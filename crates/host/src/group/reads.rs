@@ -37,7 +37,7 @@ impl Reads {
     }
 
     /// Adds a read that a majority has to confirm, even if the leader has a lease. Returns the number of the read.
-    pub(crate) fn add_confirmed(&mut self) -> u64 {
+    pub(super) fn add_confirmed(&mut self) -> u64 {
         self.needs_majority = true;
         self.add()
     }
@@ -97,7 +97,7 @@ impl Reads {
     }
 
     /// Removes and returns the reads that can be answered, because all entries up to `applied` are applied.
-    pub(crate) fn take_ready(&mut self, applied: LogIndex) -> Vec<u64> {
+    pub(super) fn take_ready(&mut self, applied: LogIndex) -> Vec<u64> {
         if self.waiting.is_empty() {
             return Vec::new();
         }

@@ -15,29 +15,22 @@ use tokio::sync::oneshot::Sender;
 
 pub(crate) use self::activity::{Activity, Line, Rest};
 use self::retention::Retention;
-use self::services::Duty;
-pub(crate) use self::services::{Pause, Verifying};
+pub(crate) use self::services::Pause;
+use self::services::{Duty, Verifying};
 use super::raft::Group;
 use crate::api::error::{ReadError, WriteError};
 use crate::api::problem::{Operation, Problem};
 use crate::api::status::State;
 use crate::api::status::published::GroupStatus;
 use crate::jobs::reply;
-use crate::machine::applier::{Applier, Purpose};
-use crate::machine::callers::Caller;
-use crate::membership::key::ReplicaKey;
-use crate::node::tuning::ELECTION_TICKS;
-use crate::service::consistency::Checks;
+use crate::machine::{Applier, Caller, Purpose};
+use crate::membership::ReplicaKey;
+use crate::node::tuning::{APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, MAX_SAVE_FAILURES};
+use crate::service::Checks;
 use crate::storage::files::AnyFiles;
+use crate::storage::log::GroupId;
 
 type Reply<E> = Sender<Result<(), E>>;
-
-/// The number of ticks before a state machine whose disk fails gets its task again.
-const RETRY_TICKS: u64 = 4;
-/// A state machine hangs if it finishes no task for this number of ticks.
-pub(crate) const HANGING_TICKS: u64 = 5 * ELECTION_TICKS;
-/// After this number of failed attempts to save its state, a replica passes its leadership on.
-const MAX_SAVE_FAILURES: u32 = 5;
 
 /// An operation of the state machine that has failed, and will be tried again.
 pub(crate) struct Failure {
@@ -48,14 +41,14 @@ pub(crate) struct Failure {
     retry_at: u64,
 }
 
-/// Each tick reads the fields before `group`, of thousands of groups. So they are small, and next to each other.
+/// Each tick reads the fields before `raft`, of thousands of groups. So they are small, and next to each other.
 #[repr(C)]
 pub(crate) struct RunningGroup {
     /// The tick of the engine up to which the clock of the group has advanced.
     ticked: u64,
     /// The last tick of the engine that the group has not had.
     rested: u64,
-    pub(crate) activity: Activity,
+    pub(super) activity: Activity,
     /// Whether `checks` needs ticks.
     pub(crate) is_checking: bool,
     pub(crate) is_service: bool,
@@ -78,16 +71,16 @@ pub(crate) struct RunningGroup {
     /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
     transfers: Vec<(String, Reply<WriteError>, u64)>,
     /// Whether the last snapshot file is missing or damaged, and must not be sent.
-    pub(crate) has_bad_snapshot: bool,
+    pub(super) has_bad_snapshot: bool,
     /// Whether the group is in the queue of those that wait for room in the log.
-    pub(crate) is_queued: bool,
+    pub(super) is_queued: bool,
     /// The indexes between which this replica has begun to differ from a majority.
     pub(crate) diverged: Option<(u64, u64)>,
-    pub(crate) verifying: Vec<Verifying>,
+    verifying: Vec<Verifying>,
     pub(crate) status: Arc<Mutex<GroupStatus>>,
     /// The term and the leader in the status.
-    pub(crate) shown: Cell<(Term, Option<NodeId>)>,
-    pub(crate) group: Group<AnyFiles>,
+    pub(super) shown: Cell<(Term, Option<NodeId>)>,
+    pub(crate) raft: Group<AnyFiles>,
     pub(crate) applier: Arc<Applier>,
     /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
     waiting: VecDeque<(Bytes, Caller)>,
@@ -98,13 +91,13 @@ pub(crate) struct RunningGroup {
 
 impl RunningGroup {
     pub(crate) fn new(
-        group: Group<AnyFiles>,
+        raft: Group<AnyFiles>,
         applier: Applier,
         status: Arc<Mutex<GroupStatus>>,
     ) -> Self {
-        let applied = group.node().last_applied();
+        let applied = raft.node().last_applied();
         Self {
-            group,
+            raft,
             applier: Arc::new(applier),
             status,
             waiting: VecDeque::new(),
@@ -139,20 +132,31 @@ impl RunningGroup {
         self.applier.key
     }
 
+    pub(crate) fn id(&self) -> GroupId {
+        self.raft.node().storage().id()
+    }
+
+    /// Returns whether the group has a leader, and this replica has applied an entry of it.
+    pub(crate) fn is_current(&self) -> bool {
+        let node = self.raft.node();
+        let term = node.term(self.applied).ok().flatten();
+        node.leader().is_some() && term == Some(node.current_term())
+    }
+
     pub(crate) fn is_leader(&self) -> bool {
-        self.group.node().role() == RoleKind::Leader
+        self.raft.node().role() == RoleKind::Leader
     }
 
     /// Returns whether the status has the current term and leader.
     pub(crate) fn shows_leader(&self) -> bool {
-        let node = self.group.node();
+        let node = self.raft.node();
         self.shown.get() == (node.current_term(), node.leader())
     }
 
     /// Returns the last entry in the snapshot to which the log refers.
     pub(crate) fn last_snapshot(&self) -> Option<LogId> {
         Some(
-            self.group
+            self.raft
                 .node()
                 .storage()
                 .last_snapshot()
@@ -163,30 +167,30 @@ impl RunningGroup {
 
     /// Returns the leader, if it is another replica.
     pub(crate) fn other_leader(&self) -> Option<NodeId> {
-        self.group.node().leader().filter(|_| !self.is_leader())
+        self.raft.node().leader().filter(|_| !self.is_leader())
     }
 
     /// Returns whether no read waits, and only the entries of the next write wait for their commit.
     pub(crate) fn has_single_batch(&self) -> bool {
-        let node = self.group.node();
+        let node = self.raft.node();
         let is_alone = self.is_leader() && node.persisted_index() <= node.commit_index();
         (is_alone || node.last_log().index <= node.commit_index().next()) && self.readers.is_empty()
     }
 
     /// Returns whether this replica leads, and its followers are a majority.
     pub(crate) fn commits_without_own_disk(&self) -> bool {
-        let node = self.group.node();
+        let node = self.raft.node();
         self.is_leader() && node.membership().has_quorum(|it| it != node.id())
     }
 
     /// Returns whether another host leads the group, and no caller of this host waits.
     pub(crate) fn has_time(&self) -> bool {
-        self.other_leader().is_some() && self.readers.is_empty() && !self.group.has_writes()
+        self.other_leader().is_some() && self.readers.is_empty() && !self.raft.has_writes()
     }
 
     /// Returns the numbers of the callers that wait for writes and for reads.
-    pub(crate) fn waiting_callers(&self) -> (usize, usize) {
-        let writes = if self.group.has_writes() {
+    pub(super) fn waiting_callers(&self) -> (usize, usize) {
+        let writes = if self.raft.has_writes() {
             self.applier.callers.count()
         } else {
             0
@@ -195,16 +199,16 @@ impl RunningGroup {
     }
 
     pub(crate) fn write(&mut self, command: Bytes, caller: Caller) {
-        if self.group.is_removed() {
+        if self.raft.is_removed() {
             return;
         }
         if self.is_paused() {
             return reply(caller.result, Err(WriteError::Paused));
         }
-        if self.group.is_disk_full() {
+        if self.raft.is_disk_full() {
             return reply(caller.result, Err(WriteError::DiskFull));
         }
-        match self.group.write(&command) {
+        match self.raft.write(&command) {
             Some(number) => self.applier.callers.add(number, caller),
             // One unfinished write can block the numbers of many later ones that are finished.
             None => self.waiting.push_back((command, caller)),
@@ -212,30 +216,30 @@ impl RunningGroup {
     }
 
     pub(crate) fn read(&mut self, needs_majority: bool, reader: Sender<Result<(), ReadError>>) {
-        if self.group.is_removed() {
+        if self.raft.is_removed() {
             return;
         }
         if self.is_paused() {
             return reply(reader, Err(ReadError::PAUSED));
         }
         let number = match needs_majority {
-            true => self.group.read_confirmed(),
-            false => self.group.read(),
+            true => self.raft.read_confirmed(),
+            false => self.raft.read(),
         };
-        self.readers.insert(number, (reader, self.group.now()));
+        self.readers.insert(number, (reader, self.raft.now()));
     }
 
-    pub(crate) fn answer_reads(&mut self, reads: &[u64]) {
+    pub(super) fn answer_reads(&mut self, reads: &[u64]) {
         for (reader, _) in reads.iter().filter_map(|read| self.readers.remove(read)) {
-            self.served = self.group.now();
+            self.served = self.raft.now();
             reply(reader, Ok(()));
         }
     }
 
     /// Begins to transfer leadership to the member with this name.
     pub(crate) fn transfer(&mut self, to: String, caller: Sender<Result<(), WriteError>>) {
-        if !self.group.is_removed() {
-            self.transfers.push((to, caller, self.group.now()));
+        if !self.raft.is_removed() {
+            self.transfers.push((to, caller, self.raft.now()));
             self.continue_transfers();
         }
     }
@@ -244,7 +248,7 @@ impl RunningGroup {
     /// whose transfer has succeeded or has become impossible.
     fn continue_transfers(&mut self) {
         for (name, caller, since) in std::mem::take(&mut self.transfers) {
-            let voters: BTreeMap<String, u64> = self.group.voters().collect();
+            let voters: BTreeMap<String, u64> = self.raft.voters().collect();
             match voters.get(&name).copied().and_then(NodeId::new) {
                 None => reply(caller, Err(WriteError::NoSuchMember)),
                 Some(replica) if self.shows_leader() && self.shown.get().1 == Some(replica) => {
@@ -252,7 +256,7 @@ impl RunningGroup {
                 }
                 Some(_) if caller.is_closed() => {}
                 Some(replica) => {
-                    self.group.transfer_leader(replica);
+                    self.raft.transfer_leader(replica);
                     self.transfers.push((name, caller, since));
                 }
             }
@@ -260,8 +264,8 @@ impl RunningGroup {
     }
 
     pub(crate) fn set_disk_full(&mut self, is_full: bool) {
-        self.group.set_disk_full(is_full);
-        self.full_since = is_full.then(|| self.group.now());
+        self.raft.set_disk_full(is_full);
+        self.full_since = is_full.then(|| self.raft.now());
         self.retry_waiting();
     }
 
@@ -273,7 +277,7 @@ impl RunningGroup {
 
     /// Records that this replica is no longer a member of the group, and ends all calls.
     pub(crate) fn removed(&mut self) {
-        self.group.removed();
+        self.raft.removed();
         self.applier.callers.fail(WriteError::Stopped);
         self.waiting.clear();
         self.readers.clear();
@@ -291,14 +295,14 @@ impl RunningGroup {
 
     /// Records that the state machine has applied all entries up to `index`.
     pub(crate) fn applied(&mut self, index: LogIndex) {
-        (self.applied, self.progressed, self.apply_failure) = (index, self.group.now(), None);
+        (self.applied, self.progressed, self.apply_failure) = (index, self.raft.now(), None);
         self.served = self.progressed;
         self.retry_waiting();
     }
 
-    pub(crate) fn apply_failed(&mut self, operation: Operation, error: String) {
-        self.progressed = self.group.now();
-        let retry_at = self.group.now() + RETRY_TICKS;
+    pub(super) fn apply_failed(&mut self, operation: Operation, error: String) {
+        self.progressed = self.raft.now();
+        let retry_at = self.raft.now() + APPLY_RETRY_TICKS;
         self.apply_failure = Some(Box::new(Failure {
             operation,
             error,
@@ -308,27 +312,27 @@ impl RunningGroup {
     }
 
     /// Returns whether a state machine whose disk has failed has to get its task again now.
-    pub(crate) fn takes_retry(&mut self) -> bool {
+    pub(super) fn takes_retry(&mut self) -> bool {
         let due = self
             .apply_failure
             .as_mut()
-            .filter(|it| self.group.now() >= it.retry_at);
+            .filter(|it| self.raft.now() >= it.retry_at);
         due.map(|failure| failure.retry_at = u64::MAX).is_some()
     }
 
-    pub(crate) fn save_succeeded(&mut self, is_file: bool) {
+    pub(super) fn save_succeeded(&mut self, is_file: bool) {
         self.save_failure
             .take_if(|it| is_file || it.1 == Purpose::Log);
         self.has_bad_snapshot &= !is_file;
     }
 
-    pub(crate) fn save_failed(&mut self, purpose: Purpose, operation: Operation, error: String) {
+    pub(super) fn save_failed(&mut self, purpose: Purpose, operation: Operation, error: String) {
         let (count, earlier) = self
             .save_failure
             .as_deref()
             .map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
         // The first attempts follow at once, because the log grows meanwhile.
-        let retry_at = self.group.now() + ((1 << count.min(9)) / 8);
+        let retry_at = self.raft.now() + ((1 << count.min(9)) / 8);
         let failure = Failure {
             operation,
             error,
@@ -339,9 +343,9 @@ impl RunningGroup {
     }
 
     /// Returns whether the state may be saved now. After a failure, there is a pause.
-    pub(crate) fn may_save(&self) -> bool {
+    pub(super) fn may_save(&self) -> bool {
         let failure = self.save_failure.as_deref();
-        !self.is_sealed() && failure.is_none_or(|(it, _)| self.group.now() >= it.retry_at)
+        !self.is_sealed() && failure.is_none_or(|(it, _)| self.raft.now() >= it.retry_at)
     }
 
     /// Returns the purpose for which an earlier attempt has left the state unsaved.
@@ -353,9 +357,9 @@ impl RunningGroup {
     /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.
     ///
     /// `may_lead` is false if the engine knows another reason why this replica cannot do the work of a leader.
-    pub(crate) fn supervise(&mut self, may_lead: bool) {
-        let now = self.group.now();
-        if self.readers.is_empty() && !self.group.has_writes() || self.is_machine_stuck() {
+    pub(super) fn supervise(&mut self, may_lead: bool) {
+        let now = self.raft.now();
+        if self.readers.is_empty() && !self.raft.has_writes() || self.is_machine_stuck() {
             self.served = now;
         }
         let full_for = |ticks| self.full_since.is_some_and(|since| now - since >= ticks);
@@ -374,15 +378,15 @@ impl RunningGroup {
             self.readers = others;
             over.into_values()
                 .for_each(|(reader, _)| reply(reader, Err(ReadError::DISK_FULL)));
-            self.group
+            self.raft
                 .retain_reads(|read| self.readers.contains_key(&read));
         }
         if !self.transfers.is_empty() {
             self.continue_transfers();
         }
-        if self.group.is_asleep() && self.group.node().commit_index() > self.handed {
+        if self.raft.is_asleep() && self.raft.node().commit_index() > self.handed {
             // The Raft node needs ticks to read the committed entries again.
-            self.group.wake();
+            self.raft.wake();
         }
         if self.applied >= self.handed {
             self.progressed = now;
@@ -394,15 +398,15 @@ impl RunningGroup {
             .as_deref()
             .is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
         let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || cannot_save;
-        self.group.set_unfit(is_unfit || !may_lead);
+        self.raft.set_unfit(is_unfit || !may_lead);
         if self.is_machine_stuck() {
-            self.group.follow_without_machine(self.handed);
+            self.raft.follow_without_machine(self.handed);
         }
     }
 
-    pub(crate) fn note_read_failure(&mut self) {
-        if let Some(error) = self.group.node().storage().take_failure() {
-            self.read_failure = Some(Box::new((error, self.group.now())));
+    pub(super) fn note_read_failure(&mut self) {
+        if let Some(error) = self.raft.node().storage().take_failure() {
+            self.read_failure = Some(Box::new((error, self.raft.now())));
         }
     }
 
@@ -416,12 +420,12 @@ impl RunningGroup {
     }
 
     const fn is_machine_hanging(&self) -> bool {
-        !self.is_paused() && self.group.now() - self.progressed > HANGING_TICKS
+        !self.is_paused() && self.raft.now() - self.progressed > HANGING_TICKS
     }
 
     /// Returns the names of the other voters for which the callers of this host wait.
     fn awaited_members(&self) -> Vec<String> {
-        let node = self.group.node();
+        let node = self.raft.node();
         let is_awaited = |&id: &NodeId| match (node.progress(id), node.why_no_leader()) {
             (Some(it), _) => it.match_index() < node.last_log().index || !it.recently_active(),
             (None, Some(NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes))) => {
@@ -432,12 +436,12 @@ impl RunningGroup {
         let voters = node.membership().voters().into_iter();
         voters
             .filter(is_awaited)
-            .filter_map(|id| self.group.name(id))
+            .filter_map(|id| self.raft.name(id))
             .collect()
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
-        let (group, now) = (self.key().group.0, self.group.now());
+        let (group, now) = (self.id().0, self.raft.now());
         let failures = self
             .apply_failure
             .as_deref()

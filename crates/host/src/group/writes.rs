@@ -7,16 +7,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::machine::command::is_write;
-use crate::machine::results::{MAX_UNFINISHED, Origin, RequestId};
+use crate::machine::{MAX_UNFINISHED, Origin, RequestId, is_write};
+use crate::node::tuning::{FIRST_PATIENCE, MAX_PATIENCE};
 use crate::small::grow_queue;
-
-/// If the oldest write has no result after this number of ticks, the host sends all unfinished writes again.
-///
-/// This time doubles after each attempt. Otherwise the log of a group without a majority would fill with copies of the same
-/// writes.
-const FIRST_PATIENCE: u64 = 50;
-const MAX_PATIENCE: u64 = 50 << 6;
 
 /// Writes that have no result yet.
 #[derive(Debug)]
@@ -143,7 +136,7 @@ impl Writes {
 
     /// Passes the waiting requests that are no writes to `send`, so that they do not wait for writes that have no room.
     /// [`send`](Self::send) may repeat them later, which has no effect.
-    pub(crate) fn overtake(&mut self, mut send: impl FnMut(&Bytes) -> bool) {
+    pub(super) fn overtake(&mut self, mut send: impl FnMut(&Bytes) -> bool) {
         self.overtaken = self.overtaken.max(self.next);
         let first = (self.overtaken - self.oldest) as usize;
         for command in self.commands.range(first..) {

@@ -19,17 +19,10 @@ use super::saving::{Saving, Step};
 use super::shared::{AnyReplica, Summary, guarded};
 use crate::api::error::replica::ReplicaError;
 use crate::api::problem::Operation;
-use crate::membership::key::ReplicaKey;
+use crate::membership::ReplicaKey;
+use crate::node::tuning::{INLINE_APPLY_TIME, MAX_DOUBTS, SLICE_TIME};
 use crate::storage::files::AnyFiles;
 use crate::storage::snapshots::Snapshots;
-
-/// A state machine in memory gets as many entries at once as it applies in about this time. Readers and callers then do not wait
-/// for a whole backlog. A state machine on a disk gets all entries, because each transaction has a fixed cost.
-const SLICE_TIME: Duration = Duration::from_millis(20);
-/// For each such time that a task has taken, one more task has to be faster before a job is expected to be brief. A single late task
-/// is often no fault of the state machine: a caller that it has woken can take its processor.
-const INLINE_TIME: Duration = Duration::from_micros(200);
-const MAX_DOUBTS: u8 = 64;
 
 /// The result of a job of a state machine.
 pub(crate) enum MachineReport {
@@ -39,12 +32,14 @@ pub(crate) enum MachineReport {
     Stuck(Operation, io::Error),
     /// The state machine cannot continue.
     Failed(ReplicaError),
+}
+
+/// The result of a job that saves a state.
+pub(crate) enum SaveReport {
     /// A copy of the state needs a further step. The last one has taken this time.
     Saving(Box<Saving>, Duration),
     /// The state was saved, or could not be saved.
     Saved(Result<Saved, (Operation, io::Error)>),
-    /// The state machine was dropped.
-    Released,
 }
 
 /// A saved state. It replaces all log entries up to its position.
@@ -185,7 +180,7 @@ impl Applier {
             if let Some(Task::Apply(runs)) = task.filter(|_| !self.replica.has_disk()) {
                 let count: usize = runs.iter().map(Entries::len).sum();
                 let took = clock() - start;
-                let new = (took.div_duration_f64(INLINE_TIME) as u8).min(MAX_DOUBTS);
+                let new = (took.div_duration_f64(INLINE_APPLY_TIME) as u8).min(MAX_DOUBTS);
                 let doubts = self
                     .doubts
                     .load(Ordering::Relaxed)
@@ -250,17 +245,17 @@ impl Applier {
     }
 
     /// Begins to save the state. For [`Purpose::Log`], a state machine with its own disk only makes its data durable.
-    pub(crate) fn save(&self, purpose: Purpose) -> MachineReport {
+    pub(crate) fn save(&self, purpose: Purpose) -> SaveReport {
         if purpose == Purpose::Log && self.replica.has_disk() {
             match self.replica.flush() {
-                Ok(Some(position)) => return MachineReport::Saved(Ok(Saved::OnDisk(position))),
+                Ok(Some(position)) => return SaveReport::Saved(Ok(Saved::OnDisk(position))),
                 Ok(None) => {}
-                Err(error) => return MachineReport::Saved(Err((Operation::Flush, error))),
+                Err(error) => return SaveReport::Saved(Err((Operation::Flush, error))),
             }
         }
         match self.replica.copy() {
-            Ok(copy) => MachineReport::Saving(Saving::new(copy), Duration::ZERO),
-            Err(error) => MachineReport::Saved(Err((Operation::Snapshot, error))),
+            Ok(copy) => SaveReport::Saving(Saving::new(copy), Duration::ZERO),
+            Err(error) => SaveReport::Saved(Err((Operation::Snapshot, error))),
         }
     }
 
@@ -298,7 +293,7 @@ impl Applier {
         saving: Box<Saving>,
         limit: Duration,
         clock: &dyn Fn() -> Instant,
-    ) -> MachineReport {
+    ) -> SaveReport {
         let start = clock();
         let step = guarded(|| {
             self.check_running()?;
@@ -306,9 +301,9 @@ impl Applier {
             saving.step((self.key.group, &self.snapshots), &is_over)
         });
         match step {
-            Ok(Step::Unfinished(saving)) => MachineReport::Saving(saving, clock() - start),
-            Ok(Step::Finished(snapshot)) => MachineReport::Saved(Ok(Saved::File(snapshot))),
-            Err(error) => MachineReport::Saved(Err((Operation::Snapshot, error))),
+            Ok(Step::Unfinished(saving)) => SaveReport::Saving(saving, clock() - start),
+            Ok(Step::Finished(snapshot)) => SaveReport::Saved(Ok(Saved::File(snapshot))),
+            Err(error) => SaveReport::Saved(Err((Operation::Snapshot, error))),
         }
     }
 }

@@ -22,6 +22,9 @@ pub(crate) const WRITE_BYTES: usize = 1024;
 /// The maximum memory for all unfinished writes of a group on this host, in bytes. Further writes have to wait.
 pub(crate) const QUEUE_BYTES: usize = MAX_UNFINISHED as usize * WRITE_BYTES;
 
+/// A caller that waits until a change is complete.
+pub(crate) type Waiter = oneshot::Sender<Result<(), WriteError>>;
+
 /// A caller that waits for the result of a request.
 #[derive(Debug)]
 pub(crate) struct Caller {

@@ -5,9 +5,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::results::{Origin, RequestId};
-use crate::membership::members::NamesChange;
-use crate::membership::placed::{Directive, is_route};
-use crate::membership::roles::ClusterChange;
+use crate::membership::{ClusterChange, Directive, NamesChange, is_route};
 use crate::storage::log::GroupId;
 
 /// The kind of a command that the state machine applies.
@@ -83,7 +81,7 @@ pub(crate) fn is_write(command: &[u8]) -> bool {
 }
 
 /// Returns the part of a valid write that the state machine receives.
-pub(crate) fn written_data(command: &[u8]) -> &[u8] {
+pub(super) fn written_data(command: &[u8]) -> &[u8] {
     &command[HEADER_BYTES..]
 }
 
@@ -97,7 +95,7 @@ pub(crate) fn is_thaw(command: &[u8]) -> bool {
     command.first() == Some(&THAW)
 }
 
-pub(crate) fn is_verify(command: &[u8]) -> bool {
+pub(super) fn is_verify(command: &[u8]) -> bool {
     command.first() == Some(&VERIFY)
 }
 

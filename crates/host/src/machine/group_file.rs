@@ -53,7 +53,7 @@ impl GroupFile {
         self.max_listed.store(count, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_wanted_for(&self, count: usize) -> bool {
+    pub(super) fn is_wanted_for(&self, count: usize) -> bool {
         count > self.max_listed.load(Ordering::Relaxed)
     }
 

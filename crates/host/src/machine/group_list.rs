@@ -105,7 +105,7 @@ impl GroupList {
     }
 
     /// Returns the changes since the last call. `replica` is the id of this replica.
-    pub(crate) fn take_news(&mut self, replica: u64) -> GroupNews {
+    pub(super) fn take_news(&mut self, replica: u64) -> GroupNews {
         let mut news = GroupNews::default();
         let changed = self.0.as_mut().map(|it| std::mem::take(&mut it.unreported));
         for id in changed.into_iter().flatten() {
@@ -119,7 +119,7 @@ impl GroupList {
         news
     }
 
-    pub(crate) fn has_file(&self) -> bool {
+    pub(super) fn has_file(&self) -> bool {
         self.0.as_ref().is_some_and(|it| it.filed.is_some())
     }
 
@@ -129,14 +129,14 @@ impl GroupList {
         unfiled.is_empty().then_some(*mark)
     }
 
-    pub(crate) fn begin_file(&mut self, file: &GroupFile) -> io::Result<()> {
+    pub(super) fn begin_file(&mut self, file: &GroupFile) -> io::Result<()> {
         let Content { ids, filed, .. } = &mut **self.0.get_or_insert_default();
         let all = ids.created.keys().chain(&ids.deleted).chain(&ids.adopted);
         *filed = Some((file.create()?, all.copied().collect()));
         Ok(())
     }
 
-    pub(crate) fn update_file(&mut self, file: &GroupFile) -> io::Result<()> {
+    pub(super) fn update_file(&mut self, file: &GroupFile) -> io::Result<()> {
         let Some(Content {
             ids,
             filed: Some((mark, unfiled)),
@@ -155,7 +155,7 @@ impl GroupList {
         Ok(())
     }
 
-    pub(crate) fn read_file(files: &impl Files, mark: Mark) -> io::Result<Self> {
+    pub(super) fn read_file(files: &impl Files, mark: Mark) -> io::Result<Self> {
         let mut list = Self::default();
         group_file::read(files, mark)?
             .into_iter()

@@ -18,15 +18,14 @@ use super::state::Owner;
 use crate::api::error::OpenError;
 use crate::api::error::replica::ReplicaError;
 use crate::api::settings::Divergence;
-use crate::membership::key::FIRST_GROUP;
-use crate::membership::members::Members;
+use crate::membership::{FIRST_GROUP, Members};
 use crate::storage::files::AnyFiles;
-use crate::storage::group::{
-    GroupStorage, is_to_recover, read_diverged, read_version, write_durable, write_to_recover,
-};
 use crate::storage::log::{Batch, GroupLog};
 use crate::storage::snapshots::Snapshots;
-use crate::storage::writer::Writer;
+use crate::storage::{
+    GroupStorage, Writer, is_to_recover, read_diverged, read_version, write_durable,
+    write_to_recover,
+};
 
 /// Opens a backup. The reader returns an error at its end if the backup is damaged.
 pub type Backup = Box<dyn FnOnce() -> Result<Box<dyn Read>, OpenError> + Send>;
@@ -89,7 +88,7 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
-    pub(crate) fn create_machine(&mut self) -> Result<(), OpenError> {
+    pub(super) fn create_machine(&mut self) -> Result<(), OpenError> {
         let Beginning::Placed(placed) = &mut self.beginning else {
             return Ok(());
         };

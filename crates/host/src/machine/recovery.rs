@@ -5,10 +5,10 @@ use almadia::{ConfState, HardState, LogId, Membership, Payload, StorageError};
 use super::Machine;
 use super::replica::Replica;
 use crate::api::error::replica::ReplicaError;
-use crate::membership::members::Members;
+use crate::membership::Members;
+use crate::storage::entries_from;
 use crate::storage::group::write;
 use crate::storage::log::{Batch, Files, GroupLog};
-use crate::storage::reach::entries_from;
 use crate::storage::snapshots::Snapshots;
 
 /// Returns the members that the group would have if all entries in its log were applied. Does not change the state machine.

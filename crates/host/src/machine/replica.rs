@@ -23,9 +23,8 @@ use super::results::{Admission, Origin, RequestId};
 use super::state::{Owner, State};
 use super::{Command, Machine, Output, Stamp};
 use crate::api::error::replica::{ReplicaError, is_permanent, is_unknown};
-use crate::membership::members::Members;
-use crate::membership::placed::{Split, SplitStage};
-use crate::storage::group::GroupStorage;
+use crate::membership::{Members, Split, SplitStage};
+use crate::storage::GroupStorage;
 use crate::storage::log::{Files, GroupId};
 use crate::storage::snapshots::Snapshots;
 
@@ -208,12 +207,12 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns the result that a request to create this group would have, if the group exists.
-    pub(crate) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
+    pub(super) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
         self.state.first_voters(group)
     }
 
     /// Returns the writes of one run of a host whose results the state still contains.
-    pub(crate) fn results_of(&self, origin: Origin) -> Vec<Applied> {
+    pub(super) fn results_of(&self, origin: Origin) -> Vec<Applied> {
         let results = self.state.requests.results_of(origin);
         results
             .map(|(id, result)| Applied {
@@ -233,12 +232,12 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns how the list of groups has changed since the last call. `replica` is the id of this replica.
-    pub(crate) fn take_group_news(&mut self, replica: u64) -> GroupNews {
+    pub(super) fn take_group_news(&mut self, replica: u64) -> GroupNews {
         self.state.groups.take_news(replica)
     }
 
     /// Returns the indexes of the first and of the last command that the state machine is applying.
-    pub(crate) fn pending_commands(&self) -> Option<(LogIndex, LogIndex)> {
+    pub(super) fn pending_commands(&self) -> Option<(LogIndex, LogIndex)> {
         let mut indexes = self.pending.iter().filter_map(|it| match it.outcome {
             Outcome::Apply(index, _) => Some(index),
             Outcome::Repeated | Outcome::Known(_) => None,

@@ -171,7 +171,7 @@ impl Requests {
     }
 
     /// Returns the stored results of one run of a host.
-    pub(crate) fn results_of(&self, origin: Origin) -> impl Iterator<Item = (RequestId, &Bytes)> {
+    pub(super) fn results_of(&self, origin: Origin) -> impl Iterator<Item = (RequestId, &Bytes)> {
         let session = self.origins.get(&origin.replica);
         let numbers = session.map_or(0..0, |it| it.oldest..it.oldest + it.results.len() as u64);
         let ids = numbers.map(move |number| RequestId { origin, number });

@@ -12,20 +12,19 @@ use almadia::{LogId, Snapshot};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use super::disk::panic_message;
 use super::group_list::GroupNews;
 use super::items::Items;
 use super::opening::Opening;
 use super::replica::{Applied, Replica, Task};
 use super::results::Origin;
-use super::{Agenda, Machine, Rules, panic_message};
+use super::{Agenda, Machine, Rules};
 use crate::api::error::OpenError;
 use crate::api::error::replica::{ReplicaError, is_permanent};
-use crate::membership::members::Members;
-use crate::membership::placed::{Directed, is_route};
-use crate::membership::roles::Roles;
+use crate::membership::{Directed, Members, Roles, is_route};
 use crate::runtime::lock::StateLock;
+use crate::storage::GroupStorage;
 use crate::storage::files::AnyFiles;
-use crate::storage::group::GroupStorage;
 use crate::storage::log::GroupId;
 use crate::storage::snapshots::Snapshots;
 

@@ -19,9 +19,10 @@ use super::group_file::{Fate, Mark};
 use super::group_list::{GroupList, NO_IDS};
 use super::results::Requests;
 use crate::api::error::replica::ReplicaError;
-use crate::membership::members::{Members, NamesChange};
-use crate::membership::placed::{CATALOG, Directed, RESERVED, Split, host_of, is_route};
-use crate::membership::roles::{ClusterChange, Roles};
+use crate::membership::{
+    CATALOG, ClusterChange, Directed, Members, NamesChange, RESERVED, Roles, Split, host_of,
+    is_route,
+};
 use crate::storage::log::GroupId;
 
 /// The bytes at the beginning of each snapshot. They identify the format, and are followed by its version.
@@ -135,7 +136,7 @@ impl State {
         }
     }
 
-    pub(crate) fn directed_mut(&mut self) -> &mut Directed {
+    pub(super) fn directed_mut(&mut self) -> &mut Directed {
         Arc::make_mut(self.directed.get_or_insert_default())
     }
 
@@ -243,7 +244,7 @@ impl State {
     }
 
     /// Reads the data of a position. Returns a mark if the list of groups still has to be read from its file.
-    pub(crate) fn read_position(
+    pub(super) fn read_position(
         &mut self,
         from: &mut impl Read,
     ) -> Result<Option<Mark>, StateError> {

@@ -13,3 +13,6 @@ pub(crate) struct ReplicaKey {
     /// The number of the start, as in [`Origin`](crate::machine::results::Origin).
     pub(crate) start: u32,
 }
+
+/// The run of a group to which a handle belongs. The first group has only one run.
+pub(crate) type CallTarget = Option<ReplicaKey>;

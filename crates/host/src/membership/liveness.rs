@@ -7,11 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::NodeId;
 
 use super::placed::known_host;
-use crate::node::tuning::ELECTION_TICKS;
-
-/// A host may have failed if no message from it has arrived for this number of ticks. A host with several groups sends a
-/// keepalive message every [`ALIVE_TICKS`].
-const SILENCE: u64 = 7;
+use crate::node::tuning::{ELECTION_TICKS, SILENCE_TICKS};
 
 /// The number of ticks between two keepalive messages of a host with several groups.
 pub const ALIVE_TICKS: u32 = 2;
@@ -92,7 +88,7 @@ impl Liveness {
     /// Returns whether a host may have failed, because no message from it has arrived for some time.
     #[must_use]
     pub fn is_silent(&self, host: NodeId) -> bool {
-        !self.was_heard(host, SILENCE)
+        !self.was_heard(host, SILENCE_TICKS)
     }
 
     /// Returns whether a message from this host has arrived within the last `ticks` ticks.
@@ -117,6 +113,6 @@ mod tests {
             liveness.tick();
             !liveness.is_silent(host)
         });
-        assert_eq!(ticks.count() as u64, SILENCE - 1);
+        assert_eq!(ticks.count() as u64, SILENCE_TICKS - 1);
     }
 }

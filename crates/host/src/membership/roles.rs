@@ -1,6 +1,7 @@
 //! The data of the first group about learners and placement. [`Members`] is released, and cannot get further fields.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -113,5 +114,27 @@ impl Roles {
             members.wanted.remove(name);
         }
         is_current
+    }
+}
+
+/// The members that the cluster should have, with their roles.
+#[derive(Default)]
+pub(crate) struct Wanted {
+    pub(crate) members: Arc<Members>,
+    pub(crate) roles: Option<Arc<Roles>>,
+}
+
+impl Wanted {
+    pub(crate) fn roles(&self) -> &Roles {
+        self.roles.as_deref().unwrap_or(&NO_ROLES)
+    }
+
+    /// Returns whether a member is wanted, and is not only waiting to be drained.
+    pub(crate) fn stays(&self, name: &str) -> bool {
+        self.members.wanted.contains(name) && !self.roles().draining.contains_key(name)
+    }
+
+    pub(crate) fn staying(&self) -> impl Iterator<Item = &String> {
+        self.members.wanted.iter().filter(|it| self.stays(it))
     }
 }

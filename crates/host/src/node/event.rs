@@ -1,32 +1,20 @@
 //! The inputs and the outputs of the engine.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::sync::oneshot::Sender;
 
-use crate::api::error::{OpenError, ReadError, WriteError};
+use crate::api::error::{ReadError, WriteError};
 use crate::api::status::Verification;
-use crate::api::status::published::GroupStatus;
-use crate::group::running::RunningGroup;
-use crate::jobs::Queue;
-use crate::machine::applier::MachineReport;
-use crate::machine::callers::Caller;
-use crate::machine::items::Items;
-use crate::machine::opening::Beginning;
-use crate::machine::shared::{AnyReplica, Summary};
-use crate::membership::key::ReplicaKey;
-use crate::membership::members::NamesChange;
-use crate::membership::roles::RoleChange;
-use crate::placement::request::{PlacementOutcome, PlacementRequest};
-use crate::service::consistency::CheckResult;
+use crate::group::{CompactionDone, GroupDone, LifeDone, OpenRequest};
+use crate::jobs::{Queue, TypedJob, Worker};
+use crate::machine::{Caller, Waiter};
+use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
+use crate::placement::{CoordinatorDone, Outgoing, PlacementRequest};
+use crate::storage::LogReport;
 use crate::storage::log::GroupId;
-use crate::storage::writer::LogReport;
-use crate::transport::TransportResult;
-use crate::transport::net::{NetEffect, NetEvent};
+use crate::transport::{NetEffect, NetEvent, TransportResult};
 
 /// A state machine that the runtime or the simulator drives: the engine of a host, or a step before its start.
 ///
@@ -83,6 +71,22 @@ pub struct Job {
 impl Job {
     /// The engine continues after this time, even if a brief job has not ended.
     pub const MAX_DELAY: Duration = Duration::from_millis(10);
+
+    /// Lets the results of the job of a part return as events.
+    pub(super) fn of<R: 'static>(job: TypedJob<R>, wrap: fn(Box<R>) -> Outcome) -> Self {
+        let run = move |context: &dyn JobContext| {
+            let report = |it| context.send(Event::Done(Done(wrap(Box::new(it)))));
+            (job.work)(Worker {
+                now: &|| context.now(),
+                report: &report,
+            });
+        };
+        Self {
+            queue: job.queue,
+            run: Box::new(run),
+            is_brief: job.is_inline,
+        }
+    }
 }
 
 type Work = Box<dyn FnOnce(&dyn JobContext) + Send>;
@@ -96,84 +100,40 @@ pub trait JobContext {
 }
 
 /// The result of a job.
-pub struct Done(pub(crate) Outcome);
+pub struct Done(pub(super) Outcome);
 
-pub(crate) enum Outcome {
-    /// A job of the log has ended after this time.
-    Log(Box<LogReport>, Duration),
-    Machine(ReplicaKey, Box<MachineReport>),
-    Link(Box<TransportResult>),
-    Opened(
-        ReplicaKey,
-        Box<Result<(Box<RunningGroup>, Summary), OpenError>>,
-    ),
-    /// The snapshots of these deleted groups were removed (true), or could not be removed.
-    Removed(Vec<GroupId>, bool),
-    /// The state machines of openings of these groups were dropped.
-    Refused(Vec<GroupId>),
-    Judged(ReplicaKey, CheckResult),
-    /// The state at this index was read for a comparison, or could not be read.
-    State(ReplicaKey, u64, Option<Items>),
-    /// These snapshots have no files.
-    Missing(Vec<(GroupId, almadia::LogId)>),
-    /// The replaced snapshots of a placed replica were removed.
-    Tidied(GroupId),
-    Placement(Box<PlacementOutcome>),
-}
-
-impl Outcome {
-    pub(crate) fn machine(key: ReplicaKey, report: MachineReport) -> Self {
-        Self::Machine(key, Box::new(report))
-    }
-}
-
-impl From<PlacementOutcome> for Outcome {
-    fn from(outcome: PlacementOutcome) -> Self {
-        Self::Placement(Box::new(outcome))
-    }
-}
-
-impl From<Outcome> for Event {
-    fn from(outcome: Outcome) -> Self {
-        Self::Done(Done(outcome))
-    }
+pub(super) enum Outcome {
+    Log(Box<(LogReport, Duration)>),
+    Transport(Box<TransportResult>),
+    Group(Box<GroupDone>),
+    LifeCycle(Box<LifeDone>),
+    Compaction(Box<CompactionDone>),
+    Coordinator(Box<CoordinatorDone>),
+    Relay(Box<Outgoing>),
 }
 
 /// A request of a handle. If the engine drops the sender of a request, the host or the group has stopped.
 pub struct Call(pub(crate) Request);
 
-/// The run of a group to which a handle belongs. The first group has only one run.
-pub(crate) type Target = Option<ReplicaKey>;
-
-/// The key, the status and the room for writes of a group that was opened.
-pub(crate) type Opened = (ReplicaKey, Arc<Mutex<GroupStatus>>, Arc<Semaphore>);
-
 pub(crate) enum Request {
-    Write(Target, Bytes, Caller),
+    Write(CallTarget, Bytes, Caller),
     /// Answer when the state is recent enough for a linearizable read. If the flag is true, a majority must confirm the read.
-    Read(Target, bool, Sender<Result<(), ReadError>>),
+    Read(CallTarget, bool, Sender<Result<(), ReadError>>),
     /// Transfer leadership to the member with this name.
-    Transfer(Target, String, Sender<Result<(), WriteError>>),
-    Verify(Target, Sender<Result<Verification, WriteError>>),
-    ChangeMembers(NamesChange, Sender<Result<(), WriteError>>),
+    Transfer(CallTarget, String, Waiter),
+    Verify(CallTarget, Sender<Result<Verification, WriteError>>),
+    ChangeMembers(NamesChange, Waiter),
     /// Ask the host at this address for its greeting. A new host learns an address of the cluster from this.
     CallHost(String),
-    ChangeRole(RoleChange, Sender<Result<(), WriteError>>),
+    ChangeRole(RoleChange, Waiter),
     Place(Box<PlacementRequest>),
     Open(Box<OpenRequest>),
-    Close(GroupId, Sender<Result<(), WriteError>>),
+    Close(GroupId, Waiter),
     /// Closes this run of a group, whose caller has given up before it took the handle.
-    Abandon(ReplicaKey, Sender<Result<(), WriteError>>),
-    Delete(GroupId, Sender<Result<(), WriteError>>),
+    Abandon(ReplicaKey, Waiter),
+    Delete(GroupId, Waiter),
     /// Transfer leadership of all groups to other hosts. Answer when this is done, or when it takes too long.
     HandOver(Sender<()>),
     /// End the engine. If the flag is true, hand over first.
     Stop(bool),
-}
-
-pub(crate) struct OpenRequest {
-    pub(crate) group: GroupId,
-    pub(crate) replica: Arc<dyn AnyReplica>,
-    pub(crate) beginning: Beginning,
-    pub(crate) caller: Sender<Result<Opened, OpenError>>,
 }

@@ -7,15 +7,11 @@ use super::Engine;
 use super::event::{Effect, Event, Process};
 use crate::api::error::OpenError;
 use crate::api::settings::Settings;
-use crate::cluster::inquiry::{Conversation, Network};
-use crate::cluster::start::{self, has_changes};
-use crate::machine::Machine;
-use crate::machine::opening::Backup;
-use crate::machine::shared::SharedReplica;
-use crate::membership::identity::{Plan, ReplicaId};
-use crate::membership::key::FIRST_GROUP;
+use crate::cluster::{Conversation, Network, has_changes, start};
+use crate::machine::{Backup, Machine, SharedReplica};
+use crate::membership::{FIRST_GROUP, Plan, ReplicaId};
+use crate::storage::HostDirectory;
 use crate::storage::files::AnyFiles;
-use crate::storage::host::HostDirectory;
 
 /// An engine that has not run yet, and the replica of its first group.
 pub type Started<M> = (Engine, Arc<SharedReplica<M>>);
@@ -79,7 +75,7 @@ fn launch<M: Machine>(
     let mut engine = Engine::new(settings, directory, replica.clone(), now);
     engine.begin()?;
     match alone {
-        Some(path) if !engine.has_known_others() && !has_changes(&log)? => {
+        Some(path) if engine.groups.wanted().members.known.len() < 2 && !has_changes(&log)? => {
             Err(OpenError::Alone(path))
         }
         Some(_) | None => Ok((engine, replica)),

@@ -5,12 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Callers are expected for this time after their results.
-const WINDOW: Duration = Duration::from_micros(200);
-/// The shortest possible sleep. Linux adds about 50 microseconds.
-const PAUSE: Duration = Duration::from_micros(1);
-/// An engine that polls during a pause ends it after this time without an event.
-pub(super) const GAP: Duration = Duration::from_micros(80);
+use super::tuning::{LINGER_PAUSE, LINGER_WINDOW};
 
 #[derive(Default)]
 pub(super) struct Linger {
@@ -24,7 +19,7 @@ impl Linger {
     pub(super) fn answered(&mut self, callers: usize, now: Instant) {
         if callers > 0 {
             if self.until < Some(now) || self.expected == 0 {
-                (self.expected, self.until) = (0, Some(now + WINDOW));
+                (self.expected, self.until) = (0, Some(now + LINGER_WINDOW));
             }
             self.expected += callers;
         }
@@ -39,7 +34,7 @@ impl Linger {
     }
 
     pub(super) fn pause(&self, now: Instant) -> Option<Duration> {
-        (self.has_write && self.expected > 0 && Some(now) < self.until).then_some(PAUSE)
+        (self.has_write && self.expected > 0 && Some(now) < self.until).then_some(LINGER_PAUSE)
     }
 }
 
@@ -53,10 +48,10 @@ mod tests {
         linger.answered(2, now);
         assert_eq!(linger.pause(now), None);
         linger.write_arrived();
-        assert_eq!(linger.pause(now), Some(PAUSE));
-        assert_eq!(linger.pause(now + WINDOW), None);
+        assert_eq!(linger.pause(now), Some(LINGER_PAUSE));
+        assert_eq!(linger.pause(now + LINGER_WINDOW), None);
         // The second caller has left.
-        let later = now + 2 * WINDOW;
+        let later = now + 2 * LINGER_WINDOW;
         linger.answered(1, later);
         linger.write_arrived();
         assert_eq!(linger.pause(later), None);

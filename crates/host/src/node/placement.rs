@@ -1,159 +1,139 @@
-//! The work of a host for placed groups. `crate::placement` contains the decisions about where they live.
-//!
-//! * `following` keeps the copy of the catalog, and sends commands to it. `coordinator` runs the planner on its leader.
-//! * `stays` creates, opens and destroys the replicas that the catalog assigns to this host. `openings` prepares their first states.
-//! * `duties` completes the moves and the splits of running replicas.
-//! * `calling` routes the calls of this host, and `serving` answers those that reach a replica.
-//! * `surveys` asks all hosts about their replicas.
+//! The connections between the parts that serve placed groups.
 
-mod calling;
-mod coordinator;
-mod duties;
-mod following;
-mod incarnations;
-mod openings;
-mod serving;
-mod surveys;
-
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
+use std::mem;
 
 use almadia::NodeId;
 
-use self::coordinator::Coordinator;
-use self::following::Following;
-use self::incarnations::Incarnations;
-use self::serving::Guests;
-use self::surveys::Survey;
 use super::Engine;
-use super::members::OwnRequest;
-use crate::api::problem::Problem;
+use crate::cluster::OwnRequest;
 use crate::jobs::reply;
-use crate::membership::features::Features;
-use crate::membership::placed::{CATALOG, RESERVED};
-use crate::placement::PlacementError;
-use crate::placement::kinds::Kinds;
+use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
-use crate::placement::relay::Relay;
-use crate::placement::request::{Outlook, PlacementOutcome, PlacementRequest, Watcher};
-use crate::placement::route::Route;
-use crate::placement::view::ClusterView;
+use crate::placement::{
+    CatalogCopy, Coordinator, Kinds, Local, Order, Outbox, PlacedReplica, PlacementError,
+    PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, surveys,
+};
+use crate::storage::Storage;
 use crate::storage::log::GroupId;
-use crate::transport::wire::Frame;
+use crate::transport::Frame;
 
-#[derive(Default)]
-pub(super) struct Placement {
-    pub(super) is_enabled: bool,
-    pub(super) kinds: Kinds,
-    pub(super) view: ClusterView,
-    following: Following,
-    coordinator: Coordinator,
-    stays: Incarnations,
-    routes: BTreeMap<GroupId, Route>,
-    /// The routes that may have messages.
-    touched: BTreeSet<GroupId>,
-    /// The number of calls and surveys since the start.
-    calls: u64,
-    guests: BTreeMap<GroupId, Guests>,
-    surveys: BTreeMap<u64, Survey>,
-    /// Each watcher, with the tick at which it has begun.
-    watchers: Vec<(Watcher, u64)>,
-    /// The messages of this host to itself.
+pub(super) struct PlacementParts {
+    pub(super) catalog: CatalogCopy,
+    pub(super) coordinator: Coordinator,
+    pub(super) reconciler: Reconciler,
+    pub(super) router: Router,
+    pub(super) server: Server,
+    pub(super) surveys: Surveys,
+    /// The messages of these parts. Between two events, it contains only those of this host to itself.
+    pub(super) outbox: Outbox,
     loopback: VecDeque<(GroupId, Relay)>,
 }
 
-impl Placement {
-    /// Returns whether only the catalog may open, close and delete this group.
-    pub(super) fn owns(&self, id: GroupId) -> bool {
-        self.is_enabled && RESERVED.contains(&id.0)
-            || self.stays.all.contains_key(&id)
-            || self.stays.adopted.contains(&id)
+impl PlacementParts {
+    pub(super) fn new(storage: &Storage) -> Self {
+        Self {
+            catalog: CatalogCopy::new(storage),
+            coordinator: Coordinator::default(),
+            reconciler: Reconciler::default(),
+            router: Router::new(storage.me(), storage.about.starts),
+            server: Server::default(),
+            surveys: Surveys::new(storage.about.starts),
+            outbox: Outbox::new(),
+            loopback: VecDeque::new(),
+        }
     }
 
     pub(super) fn has_work(&self) -> bool {
-        !(self.touched.is_empty() && self.loopback.is_empty())
+        self.catalog.is_enabled() && (self.router.has_work() || !self.loopback.is_empty())
     }
 }
 
 impl Engine {
     /// Sets the kinds of placed groups. Call this before the engine runs.
     pub fn set_kinds(&mut self, kinds: Kinds) {
-        self.placement.kinds = kinds;
+        self.placement.reconciler.kinds = kinds;
     }
 
     pub(crate) fn kinds(&self) -> Kinds {
-        self.placement.kinds.clone()
+        self.placement.reconciler.kinds.clone()
     }
 
-    const fn me(&self) -> u64 {
-        self.about.identity.replica.0
+    /// Returns the running replica of a placed group, or those of all groups.
+    pub fn placed_replicas(&self, of: Option<u64>) -> impl Iterator<Item = PlacedReplica> {
+        surveys::placed_replicas(of, &self.placement.reconciler, &self.groups, &self.storage)
+    }
+
+    /// Returns the size of the records in a snapshot of the catalog, in bytes.
+    #[must_use]
+    pub fn catalog_bytes(&self) -> usize {
+        self.placement.catalog.size_bytes()
+    }
+
+    pub(super) fn resume_placement(&mut self) {
+        if self.placement.catalog.is_enabled() {
+            self.life_cycle.enable_placement();
+            self.placement
+                .reconciler
+                .resume(&mut self.life_cycle, &self.storage);
+        }
     }
 
     pub(super) fn place(&mut self, request: PlacementRequest) {
+        let PlacementParts {
+            catalog,
+            reconciler,
+            router,
+            surveys,
+            outbox,
+            ..
+        } = &mut self.placement;
+        let (now, groups) = (self.groups.now(), &mut self.groups);
         match request {
-            PlacementRequest::Enable(caller) if self.cluster.roles().has_placement => {
+            PlacementRequest::Enable(caller) if groups.wanted().roles().has_placement => {
                 reply(caller, Ok(()))
             }
-            PlacementRequest::Enable(caller) if self.all_members_have(Features::PLACEMENT) => {
-                self.request(OwnRequest::Enable(caller))
+            PlacementRequest::Enable(caller)
+                if groups.all_members_have(Features::PLACEMENT, &self.transport) =>
+            {
+                let answer = |is_enabled: bool| {
+                    reply(
+                        caller,
+                        is_enabled.then_some(()).ok_or(PlacementError::IdsInUse),
+                    )
+                };
+                self.members.request(OwnRequest::Enable(Box::new(answer)));
             }
             PlacementRequest::Enable(caller) => reply(caller, Err(PlacementError::NeedsUpgrade)),
             PlacementRequest::Read(reader) => {
-                if let Some(catalog) = self.touch(CATALOG) {
-                    catalog.read(true, reader);
+                if let Some(group) = groups.touch(CATALOG) {
+                    group.read(true, reader);
                 }
             }
-            PlacementRequest::Watch(watcher) => self.watch(watcher, self.ticks),
-            PlacementRequest::Order(order, caller) => self.order(order, caller),
-            PlacementRequest::Restore(about, backup, failure, caller) => {
-                self.restore(about, (backup, failure), caller)
+            PlacementRequest::Watch(watcher) => catalog.watch(watcher, now, groups),
+            PlacementRequest::Order(order, caller) => catalog.order(order, caller),
+            PlacementRequest::Restore(about, backup, restorer, caller) => {
+                let ticket = self.random.id();
+                reconciler.keep_backup(ticket, backup, restorer);
+                catalog.order(Order::Restore(about, self.storage.me(), ticket), caller);
             }
-            PlacementRequest::Adopt(about, id, caller) => self.adopt(about, id, caller),
-            PlacementRequest::Survey(id, caller) => self.begin_survey(id, caller),
+            PlacementRequest::Adopt(about, id, caller) => {
+                if let Some(group) = groups.get(id) {
+                    catalog.adopt(about, group, caller);
+                }
+            }
+            PlacementRequest::Survey(id, caller) => surveys.begin(id, caller, catalog, now, outbox),
             PlacementRequest::Report(sightings, is_current, caller) => {
-                self.report(sightings, is_current, caller)
+                surveys.report(sightings, is_current, caller, catalog)
             }
-            PlacementRequest::Locals(caller) => reply(caller, self.locals()),
+            PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
-            PlacementRequest::Write(id, command, caller) => self.route_write(id, command, caller),
-            PlacementRequest::Ask(id, question, caller) => {
-                self.route_question(id, question, caller)
+            PlacementRequest::Write(id, command, caller) => {
+                router.write(id, command, caller, catalog, now)
             }
-        }
-    }
-
-    pub(super) fn placement_finished(&mut self, outcome: PlacementOutcome) {
-        match outcome {
-            PlacementOutcome::Space(space) => self.space_measured(space),
-            PlacementOutcome::Planned(changes) => self.planned(changes),
-            PlacementOutcome::Cleared(results) => self.cleared(results),
-            PlacementOutcome::Send(to, id, relay) => self.relay(to, id, relay),
-        }
-    }
-
-    fn watch(&mut self, mut watcher: Watcher, since: u64) {
-        let is_enabled = self.placement.is_enabled;
-        let outlook = Outlook {
-            view: &self.placement.view,
-            is_enabled,
-            has_leader: self
-                .groups
-                .get(&CATALOG)
-                .is_some_and(|it| it.group.node().leader().is_some()),
-            waited: self.ticks - since,
-        };
-        let is_done =
-            self.has_lost_catalog() || (!is_enabled || self.has_catalog()) && watcher(&outlook);
-        if !is_done {
-            self.placement.watchers.push((watcher, since));
-        }
-    }
-
-    fn relay(&mut self, host: u64, id: GroupId, relay: Relay) {
-        match NodeId::new(host).filter(|_| host != self.me()) {
-            Some(to) => self
-                .transport
-                .send(to, Frame::Relay(id, encode(&relay).into())),
-            None => self.placement.loopback.push_back((id, relay)),
+            PlacementRequest::Ask(id, question, caller) => {
+                router.ask(id, question, caller, catalog, now)
+            }
         }
     }
 
@@ -164,61 +144,134 @@ impl Engine {
     }
 
     fn relayed(&mut self, from: u64, id: GroupId, relay: Relay) {
+        let PlacementParts {
+            reconciler,
+            router,
+            server,
+            surveys,
+            outbox,
+            ..
+        } = &mut self.placement;
+        let groups = &mut self.groups;
         match relay {
             Relay::Calls(replica, commands, questions) => {
-                self.serve(from, (id, replica), commands, questions)
+                server.serve(
+                    (from, id, replica),
+                    (commands, questions),
+                    reconciler,
+                    groups,
+                    outbox,
+                );
             }
-            Relay::Survey(ticket) => self.answer_survey(from, id, ticket),
-            Relay::Sightings(ticket, sightings) => self.surveyed(from, ticket, sightings),
+            Relay::Survey(ticket) => {
+                let survey = (from, ticket, self.storage.log(id));
+                surveys.answer(
+                    survey,
+                    reconciler,
+                    groups,
+                    &self.neighbors.hosts,
+                    &self.transport,
+                );
+            }
+            Relay::Sightings(ticket, sightings) => surveys.receive(from, ticket, sightings),
             Relay::Leads(_) | Relay::Dropped(_) | Relay::Results(_) | Relay::Answer(..) => {
-                self.route_news(id, relay)
+                router.receive(id, relay, groups.now())
+            }
+        }
+    }
+
+    pub(super) fn follow_up_placement(&mut self) {
+        let placement = &mut self.placement;
+        placement.catalog.observe(&self.groups, &self.life_cycle);
+        for id in mem::take(&mut placement.catalog.changed) {
+            placement.reconciler.due.insert(id);
+            placement.router.record_changed(id);
+        }
+        while let Some((host, id, relay)) = placement.outbox.pop_front() {
+            match NodeId::new(host).filter(|_| host != self.storage.me()) {
+                Some(to) => self
+                    .transport
+                    .send(to, Frame::Relay(id, encode(&relay).into())),
+                None => placement.loopback.push_back((id, relay)),
             }
         }
     }
 
     /// The part of a round before the groups work.
     pub(super) fn placement_round(&mut self) {
-        self.review_stays();
-        self.send_changes();
-        self.send_calls();
+        let PlacementParts {
+            catalog,
+            reconciler,
+            router,
+            outbox,
+            ..
+        } = &mut self.placement;
+        let (groups, life_cycle, storage) =
+            (&mut self.groups, &mut self.life_cycle, &mut self.storage);
+        reconciler.review(&mut Local {
+            catalog,
+            groups,
+            life_cycle,
+            storage,
+        });
+        reconciler
+            .requests
+            .drain(..)
+            .for_each(|it| self.members.request_once(it));
+        catalog.send(groups);
+        router.send(
+            catalog,
+            self.settings.max_message_bytes(),
+            groups.now(),
+            outbox,
+        );
+        self.follow_up();
         while let Some((id, relay)) = self.placement.loopback.pop_front() {
-            self.relayed(self.me(), id, relay);
+            self.relayed(self.storage.me(), id, relay);
         }
     }
 
     pub(super) fn tick_placement(&mut self) {
-        if self.placement.is_enabled {
-            self.open_catalog();
-            self.tick_steering();
-            self.tick_stays();
-            self.tick_routes();
-            self.tick_guests();
-            self.tick_surveys();
-        }
-        for (watcher, since) in std::mem::take(&mut self.placement.watchers) {
-            self.watch(watcher, since);
-        }
-    }
-
-    /// Ends all calls, and drops the readers of state machines.
-    pub(super) fn stop_placement(&mut self) {
-        self.placement = Placement::default();
-    }
-
-    pub(super) fn placement_problems(&self) -> impl Iterator<Item = Problem> {
-        let Placement {
-            following,
+        let PlacementParts {
+            catalog,
             coordinator,
+            reconciler,
+            router,
+            server,
+            surveys,
             ..
-        } = &self.placement;
-        let catalog = following.error.clone().map(|error| Problem::GroupFailed {
-            group: CATALOG.0,
-            error,
-        });
-        catalog
-            .into_iter()
-            .chain(coordinator.problems())
-            .chain(self.problems_of_stays())
-            .chain(self.problems_of_routes())
+        } = &mut self.placement;
+        let (groups, storage, hosts, now) = (
+            &self.groups,
+            &mut self.storage,
+            &self.neighbors.hosts,
+            self.groups.now(),
+        );
+        if catalog.is_enabled() {
+            if let Some(request) = catalog.next_opening(now) {
+                self.life_cycle.open(request, groups, storage);
+            }
+            for change in coordinator.tick(catalog, &reconciler.kinds, hosts, groups, storage) {
+                self.members.request_once(change);
+            }
+            reconciler.tick(groups);
+            let is_full = |host| match host == storage.me() {
+                true => storage.is_disk_full(),
+                false => NodeId::new(host).is_some_and(|it| hosts.is_full(it)),
+            };
+            router.tick(catalog, is_full, now);
+            server.tick(now);
+            surveys.tick(now);
+        }
+        catalog.run_watchers(groups);
+    }
+
+    /// Wakes the leaders of the groups that a host should lead, because it can do so again.
+    pub(super) fn offer_leadership(&mut self, host: NodeId) {
+        let catalog = &self.placement.catalog;
+        if catalog.is_enabled() {
+            self.groups
+                .wake_leaders(|id| catalog.record(id).is_some_and(|it| it.leader == host.get()));
+        }
     }
 }

@@ -5,16 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-/// A wait is brief if it is shorter than this.
-const BRIEF_TIME: Duration = Duration::from_micros(500);
-/// A brief wait adds one to the credit, and a long one takes one for each [`BRIEF_TIME`]. So a burst of events starts no polling.
-const NEEDED_CREDIT: u8 = 8;
-const MAX_CREDIT: u8 = 2 * NEEDED_CREDIT;
-/// If polling ends this much too late, another thread has had the processor. A sleeping engine would have got it back sooner.
-const LATE: Duration = Duration::from_millis(1);
-/// After such a delay, polling has a break. The breaks grow while each one is followed by another delay within this time.
-const PROBATION: Duration = Duration::from_millis(10);
-const MAX_BREAK: Duration = Duration::from_millis(250);
+use super::tuning::{
+    BRIEF_WAIT, MAX_CREDIT, MAX_POLLING_BREAK, NEEDED_CREDIT, POLLING_LATE, POLLING_PROBATION,
+};
 
 #[derive(Default)]
 pub(super) struct Polling {
@@ -47,7 +40,7 @@ impl Polling {
 
     /// Records that the engine has nothing to do.
     pub(super) fn waits(&mut self, now: Instant) {
-        let end = *self.waits_since.get_or_insert(now) + BRIEF_TIME;
+        let end = *self.waits_since.get_or_insert(now) + BRIEF_WAIT;
         self.until = (now < end && self.is_worthwhile(now)).then_some(end);
     }
 
@@ -58,10 +51,17 @@ impl Polling {
 
     /// Records that the engine runs again.
     pub(super) fn end(&mut self, now: Instant) {
-        if let Some(end) = self.until.take().filter(|&it| it < now && now - it >= LATE) {
-            self.last_break = match self.not_before.is_some_and(|it| end < it + PROBATION) {
-                true => MAX_BREAK.min(4 * self.last_break),
-                false => LATE,
+        if let Some(end) = self
+            .until
+            .take()
+            .filter(|&it| it < now && now - it >= POLLING_LATE)
+        {
+            self.last_break = match self
+                .not_before
+                .is_some_and(|it| end < it + POLLING_PROBATION)
+            {
+                true => MAX_POLLING_BREAK.min(4 * self.last_break),
+                false => POLLING_LATE,
             };
             self.not_before = Some(now + self.last_break);
         }
@@ -70,7 +70,7 @@ impl Polling {
     pub(super) fn event_arrived(&mut self, now: Instant) {
         self.end(now);
         if let Some(since) = self.waits_since.take() {
-            self.credit = match (now - since).div_duration_f32(BRIEF_TIME) as u8 {
+            self.credit = match (now - since).div_duration_f32(BRIEF_WAIT) as u8 {
                 0 => MAX_CREDIT.min(self.credit + 1),
                 cost => self.credit.saturating_sub(cost),
             };
@@ -91,7 +91,7 @@ mod tests {
             polling.waits(*now);
             if let Some(until) = polling.until {
                 let end = if has_rival {
-                    *now + 4 * LATE
+                    *now + 4 * POLLING_LATE
                 } else {
                     until.min(event)
                 };
@@ -117,7 +117,7 @@ mod tests {
     fn polling_can_be_forbidden() {
         let (mut polling, mut now) = (Polling::new(false), Instant::now());
         assert!(share(&mut polling, &mut now, &[20], false) <= 0.0);
-        polling.expects(now, BRIEF_TIME);
+        polling.expects(now, BRIEF_WAIT);
         assert_eq!(polling.until, None);
     }
 

@@ -1,4 +1,358 @@
-//! The tuning constants of the engine and its parts.
+//! The timeouts and the limits of all parts of the engine. A change of these values changes no format.
+//!
+//! Most times are numbers of ticks, and so follow the election timeout. [`Limits`](crate::api::settings::Limits) contains the values that
+//! the simulator lowers.
+
+use std::time::Duration;
 
 /// The number of ticks in one election timeout.
 pub(crate) const ELECTION_TICKS: u64 = 20;
+
+/// A host waits for this number of ticks until other hosts lead its groups.
+pub(crate) const HAND_OVER_TICKS: u64 = 2 * ELECTION_TICKS;
+
+// The engine
+
+/// Callers are expected for this time after their results.
+pub(crate) const LINGER_WINDOW: Duration = Duration::from_micros(200);
+
+/// The shortest possible sleep. Linux adds about 50 microseconds.
+pub(crate) const LINGER_PAUSE: Duration = Duration::from_micros(1);
+
+/// An engine that polls during a pause ends it after this time without an event.
+pub(crate) const LINGER_GAP: Duration = Duration::from_micros(80);
+
+/// A wait is brief if it is shorter than this.
+pub(crate) const BRIEF_WAIT: Duration = Duration::from_micros(500);
+
+/// A brief wait adds one to the credit, and a long one takes one for each [`BRIEF_WAIT`]. So a burst of events starts no polling.
+pub(crate) const NEEDED_CREDIT: u8 = 8;
+pub(crate) const MAX_CREDIT: u8 = 2 * NEEDED_CREDIT;
+
+/// If polling ends this much too late, another thread has had the processor. A sleeping engine would have got it back sooner.
+pub(crate) const POLLING_LATE: Duration = Duration::from_millis(1);
+
+/// After such a delay, polling has a break. The breaks grow while each one is followed by another delay within this time.
+pub(crate) const POLLING_PROBATION: Duration = Duration::from_millis(10);
+pub(crate) const MAX_POLLING_BREAK: Duration = Duration::from_millis(250);
+
+/// The number of ticks between two updates of the details of the status, and of the metrics.
+pub(crate) const DETAILS_TICKS: u64 = 10;
+
+// The log
+
+/// The number of ticks before a failed write is tried again.
+pub(crate) const WRITE_RETRY_TICKS: u64 = 4;
+
+/// The number of ticks between two attempts to clean a log that needs it.
+pub(crate) const CLEAN_TICKS: u64 = 10;
+
+/// The number of ticks between two checks that the files of the log still exist.
+pub(crate) const LOG_CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
+
+/// A write is brief up to this size, if the last one has taken at most this time.
+pub(crate) const INLINE_WRITE_BYTES: usize = 32 << 10;
+pub(crate) const INLINE_WRITE_TIME: Duration = Duration::from_millis(1);
+
+// Connections and snapshot transfers
+
+/// The longest time between two calls of [`Transport::tick`].
+pub(crate) const MAX_TRANSPORT_TICK: Duration = Duration::from_millis(100);
+
+/// The time between two checks whether the TLS files have changed.
+pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A failed transfer is reported after this time, because the leader then tries again at once.
+pub(crate) const TRANSFER_BACKOFF: Duration = Duration::from_millis(500);
+
+/// The maximum number of addresses that a new host remembers of the hosts that connect to it.
+pub(crate) const MAX_CALLERS: usize = 16;
+
+/// A link on which nothing arrives for this time is closed. The first time applies to senders that test their idle lanes.
+pub(crate) const INBOUND_SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const UNTESTED_SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The time limit for connecting to one address and for the handshake.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The network is asked to report its progress after this number of bytes.
+pub(crate) const RECEIPT_BYTES: u64 = 64 << 10;
+
+/// A problem is forgotten if it does not occur again within this time.
+pub(crate) const PROBLEM_TIME: Duration = Duration::from_secs(10);
+
+/// The address under which the problems of all incoming connections are reported.
+pub(crate) const INCOMING: &str = "incoming connection";
+
+/// The maximum number of other replicas whose features a handshake passes on.
+pub(crate) const MAX_OTHERS: usize = 256;
+
+/// The time between two confirmations of the receiver.
+pub(crate) const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A lane counts as dead if its bytes are not confirmed within this time.
+pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A host of the first release confirms nothing. Its lane is replaced if nothing arrives from it for this time.
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A lane to a host of the first release is replaced after this time, because it may be dead without any sign.
+pub(crate) const UNCONFIRMED_LIFETIME: Duration = Duration::from_secs(10);
+
+/// A lane without frames is tested after this time.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A lane without frames is closed after this time.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The shortest and the longest time between a failure and the next attempt to connect.
+pub(crate) const MIN_BACKOFF: Duration = Duration::from_millis(100);
+pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+/// A larger note contains results or a piece of a state, and must not delay heartbeats.
+pub(crate) const MAX_CONTROL_BYTES: usize = 2048;
+
+/// The minimum time between the end of a lookup and the next lookup of the same name.
+pub(crate) const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time for which the file of an interrupted transfer is kept.
+pub(crate) const KEEP_PARTIAL_TIME: Duration = Duration::from_secs(60);
+
+/// The maximum number of snapshots that are sent at the same time. Further ones wait.
+pub(crate) const MAX_SENDING: usize = 4;
+
+/// A transfer fails if a receiver that confirms its progress sends nothing for this time.
+pub(crate) const TRANSFER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A transfer fails after this time without progress. It is long, because the receiver has to write to its disk.
+pub(crate) const TRANSFER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time between two questions to the same address.
+pub(crate) const GREETING_INTERVAL: Duration = Duration::from_millis(500);
+
+// State machines and consistency checks
+
+/// A state machine in memory gets as many entries at once as it applies in about this time. Readers and callers then do not wait
+/// for a whole backlog. A state machine on a disk gets all entries, because each transaction has a fixed cost.
+pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
+
+/// For each such time that a task has taken, one more task has to be faster before a job is expected to be brief. A single late task
+/// is often no fault of the state machine: a caller that it has woken can take its processor.
+pub(crate) const INLINE_APPLY_TIME: Duration = Duration::from_micros(200);
+pub(crate) const MAX_DOUBTS: u8 = 64;
+
+/// The numbers of ticks between two standings of a busy and of an idle group.
+pub(crate) const BUSY_STANDING_TICKS: u64 = 5;
+pub(crate) const IDLE_STANDING_TICKS: u64 = ELECTION_TICKS;
+
+/// The number of ticks until the next standing, after this many in a row have had no answer. Thousands of groups can wait for a host
+/// that is still opening them. Such a replica asks by itself as soon as it has results.
+pub(crate) const UNANSWERED_TICKS: [u64; 4] =
+    [0, 0, 8 * IDLE_STANDING_TICKS, 24 * IDLE_STANDING_TICKS];
+
+/// A standing is valid for this number of ticks.
+pub(crate) const FRESH_STANDING_TICKS: u64 = 3 * IDLE_STANDING_TICKS;
+
+/// The limits of the items that wait for their comparison: bytes and ticks.
+pub(crate) const RESULT_LIMITS: (usize, u64) = (32 << 20, 30 * ELECTION_TICKS);
+pub(crate) const STATE_LIMITS: (usize, u64) = (0, 600 * ELECTION_TICKS);
+
+/// A timer is reported if commands leave it due for this number of ticks.
+pub(crate) const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
+
+/// A question is repeated after this number of ticks without an answer.
+pub(crate) const QUESTION_TICKS: u64 = 20;
+
+// Groups
+
+/// A group counts as stuck if it keeps the same entries for this number of ticks.
+pub(crate) const STUCK_TICKS: u64 = 2 * ELECTION_TICKS;
+
+/// The number of ticks between two checks that the snapshot files still exist.
+pub(crate) const SNAPSHOT_CHECK_TICKS: u64 = 5 * ELECTION_TICKS;
+
+/// The room that a probe leaves for each group, in bytes: for its votes, and for its values at the beginning of each new file.
+pub(crate) const GROUP_BYTES: u64 = 512;
+
+/// One state is saved at a time. Saves that take longer than [`STUCK_TICKS`] do not count, up to this total number.
+pub(crate) const MAX_SAVES: usize = 4;
+
+/// Saves that hang do not count at all, up to this total number. Each of them occupies a thread.
+pub(crate) const MAX_HANGING_SAVES: usize = 64;
+
+/// A pause takes this many times as long as the work since the last one.
+pub(crate) const SAVE_PAUSE_FACTOR: f64 = 3.0;
+
+/// A slow state machine does not occupy the disk, so longer pauses would not help.
+pub(crate) const MAX_SAVE_PAUSE_TICKS: u32 = 2;
+
+/// The shortest time between two starts of collected tasks.
+pub(crate) const APPLY_PERIOD: Duration = Duration::from_millis(16);
+
+/// A replica that must not lead repeats this to its leader after this number of ticks.
+pub(crate) const DECLINE_TICKS: u64 = 10;
+
+/// A turn ends after this number of ticks, so that groups without a majority do not hold up the others.
+pub(crate) const TURN_TICKS: u64 = 10;
+
+/// The weight of an opening that reads or writes a state. All others have the weight 1, and share jobs.
+pub(crate) const HEAVY_OPENING: usize = 64;
+
+/// A group becomes idle after this number of ticks without requests and without messages other than heartbeats.
+pub(crate) const IDLE_AFTER_TICKS: u64 = 60;
+
+/// The Raft node of an idle group gets only one of this number of ticks.
+pub(crate) const IDLE_SLOWNESS: u64 = 10;
+
+/// A replica that wants to become a member repeatedly asks the leader for this. The leader forgets the replica when its last
+/// request is older than this number of ticks.
+pub(crate) const CANDIDATE_TICKS: u64 = 100;
+
+/// A replica has caught up if it lacks only entries that were committed within the last few ticks. This constant is the number of
+/// these ticks.
+pub(crate) const CAUGHT_UP_TICKS: usize = 10;
+
+/// A leader assumes that a replica is running if a message from it has arrived within this number of ticks.
+pub(crate) const MOMENT: u64 = 10;
+
+/// After a request from another host, the leader sends each new commit index immediately for this number of ticks. So the caller
+/// on that host gets its result without waiting for the next heartbeat.
+pub(crate) const REQUESTED_TICKS: u64 = 20;
+
+/// A report that a replica cannot lead is valid for this number of ticks. The replica repeats it earlier.
+pub(crate) const UNFIT_TICKS: u64 = 30;
+
+/// The number of ticks between two transfers to the wanted leader. That replica may be unable to keep the leadership.
+pub(crate) const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS;
+
+/// The maximum size of the commands of other hosts that wait for room in the log of the leader, in bytes.
+pub(crate) const MAX_FORWARDED_BYTES: usize = 64 << 20;
+
+/// After a read, a leader with leases stays awake for this number of ticks, so that further reads can use the lease.
+pub(crate) const LEASE_TICKS: u64 = 60;
+
+/// A leader sleeps without a replica that has not answered for this number of ticks.
+pub(crate) const ABSENT_TICKS: u64 = 2 * MOMENT;
+
+/// A follower that is awake asks its leader for news after this number of ticks without any.
+pub(crate) const ASK_TICKS: u32 = 6;
+
+/// After this number of such ticks, it asks all hosts. It may know no leader or a former one, and may be unable to campaign.
+pub(crate) const SEARCH_TICKS: u32 = ELECTION_TICKS as u32;
+
+/// For this number of ticks, the signs of a new leader can be from before its election. Its entries use another connection.
+pub(crate) const OVERTAKEN_TICKS: u64 = 4;
+
+/// How often a chosen successor asks for votes again instead of supporting a rival. It may be unable to win.
+pub(crate) const PRECEDENCE: u8 = 3;
+
+/// The number of ticks before a state machine whose disk fails gets its task again.
+pub(crate) const APPLY_RETRY_TICKS: u64 = 4;
+
+/// A state machine hangs if it finishes no task for this number of ticks.
+pub(crate) const HANGING_TICKS: u64 = 5 * ELECTION_TICKS;
+
+/// After this number of failed attempts to save its state, a replica passes its leadership on.
+pub(crate) const MAX_SAVE_FAILURES: u32 = 5;
+
+/// A group that has woken for one request usually sleeps again within this number of ticks.
+pub(crate) const WOKEN_TICKS: u64 = 4;
+
+/// The leader stops keeping entries for a replica that makes no progress for this number of ticks.
+pub(crate) const RETENTION_TICKS: u64 = 30 * ELECTION_TICKS;
+
+/// If the oldest write has no result after this number of ticks, the host sends all unfinished writes again.
+///
+/// This time doubles after each attempt. Otherwise the log of a group without a majority would fill with copies of the same
+/// writes.
+pub(crate) const FIRST_PATIENCE: u64 = 50;
+pub(crate) const MAX_PATIENCE: u64 = 50 << 6;
+
+// The cluster
+
+/// An address counts as unreachable if its last greeting is older than this number of ticks.
+pub(crate) const GREETING_TICKS: u64 = 100;
+
+/// While a host belongs to no cluster, or one of its groups has no leader, it greets the other hosts after this number of ticks.
+pub(crate) const GREET_TICKS: u64 = 4;
+
+/// The number of ticks between two keepalive messages of a host with only the first group, which never becomes idle.
+pub(crate) const LIFE_TICKS: u64 = 10;
+
+/// The same with placement, whose clusters have more hosts.
+pub(crate) const PLACEMENT_LIFE_TICKS: u64 = 5;
+
+/// A host counts as unreachable if it has sent nothing for this number of ticks.
+pub(crate) const REACHABLE_TICKS: u64 = 3 * LIFE_TICKS;
+
+/// The number of ticks between two greetings to the listed addresses at which no member is known.
+pub(crate) const STRANGER_TICKS: u64 = 5 * ELECTION_TICKS;
+
+/// A host that sends none of the requested entries for this time counts as unreachable.
+pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The number of requests of the engine that wait for their results at the same time.
+pub(crate) const MAX_OWN_REQUESTS: usize = 1024;
+
+/// The number of results of such requests that may stay in the state, and so in each transaction.
+pub(crate) const FEW_RESULTS: usize = 8;
+
+/// A call on a removed host ends with an error if it has no news of a group for this number of ticks.
+pub(crate) const BLIND_TICKS: u64 = 5 * ELECTION_TICKS;
+
+/// The time for which the other hosts are asked whether they know a leader.
+pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(3);
+
+/// The maximum number of problems of single groups in a status.
+pub(crate) const MAX_GROUP_PROBLEMS: usize = 64;
+
+/// A host may have failed if no message from it has arrived for this number of ticks. A host with several groups sends a
+/// keepalive message every [`ALIVE_TICKS`].
+pub(crate) const SILENCE_TICKS: u64 = 7;
+
+// Placement
+
+/// The number of ticks between two looks at the hosts, and between two plans for a small catalog.
+pub(crate) const PLAN_TICKS: u64 = 2;
+
+/// Balancing waits for this number of ticks after a host has come or gone, because further ones often follow.
+pub(crate) const CALM_TICKS: u64 = 2 * ELECTION_TICKS;
+
+/// The number of groups without a majority that a status names.
+pub(crate) const MAX_STRANDED: usize = 16;
+
+/// The number of ticks between two measurements of the free space.
+pub(crate) const SPACE_TICKS: u64 = 2 * ELECTION_TICKS;
+
+/// By default, a disk is nearly full with less than a tenth of its size, but never with more than this number of free bytes.
+pub(crate) const AMPLE_BYTES: u64 = 10 << 30;
+
+/// The number of leaders that one plan changes for each allowed move. A transfer copies no data.
+pub(crate) const LEADERS_PER_MOVE: usize = 8;
+
+/// The longest pause before a replica that has failed is opened again, in ticks.
+pub(crate) const MAX_REOPEN_TICKS: u64 = 10 * ELECTION_TICKS;
+
+/// The leader of a frozen parent waits for this number of ticks for the child, after its own copy is complete.
+pub(crate) const SPLIT_TICKS: u64 = 10 * ELECTION_TICKS;
+
+/// A route without calls remembers its leader for this number of ticks.
+pub(crate) const ROUTE_IDLE_TICKS: u64 = 2 * ELECTION_TICKS;
+
+/// Calls that have waited for this number of ticks are a problem.
+pub(crate) const CALL_WAITING_TICKS: u64 = 2 * ELECTION_TICKS;
+
+/// The first and the longest time for which a leader may leave calls unanswered, in ticks.
+pub(crate) const ROUTE_PATIENCE: (u64, u64) = (50, 400);
+
+/// The longest pause between two searches for the leader, in ticks. A replica also reports by itself when it is elected.
+pub(crate) const MAX_SEARCH_PAUSE: u64 = ELECTION_TICKS;
+
+/// The writes that are on their way fill at most this number of messages.
+pub(crate) const ROUTE_WINDOW: u64 = 16;
+
+/// A replica forgets a calling host or a copy after this number of ticks without a call. This is longer than the patience of a route.
+pub(crate) const GUEST_TICKS: u64 = 30 * ELECTION_TICKS;
+
+/// A survey waits for this number of ticks for the answers of all hosts.
+pub(crate) const SURVEY_TICKS: u64 = 2 * ELECTION_TICKS;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{Description, Record, Seed, hosts_of};
 use super::{MoveReason, Policy};
-use crate::membership::placed::{RESERVED, host_of};
+use crate::membership::{RESERVED, host_of};
 
 /// A copy of the members in the first group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub(crate) struct Roster {
 
 impl Roster {
     /// A recovered cluster can continue with a lower index.
-    pub(crate) const fn is_before(&self, (cluster, index): (u64, u64)) -> bool {
+    pub(super) const fn is_before(&self, (cluster, index): (u64, u64)) -> bool {
         self.version.0 != cluster || self.version.1 < index
     }
 
@@ -40,7 +40,7 @@ impl Roster {
 pub(crate) struct Profile {
     pub(crate) zone: String,
     pub(crate) kinds: BTreeSet<String>,
-    pub(crate) is_nearly_full: bool,
+    pub(super) is_nearly_full: bool,
 }
 
 /// Everything in the catalog except the groups.
@@ -50,8 +50,8 @@ pub(crate) struct Head {
     pub(crate) index: u64,
     created: u64,
     pub(crate) is_paused: bool,
-    pub(crate) roster: Arc<Roster>,
-    pub(crate) profiles: Arc<BTreeMap<u64, Profile>>,
+    pub(super) roster: Arc<Roster>,
+    pub(super) profiles: Arc<BTreeMap<u64, Profile>>,
 }
 
 /// The numbers of groups for one host.
@@ -115,10 +115,10 @@ pub(crate) enum GroupChange {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalog {
-    pub(crate) head: Head,
+    pub(super) head: Head,
     pub(crate) records: BTreeMap<u64, Arc<Record>>,
     pub(crate) names: BTreeMap<String, u64>,
-    pub(crate) loads: Loads,
+    pub(super) loads: Loads,
     pub(crate) moving: BTreeSet<u64>,
     /// The groups whose records have changed since this list was last taken.
     pub(crate) changed: Vec<u64>,

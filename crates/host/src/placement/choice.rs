@@ -21,7 +21,7 @@ pub(super) struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    pub(super) fn is_for_leader(&self, host: u64) -> bool {
+    fn is_for_leader(&self, host: u64) -> bool {
         self.policy
             .leader_zone
             .as_ref()

@@ -9,9 +9,7 @@ use bytes::Bytes;
 
 use super::{GroupInfo, Placeable, PlacementError, Remove};
 use crate::api::error::MAX_WRITE_BYTES;
-use crate::machine::Machine;
-use crate::machine::opening::Create;
-use crate::machine::shared::{AnyReplica, SharedReplica, guarded};
+use crate::machine::{AnyReplica, Create, Machine, SharedReplica, guarded};
 use crate::service::format;
 
 /// A replica without a state machine, and the work that opens one for it.
@@ -19,7 +17,7 @@ type Instance = (Arc<dyn AnyReplica>, Create);
 
 pub(crate) struct Kind {
     of: (TypeId, &'static str),
-    pub(crate) instance: Box<dyn Fn(GroupInfo) -> Instance + Send + Sync>,
+    pub(super) instance: Box<dyn Fn(GroupInfo) -> Instance + Send + Sync>,
     pub(crate) remove: Arc<Remove>,
     answer: fn(&dyn Any, &[u8]) -> Result<Bytes, String>,
     size_bytes: fn(&dyn Any) -> Option<u64>,

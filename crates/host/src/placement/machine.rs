@@ -28,7 +28,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 }
 
 /// Returns the value of [`Catalog::apply`] from the result of a command.
-pub(crate) fn decode_result(mut result: &[u8]) -> Option<u64> {
+pub(super) fn decode_result(mut result: &[u8]) -> Option<u64> {
     result.try_get_u64_le().ok()
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Updates {
 }
 
 impl Updates {
-    pub(crate) fn apply_to(self, catalog: &mut Catalog) {
+    pub(super) fn apply_to(self, catalog: &mut Catalog) {
         if let Some(head) = self.head {
             catalog.head = head;
         }
@@ -53,7 +53,7 @@ impl Updates {
 #[derive(Default)]
 pub(crate) struct CatalogMachine {
     pub(crate) catalog: Catalog,
-    pub(crate) updates: Arc<Mutex<Updates>>,
+    pub(super) updates: Arc<Mutex<Updates>>,
 }
 
 impl CatalogMachine {

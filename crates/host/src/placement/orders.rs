@@ -10,8 +10,8 @@ use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
 use super::record::{Description, Record, hosts_of};
 use super::view::{ClusterView, Sighting};
 use super::{MoveReason, Policy};
-use crate::membership::placed::host_of;
-use crate::storage::reach::Reach;
+use crate::membership::host_of;
+use crate::storage::Reach;
 
 const UNUSABLE: &str =
     "cannot take the replica: it must be a running member that knows the kind and has free space";

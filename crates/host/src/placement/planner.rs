@@ -11,10 +11,8 @@ use super::catalog::{Change, GroupChange};
 use super::choice::Choice;
 use super::record::{Record, hosts_of};
 use super::view::ClusterView;
-use crate::membership::placed::host_of;
-
-/// The number of leaders that one plan changes for each allowed move. A transfer copies no data.
-const LEADERS_PER_MOVE: usize = 8;
+use crate::membership::host_of;
+use crate::node::tuning::LEADERS_PER_MOVE;
 
 struct Planner {
     view: ClusterView,

@@ -5,7 +5,7 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use super::{MoveReason, Policy};
-use crate::membership::placed::{ROUTE, Target, host_of, replica_id};
+use crate::membership::{ROUTE, Target, host_of, replica_id};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Description {
@@ -25,7 +25,7 @@ pub(crate) struct Record {
     pub(crate) voters: Vec<u64>,
     /// All replicas that must exist, at most one on each host. Empty for an adopted group that was deleted.
     pub(crate) replicas: Vec<u64>,
-    pub(crate) broken: Vec<u64>,
+    pub(super) broken: Vec<u64>,
     /// The host that should lead.
     pub(crate) leader: u64,
     /// The last stay on each host.
@@ -35,7 +35,7 @@ pub(crate) struct Record {
     /// The group that is being split off.
     pub(crate) child: Option<u64>,
     /// The former id of the only founder, which continues with the data of that replica.
-    pub(crate) recovered_from: Option<u64>,
+    pub(super) recovered_from: Option<u64>,
     /// Whether the group was on all hosts before its current move. Any host may then have a voter with stay 0.
     pub(crate) is_adopting: bool,
 }
@@ -57,7 +57,7 @@ pub(crate) enum Seed {
     Split(Option<u64>, [Bytes; 2]),
 }
 
-pub(crate) fn hosts_of(replicas: &[u64]) -> Vec<u64> {
+pub(super) fn hosts_of(replicas: &[u64]) -> Vec<u64> {
     replicas.iter().copied().map(host_of).collect()
 }
 
@@ -116,11 +116,11 @@ impl Record {
     }
 
     /// Both groups of a split have to stay on the same hosts.
-    pub(crate) fn is_splitting(&self) -> bool {
+    pub(super) fn is_splitting(&self) -> bool {
         self.child.is_some() || self.parent().is_some()
     }
 
-    pub(crate) const fn is_at_rest(&self) -> bool {
+    pub(super) const fn is_at_rest(&self) -> bool {
         self.moving.is_none() && self.seed.is_none() && self.child.is_none()
     }
 

@@ -1,9 +1,12 @@
 //! The messages between the host of a caller and the replicas of a placed group, as MessagePack.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::view::Sighting;
+use crate::storage::log::GroupId;
 
 /// Identifies a request of a host: the number of its start, and its own number.
 pub(crate) type Ticket = (u32, u64);
@@ -34,3 +37,8 @@ pub(crate) enum Question {
     /// Like `Query`, but the leader does not rely on its lease.
     Confirmed(Bytes),
 }
+
+/// A message for a host, about a group.
+pub(crate) type Outgoing = (u64, GroupId, Relay);
+
+pub(crate) type Outbox = VecDeque<Outgoing>;

@@ -9,7 +9,7 @@ use super::planner::plan;
 use super::record::Record;
 use super::view::{ClusterView, Sighting};
 use super::{MoveReason, Policy};
-use crate::membership::placed::host_of;
+use crate::membership::host_of;
 
 /// The result of [`Placement::report`](crate::Placement::report). `Display` writes the hosts, and the groups that move or have a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

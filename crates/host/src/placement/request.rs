@@ -6,18 +6,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
-use super::catalog::Change;
 use super::orders::Order;
 use super::record::Description;
-use super::relay::{Question, Relay};
+use super::relay::Question;
 use super::report::PlacementReport;
-use super::route::{Asker, Writer};
 use super::view::{ClusterView, Sighting};
 use super::{GroupInfo, PlacementError};
-use crate::api::error::ReadError;
+use crate::api::error::{ReadError, WriteError};
 use crate::api::status::published::GroupStatus;
-use crate::machine::opening::Backup;
-use crate::machine::shared::AnyReplica;
+use crate::machine::{AnyReplica, Backup};
 use crate::storage::log::GroupId;
 
 /// Receives the id of the group that an order has created or changed. `None` if the order has to be given again.
@@ -27,7 +24,7 @@ pub(crate) type Orderer = Sender<Result<Option<u64>, PlacementError>>;
 pub(crate) type Watcher = Box<dyn FnMut(&Outlook<'_>) -> bool + Send>;
 
 /// A replica on this host, and whether it leads.
-pub(crate) type Local = (
+pub(crate) type LocalParts = (
     GroupInfo,
     bool,
     Arc<dyn AnyReplica>,
@@ -55,22 +52,11 @@ pub(crate) enum PlacementRequest {
     Adopt(Description, GroupId, Orderer),
     Survey(GroupId, Sender<Vec<Sighting>>),
     Report(Vec<Sighting>, bool, Sender<PlacementReport>),
-    Locals(Sender<Vec<Local>>),
+    Locals(Sender<Vec<LocalParts>>),
     /// Returns a number that no other call receives.
     Number(Sender<u64>),
     Write(GroupId, Bytes, Writer),
     Ask(GroupId, Question, Asker),
-}
-
-/// The result of a job.
-pub(crate) enum PlacementOutcome {
-    /// The free space and the size of the disk.
-    Space(Option<(u64, u64)>),
-    Planned(Vec<Change>),
-    /// The files of these replicas were removed, or could not be removed.
-    Cleared(Vec<(GroupId, Result<(), String>)>),
-    /// A message for this host.
-    Send(u64, GroupId, Relay),
 }
 
 /// A running replica of a placed group, for the checks of the simulator.
@@ -88,3 +74,8 @@ pub struct PlacedReplica {
     pub hard_state: almadia::HardState,
     pub last_index: u64,
 }
+
+pub(crate) type Writer = Sender<Result<Option<Bytes>, WriteError>>;
+
+/// Receives `None` if the group is deleted.
+pub(crate) type Asker = Sender<Option<Result<Bytes, String>>>;

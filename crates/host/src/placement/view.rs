@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Loads, Profile};
 use super::record::Record;
-use crate::membership::placed::host_of;
-use crate::storage::reach::Reach;
+use crate::membership::host_of;
+use crate::storage::Reach;
 
 /// The result of failure detection. It can be wrong, so safety never depends on it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,10 +31,25 @@ pub(crate) struct ClusterView {
     pub(crate) catalog: Catalog,
     pub(crate) health: Health,
     /// The decisions of this host that the catalog does not contain yet.
-    pub(crate) planned: Loads,
+    pub(super) planned: Loads,
 }
 
 impl ClusterView {
+    /// Returns a copy for a job. It shares the records, and lacks the index of the names.
+    pub(super) fn for_job(&self) -> Self {
+        let catalog = Catalog {
+            head: self.catalog.head.clone(),
+            records: self.catalog.records.clone(),
+            loads: self.catalog.loads.clone(),
+            ..Catalog::default()
+        };
+        Self {
+            catalog,
+            health: self.health.clone(),
+            planned: self.planned.clone(),
+        }
+    }
+
     pub(crate) fn is_running(&self, host: u64) -> bool {
         self.is_member(host) && !self.health.silent.contains(&host)
     }
@@ -86,7 +101,7 @@ impl ClusterView {
                 .all(|&it| !self.is_well(it) || self.profile(it).is_some())
     }
 
-    pub(crate) fn works(&self, record: &Record, replica: u64) -> bool {
+    pub(super) fn works(&self, record: &Record, replica: u64) -> bool {
         self.is_running(host_of(replica)) && !record.broken.contains(&replica)
     }
 
@@ -117,7 +132,7 @@ impl ClusterView {
     }
 
     /// Returns whether a group needs an operator, because no majority is left that could repair it.
-    pub(crate) fn is_stranded(&self, record: &Record) -> bool {
+    pub(super) fn is_stranded(&self, record: &Record) -> bool {
         record
             .voters
             .iter()

@@ -39,7 +39,7 @@ impl Mailbox {
     }
 
     /// Takes the receiver out, so that it can be dropped earlier. This ends all calls that have not reached the engine.
-    pub(crate) fn take_events(&mut self) -> UnboundedReceiver<Event> {
+    pub(super) fn take_events(&mut self) -> UnboundedReceiver<Event> {
         std::mem::replace(&mut self.events, unbounded_channel().1)
     }
 }

@@ -22,7 +22,7 @@ use tokio::task::AbortHandle;
 
 use super::tls::{Stream, Tls, is_tls_error};
 use crate::node::event::Event;
-use crate::transport::net::{ConnectionId, NetEffect, NetEvent};
+use crate::transport::{ConnectionId, NetEffect, NetEvent};
 
 /// The size of the blocks into which connections are read, in bytes.
 const READ_BYTES: usize = 64 << 10;

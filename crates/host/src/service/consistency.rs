@@ -19,24 +19,14 @@ use serde::{Deserialize, Serialize};
 
 use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
 use crate::api::settings::{Divergence, Settings};
-use crate::machine::items::Items;
-use crate::machine::{CheckKind, IsSame, Rules};
-use crate::node::tuning::ELECTION_TICKS;
+use crate::machine::{CheckKind, IsSame, Items, Rules};
+use crate::node::tuning::{
+    BUSY_STANDING_TICKS, ELECTION_TICKS, FRESH_STANDING_TICKS, IDLE_STANDING_TICKS, RESULT_LIMITS,
+    STATE_LIMITS, UNANSWERED_TICKS,
+};
 use crate::small::grow_map;
 
-/// The numbers of ticks between two standings of a busy and of an idle group.
-const BUSY_TICKS: u64 = 5;
-const IDLE_TICKS: u64 = ELECTION_TICKS;
-/// The number of ticks until the next standing, after this many in a row have had no answer. Thousands of groups can wait for a host
-/// that is still opening them. Such a replica asks by itself as soon as it has results.
-const UNANSWERED_TICKS: [u64; 4] = [0, 0, 8 * IDLE_TICKS, 24 * IDLE_TICKS];
 const MAX_UNANSWERED: u8 = UNANSWERED_TICKS.len() as u8 - 1;
-/// A standing is valid for this number of ticks.
-const FRESH_TICKS: u64 = 3 * IDLE_TICKS;
-/// The limits of the items that wait for their comparison: bytes and ticks.
-const RESULT_LIMITS: (usize, u64) = (32 << 20, 30 * ELECTION_TICKS);
-const STATE_LIMITS: (usize, u64) = (0, 600 * ELECTION_TICKS);
-
 const KINDS: [CheckKind; 2] = [CheckKind::Results, CheckKind::States];
 
 /// The content of a [`Frame::Note`](crate::transport::wire::Frame::Note), as MessagePack. A host ignores a note that it does not know.
@@ -213,7 +203,7 @@ impl Checks {
             streams: [&RESULT_LIMITS, &STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
             clock_agreed: 0,
             sent: None,
-            period: BUSY_TICKS,
+            period: BUSY_STANDING_TICKS,
             unanswered: 0,
             asks_since: None,
             outbox: Vec::new(),
@@ -231,7 +221,7 @@ impl Checks {
     fn fresh(&self, id: NodeId, tick: u64) -> Option<&Peer> {
         self.peers
             .get(&id)
-            .filter(|it| tick - it.tick <= FRESH_TICKS)
+            .filter(|it| tick - it.tick <= FRESH_STANDING_TICKS)
     }
 
     fn send(&mut self, to: NodeId, note: &Note) {
@@ -252,7 +242,7 @@ impl Checks {
     /// Ends the long waits for replicas that have not answered. Returns whether the next standings are now due earlier.
     pub(crate) fn ask_soon(&mut self) -> bool {
         self.unanswered = 0;
-        let period = self.period.min(IDLE_TICKS);
+        let period = self.period.min(IDLE_STANDING_TICKS);
         std::mem::replace(&mut self.period, period) > period
     }
 
@@ -277,7 +267,11 @@ impl Checks {
     ) -> bool {
         let asks_all = self.is_service() || own.is_verifying;
         self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(now.tick));
-        let usual = if own.is_idle { IDLE_TICKS } else { BUSY_TICKS };
+        let usual = if own.is_idle {
+            IDLE_STANDING_TICKS
+        } else {
+            BUSY_STANDING_TICKS
+        };
         if asks_all {
             self.unanswered = 0;
         }
@@ -294,7 +288,7 @@ impl Checks {
         let mut others = members.members();
         others.retain(|&id| id != self.me);
         self.peers
-            .retain(|id, it| others.contains(id) || now.tick - it.tick <= FRESH_TICKS);
+            .retain(|id, it| others.contains(id) || now.tick - it.tick <= FRESH_STANDING_TICKS);
         others.iter().for_each(|&id| self.advance(id, now.tick));
         self.streams
             .iter_mut()
@@ -477,7 +471,9 @@ impl Checks {
         let is_away = match self.fresh(id, tick) {
             // A replica pauses as soon as it knows that it differs, and this one may need longer.
             Some(peer) => peer.is_paused && peer.last_state < index,
-            None => self.asks_since.is_some_and(|it| tick - it > FRESH_TICKS),
+            None => self
+                .asks_since
+                .is_some_and(|it| tick - it > FRESH_STANDING_TICKS),
         };
         match verdict {
             Verdict {
@@ -591,13 +587,13 @@ mod tests {
         };
         assert!(!checks.tick(&members, at(0), own, &|_| true));
         assert!(checks.ask_once(false));
-        let mut tick = IDLE_TICKS;
+        let mut tick = IDLE_STANDING_TICKS;
         for (wait, can_be_cut) in [(8, false), (24, true)] {
             assert!(checks.tick(&members, at(tick), own, &|_| false));
             assert_eq!(checks.outbox.drain(..).count(), 1);
-            assert_eq!(checks.until_due(tick), wait * IDLE_TICKS);
+            assert_eq!(checks.until_due(tick), wait * IDLE_STANDING_TICKS);
             assert_eq!(checks.ask_once(true), can_be_cut);
-            tick += wait * IDLE_TICKS;
+            tick += wait * IDLE_STANDING_TICKS;
         }
     }
 }

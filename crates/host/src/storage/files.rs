@@ -15,7 +15,7 @@ pub(crate) fn is_disk_full(error: &io::Error) -> bool {
 }
 
 /// Removes a file. A file that does not exist is no error.
-pub(crate) fn remove_if_exists(files: &impl Files, name: &str) -> io::Result<()> {
+pub(super) fn remove_if_exists(files: &impl Files, name: &str) -> io::Result<()> {
     match files.remove(name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,

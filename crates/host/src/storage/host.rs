@@ -12,9 +12,7 @@ use super::log::{Batch, GroupId, GroupLog, Log, LogError};
 use super::snapshots::Snapshots;
 use crate::api::error::OpenError;
 use crate::api::settings::Settings;
-use crate::membership::features::Features;
-use crate::membership::identity::{Identity, ReplicaId};
-use crate::membership::starts::{Start, Starts};
+use crate::membership::{Features, Identity, ReplicaId, Start, Starts};
 
 /// The group id under which the log contains the data that the host stores about itself. No Raft group has this id.
 const HOST: GroupId = GroupId(0);
@@ -151,7 +149,7 @@ fn put(batch: &mut Batch, key: u8, value: &impl Serialize) {
 }
 
 /// Adds what this host knows about the other hosts to a batch.
-pub(crate) fn write_others(
+pub(super) fn write_others(
     batch: &mut Batch,
     starts: &Starts,
     features: &BTreeMap<ReplicaId, Features>,

@@ -314,7 +314,7 @@ impl<F: Files> Log<F> {
     }
 
     /// Records where the log ends, so that the next start notices if its end is missing or damaged.
-    pub(crate) fn record_end(&mut self) -> io::Result<()> {
+    pub(super) fn record_end(&mut self) -> io::Result<()> {
         let extent = Extent {
             first_file: self.first_number,
             last_file: self.next_number - 1,
@@ -324,7 +324,7 @@ impl<F: Files> Log<F> {
     }
 
     /// Checks that all files of the log still exist. Writes to a deleted file succeed, but are lost at the next start.
-    pub(crate) fn check_files(&self) -> Result<(), LogError> {
+    pub(super) fn check_files(&self) -> Result<(), LogError> {
         let logs = self
             .sizes
             .range(self.first_number..)

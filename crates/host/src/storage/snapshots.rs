@@ -167,7 +167,7 @@ impl<F: Files> Snapshots<F> {
     }
 
     /// Returns the name of any snapshot file in the directory.
-    pub(crate) fn any_name(&self) -> io::Result<Option<String>> {
+    pub(super) fn any_name(&self) -> io::Result<Option<String>> {
         Ok(self
             .files
             .names()?

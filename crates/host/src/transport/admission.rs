@@ -8,19 +8,14 @@ use almadia::{Body, LogIndex, Message, NodeId};
 use bytes::Bytes;
 
 use super::connections::Connections;
-use super::lane::{CONFIRM_INTERVAL, Lane};
+use super::lane::Lane;
 use super::net::Link;
 use super::wire::{Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_frame};
 use super::{Report, Role, Transport};
-use crate::membership::features::Features;
-use crate::membership::identity::{ClusterId, Member, ReplicaId};
-use crate::membership::starts::{Start, Verdict};
-
-/// The maximum number of addresses that a new host remembers of the hosts that connect to it.
-const MAX_CALLERS: usize = 16;
-/// A link on which nothing arrives for this time is closed. The first time applies to senders that test their idle lanes.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
-const UNTESTED_SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
+use crate::membership::{ClusterId, Features, Member, ReplicaId, Start, Verdict};
+use crate::node::tuning::{
+    CONFIRM_INTERVAL, INBOUND_SILENCE_TIMEOUT, MAX_CALLERS, UNTESTED_SILENCE_TIMEOUT,
+};
 
 /// A link on which another host sends frames.
 pub(super) struct Inbound {
@@ -41,7 +36,7 @@ impl Inbound {
             connections.send(link, Bytes::from_static(&[0]));
         }
         let limit = if self.confirms {
-            SILENCE_TIMEOUT
+            INBOUND_SILENCE_TIMEOUT
         } else {
             UNTESTED_SILENCE_TIMEOUT
         };

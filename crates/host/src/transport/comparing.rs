@@ -11,12 +11,11 @@ use bytes::BytesMut;
 
 use super::connections::Connections;
 use super::net::Link;
-use super::sending::PROGRESS_TIMEOUT;
 use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, write_frame};
+use crate::node::tuning::TRANSFER_PROGRESS_TIMEOUT;
 use crate::storage::files::AnyFiles;
-use crate::storage::group::is_placed;
 use crate::storage::log::{GroupId, GroupLog};
-use crate::storage::reach::{Reach, later_entries, reaches};
+use crate::storage::{Reach, is_placed, later_entries, reaches};
 
 type Frames = Box<dyn Iterator<Item = Result<Frame, StorageError>> + Send>;
 
@@ -124,7 +123,7 @@ impl Comparing {
 
     pub(super) fn tick(&self, connections: &mut Connections) {
         for (&link, &(_, progressed)) in &self.links {
-            if connections.now - progressed > PROGRESS_TIMEOUT {
+            if connections.now - progressed > TRANSFER_PROGRESS_TIMEOUT {
                 connections.close(link);
             }
         }

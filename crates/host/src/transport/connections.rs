@@ -13,15 +13,7 @@ use super::net::{ConnectionId, Link, NetEffect, NetEvent};
 use super::wire::{Answer, Hello, MAX_HELLO_BYTES, read_frame, write_json};
 use crate::api::problem::Problem;
 use crate::api::settings::Limits;
-
-/// The time limit for connecting to one address and for the handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The network is asked to report its progress after this number of bytes.
-const RECEIPT_BYTES: u64 = 64 << 10;
-/// A problem is forgotten if it does not occur again within this time.
-pub(super) const PROBLEM_TIME: Duration = Duration::from_secs(10);
-/// The address under which the problems of all incoming connections are reported.
-const INCOMING: &str = "incoming connection";
+use crate::node::tuning::{CONNECT_TIMEOUT, INCOMING, PROBLEM_TIME, RECEIPT_BYTES};
 
 /// Something that has happened on a link.
 pub(super) enum Notice {

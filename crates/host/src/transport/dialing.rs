@@ -7,11 +7,8 @@ use almadia::NodeId;
 use super::net::Link;
 use super::wire::{Answer, Hello, Purpose, VERSION};
 use super::{Report, Role, Transport};
-use crate::membership::features::Features;
-use crate::membership::identity::{ClusterId, ReplicaId};
-
-/// The maximum number of other replicas whose features a handshake passes on.
-const MAX_OTHERS: usize = 256;
+use crate::membership::{ClusterId, Features, ReplicaId};
+use crate::node::tuning::MAX_OTHERS;
 
 impl Transport {
     fn hello(&self, purpose: Purpose) -> Hello {

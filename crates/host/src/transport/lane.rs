@@ -14,26 +14,12 @@ use bytes::BytesMut;
 use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, MAX_FRAME_BYTES};
-use crate::membership::features::Features;
+use crate::membership::Features;
+use crate::node::tuning::{
+    CONFIRM_TIMEOUT, IDLE_TIMEOUT, MAX_BACKOFF, MAX_CONTROL_BYTES, MIN_BACKOFF, PING_INTERVAL,
+    SILENCE_TIMEOUT, UNCONFIRMED_LIFETIME,
+};
 use crate::storage::log::GroupId;
-
-/// The time between two confirmations of the receiver.
-pub(super) const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
-/// A lane counts as dead if its bytes are not confirmed within this time.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-/// A host of the first release confirms nothing. Its lane is replaced if nothing arrives from it for this time.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
-/// A lane to a host of the first release is replaced after this time, because it may be dead without any sign.
-const UNCONFIRMED_LIFETIME: Duration = Duration::from_secs(10);
-/// A lane without frames is tested after this time.
-const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// A lane without frames is closed after this time.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The shortest and the longest time between a failure and the next attempt to connect.
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
-/// A larger note contains results or a piece of a state, and must not delay heartbeats.
-const MAX_CONTROL_BYTES: usize = 2048;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

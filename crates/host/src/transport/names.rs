@@ -7,8 +7,7 @@ use core::net::SocketAddr;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The minimum time between the end of a lookup and the next lookup of the same name.
-const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+use crate::node::tuning::LOOKUP_INTERVAL;
 
 #[derive(Default)]
 pub(super) struct Names(BTreeMap<String, Name>);

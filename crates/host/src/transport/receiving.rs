@@ -12,18 +12,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 
 use super::connections::Connections;
-use super::lane::CONFIRM_INTERVAL;
 use super::net::Link;
-use super::sending::PROGRESS_TIMEOUT;
 use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame};
 use crate::api::status::SnapshotTransfer;
-use crate::membership::features::Features;
+use crate::membership::Features;
+use crate::node::tuning::{CONFIRM_INTERVAL, KEEP_PARTIAL_TIME, TRANSFER_PROGRESS_TIMEOUT};
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
 use crate::storage::snapshots::{Partial, Snapshots, damaged};
-
-/// The time for which the file of an interrupted transfer is kept.
-const KEEP_TIME: Duration = Duration::from_secs(60);
 
 /// Identifies the content of a snapshot. Two replicas can write different bytes for the same state.
 #[derive(Clone, Copy, PartialEq)]
@@ -315,7 +311,7 @@ impl Receiving {
             match self.interrupted.len() < self.max_transfers {
                 true => drop(
                     self.interrupted
-                        .insert(download.name.group, (download, now + KEEP_TIME)),
+                        .insert(download.name.group, (download, now + KEEP_PARTIAL_TIME)),
                 ),
                 false => self.jobs.push(WriteJob::Discard(download)),
             }
@@ -330,7 +326,8 @@ impl Receiving {
     ) {
         let now = connections.now;
         for (&link, transfer) in &mut self.transfers {
-            let is_silent = !transfer.is_writing() && now - transfer.progressed > PROGRESS_TIMEOUT;
+            let is_silent =
+                !transfer.is_writing() && now - transfer.progressed > TRANSFER_PROGRESS_TIMEOUT;
             if is_silent || transfer.name.is_some_and(|it| !is_open(it.group)) {
                 connections.close(link);
                 continue;

@@ -15,18 +15,11 @@ use super::connections::Connections;
 use super::net::Link;
 use super::wire::Frame;
 use crate::api::status::SnapshotTransfer;
-use crate::membership::features::Features;
-use crate::membership::key::ReplicaKey;
+use crate::membership::{Features, ReplicaKey};
+use crate::node::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIMEOUT};
 use crate::storage::files::{AnyFile, AnyFiles, File};
 use crate::storage::log::GroupId;
 use crate::storage::snapshots::{Snapshots, damaged};
-
-/// The maximum number of snapshots that are sent at the same time. Further ones wait.
-const MAX_SENDING: usize = 4;
-/// A transfer fails if a receiver that confirms its progress sends nothing for this time.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
-/// A transfer fails after this time without progress. It is long, because the receiver has to write to its disk.
-pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A snapshot that has to be sent.
 pub(super) struct Offer {
@@ -35,7 +28,7 @@ pub(super) struct Offer {
 }
 
 /// The end of a transfer.
-pub(crate) struct Outcome {
+pub(crate) struct Transferred {
     pub(crate) key: ReplicaKey,
     pub(crate) to: NodeId,
     pub(crate) result: Result<(), SendError>,
@@ -137,7 +130,7 @@ pub(super) struct Sending {
     /// The number of bytes that the rate limit still allows. It becomes negative by at most one piece for each transfer.
     allowance: i64,
     pub(super) jobs: Vec<ReadJob>,
-    pub(super) outcomes: Vec<Outcome>,
+    pub(super) outcomes: Vec<Transferred>,
 }
 
 impl Sending {
@@ -168,7 +161,7 @@ impl Sending {
         self.waiting.push_back(offer);
     }
 
-    /// Ends transfers without an [`Outcome`].
+    /// Ends transfers without an [`Transferred`].
     pub(super) fn cancel(
         &mut self,
         is_cancelled: impl Fn(&Offer) -> bool,
@@ -366,7 +359,7 @@ impl Sending {
     fn finish(&mut self, link: Link, result: Result<(), SendError>, connections: &mut Connections) {
         if let Some(Transfer { offer, .. }) = self.transfers.remove(&link) {
             connections.close(link);
-            self.outcomes.push(Outcome {
+            self.outcomes.push(Transferred {
                 key: offer.key,
                 to: offer.message.to,
                 result,
@@ -402,9 +395,9 @@ impl Transfer {
     fn extend(&mut self, now: Duration) {
         self.deadline = now
             + if self.resumes {
-                CONFIRM_TIMEOUT
+                TRANSFER_CONFIRM_TIMEOUT
             } else {
-                PROGRESS_TIMEOUT
+                TRANSFER_PROGRESS_TIMEOUT
             };
     }
 }

@@ -6,12 +6,8 @@ use std::time::Duration;
 use super::connections::{Connections, Notice};
 use super::net::{Link, NetEffect, NetEvent};
 use super::wire::{Answer, Hello, Purpose, VERSION};
-use crate::membership::features::Features;
-use crate::membership::identity::{Greeting, ReplicaId};
-use crate::membership::starts::Start;
-
-/// The time between two questions to the same address.
-const INTERVAL: Duration = Duration::from_millis(500);
+use crate::membership::{Features, Greeting, ReplicaId, Start};
+use crate::node::tuning::GREETING_INTERVAL;
 
 /// Asks each address at least once, and again until a given time has passed.
 pub(crate) struct Survey {
@@ -86,7 +82,7 @@ impl Survey {
                         .filter(|it| it.1.link == Some(link))
                     {
                         question.link = None;
-                        question.next = self.connections.now + INTERVAL;
+                        question.next = self.connections.now + GREETING_INTERVAL;
                         question.was_asked |= !self.connections.is_resolving(address);
                     }
                 }

@@ -14,10 +14,7 @@ use almadia_proto::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::membership::features::Features;
-use crate::membership::identity::{ClusterId, Greeting, Member, ReplicaId};
-use crate::membership::placed::host_node;
-use crate::membership::starts::Start;
+use crate::membership::{ClusterId, Features, Greeting, Member, ReplicaId, Start, host_node};
 use crate::storage::log::GroupId;
 
 /// The version of the message format. Two hosts can exchange messages only if they have the same version.
@@ -25,7 +22,7 @@ pub(crate) const VERSION: u32 = 1;
 /// The size of the header before the content of a frame, in bytes.
 const HEADER_BYTES: usize = 8;
 /// The maximum size of a [`Hello`] or an [`Answer`], in bytes. A host refuses a larger one.
-pub(crate) const MAX_HELLO_BYTES: usize = 64 << 10;
+pub(super) const MAX_HELLO_BYTES: usize = 64 << 10;
 /// The maximum size of the content of a frame, in bytes. A host refuses a larger one. The largest Raft message contains one entry
 /// of [`MAX_WRITE_BYTES`](crate::MAX_WRITE_BYTES).
 pub(crate) const MAX_FRAME_BYTES: usize = 64 << 20;
@@ -307,7 +304,7 @@ impl Frame {
     }
 
     /// Returns whether only a host with [`Features::SUPERVISION`] knows this frame.
-    pub(crate) const fn needs_supervision(&self) -> bool {
+    pub(super) const fn needs_supervision(&self) -> bool {
         matches!(
             self,
             Self::Ping
@@ -320,7 +317,7 @@ impl Frame {
     }
 
     /// Decodes a frame that arrives on a connection of the replica `sender`. Refuses a Raft message that names another sender.
-    pub(crate) fn decode_from(content: Bytes, sender: NodeId) -> Result<Self, Malformed> {
+    pub(super) fn decode_from(content: Bytes, sender: NodeId) -> Result<Self, Malformed> {
         let mut frame = Self::decode(content)?;
         if let Self::Message(_, message) = &mut frame {
             // This request is encoded with the id of the next leader in place of the sender.
@@ -340,6 +337,23 @@ impl Frame {
 pub(crate) struct Lull {
     pub(crate) term: Term,
     pub(crate) last: LogIndex,
+}
+
+/// Divides items into lists that have about `max_bytes`, so that each list fits into a frame.
+pub(crate) fn in_parts<T>(
+    items: impl IntoIterator<Item = T>,
+    max_bytes: u64,
+    size: impl Fn(&T) -> usize,
+) -> impl Iterator<Item = Vec<T>> {
+    let mut items = items.into_iter();
+    std::iter::from_fn(move || {
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        while let Some(item) = (bytes < max_bytes).then(|| items.next()).flatten() {
+            bytes += size(&item) as u64;
+            part.push(item);
+        }
+        (!part.is_empty()).then_some(part)
+    })
 }
 
 #[cfg(test)]

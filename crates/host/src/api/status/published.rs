@@ -13,9 +13,7 @@ use tokio::sync::Notify;
 
 use super::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
 use crate::api::problem::Problem;
-use crate::membership::identity::ReplicaId;
-use crate::membership::members::Members;
-use crate::membership::placed::host_of;
+use crate::membership::{Members, ReplicaId, host_of};
 
 /// The fields of [`Status`] that belong to one group.
 #[derive(Clone, Debug)]
@@ -223,4 +221,18 @@ pub(crate) struct Published {
     pub(crate) key_limits: (Duration, u64),
     /// Whether `groups` contains the catalog, which users do not see.
     pub(crate) has_catalog: AtomicBool,
+}
+
+impl Published {
+    pub(crate) fn new(replica: u64, key_limits: (Duration, u64), now: Instant) -> Self {
+        Self {
+            first: Arc::new(Mutex::new(GroupStatus::new(now))),
+            hosts: Mutex::new(Hosts::new(replica, now)),
+            host: Mutex::default(),
+            groups: Mutex::default(),
+            ticked: Notify::new(),
+            key_limits,
+            has_catalog: AtomicBool::new(false),
+        }
+    }
 }

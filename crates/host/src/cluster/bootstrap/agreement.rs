@@ -13,10 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::membership::identity::{ClusterId, Greeting, Identity, Member, Plan, ReplicaId};
-
-/// An address counts as unreachable if its last greeting is older than this number of ticks.
-const FRESH_TICKS: u64 = 100;
+use crate::membership::{ClusterId, Greeting, Identity, Member, Plan, ReplicaId};
+use crate::node::tuning::GREETING_TICKS;
 
 /// The next step of a host: see [`Formation::decide`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,7 +162,7 @@ impl Formation {
     }
 
     /// Returns the addresses that have to answer again before this host plans a cluster.
-    pub(crate) const fn doubtful(&self) -> &BTreeSet<String> {
+    pub(super) const fn doubtful(&self) -> &BTreeSet<String> {
         &self.doubtful
     }
 
@@ -275,7 +273,8 @@ impl Formation {
 
     /// Returns the addresses and the greetings of the hosts that have answered recently.
     fn hosts(&self) -> impl Iterator<Item = (&str, &Greeting)> {
-        let is_fresh = |&(_, (_, at)): &(&String, &(Greeting, u64))| self.now - at <= FRESH_TICKS;
+        let is_fresh =
+            |&(_, (_, at)): &(&String, &(Greeting, u64))| self.now - at <= GREETING_TICKS;
         let fresh = self.greetings.iter().filter(is_fresh);
         fresh.map(|(address, (greeting, _))| (&**address, greeting))
     }

@@ -5,8 +5,8 @@
 use almadia::{LogId, LogIndex, NodeId, Purpose, Snapshot, Storage, StorageError};
 
 use super::Group;
-use crate::storage::group::{write_durable, write_snapshot};
 use crate::storage::log::{Batch, Files};
+use crate::storage::{write_durable, write_snapshot};
 
 impl<F: Files> Group<F> {
     /// Adds a new snapshot of the state machine to `batch`, and removes entries from the log that the snapshot contains. Returns

@@ -4,12 +4,10 @@
 
 use almadia::{LogIndex, NodeId, Progress, RoleKind};
 
-use super::{Group, MOMENT};
-use crate::membership::liveness::Liveness;
+use super::Group;
+use crate::membership::Liveness;
+use crate::node::tuning::{MOMENT, UNFIT_TICKS};
 use crate::storage::log::Files;
-
-/// A report that a replica cannot lead is valid for this number of ticks. The replica repeats it earlier.
-const UNFIT_TICKS: u64 = 30;
 
 impl<F: Files> Group<F> {
     /// Starts an election immediately. Does nothing if this node must not become the leader now, for example because it is not a

@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use almadia::{MemberChange, NodeId, RoleKind};
 
-use super::{Group, MOMENT};
-use crate::membership::identity::{Member, ReplicaId};
-use crate::membership::members::Members;
-use crate::membership::placed::known_host;
-use crate::membership::roles::{NO_ROLES, Roles};
-use crate::membership::steps::{Step, View, naming};
+use super::Group;
+use crate::membership::{
+    Member, Members, NO_ROLES, ReplicaId, Roles, Step, View, Wanted, known_host, naming,
+};
+use crate::node::tuning::MOMENT;
 use crate::storage::log::Files;
 
 impl<F: Files> Group<F> {
@@ -25,9 +24,9 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// The roles change only together with the [members](Self::set_members).
-    pub(crate) fn set_roles(&mut self, roles: Option<&Arc<Roles>>) {
-        self.roles = roles.cloned();
+    pub(crate) fn set_wanted(&mut self, wanted: &Wanted) {
+        self.set_members(&wanted.members);
+        self.roles.clone_from(&wanted.roles);
     }
 
     fn roles(&self) -> &Roles {

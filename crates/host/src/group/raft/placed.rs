@@ -8,17 +8,11 @@ use std::sync::Arc;
 use almadia::{LogId, NodeId, RoleKind};
 use bytes::Bytes;
 
-use super::{Group, MOMENT};
-use crate::machine::command::LogCommand;
-use crate::membership::liveness::Liveness;
-use crate::membership::moves::Mover;
-use crate::membership::placed::{Directed, Directive, Split, Target, host_node};
-use crate::membership::steps::Step;
-use crate::node::tuning::ELECTION_TICKS;
+use super::Group;
+use crate::machine::LogCommand;
+use crate::membership::{Directed, Directive, Liveness, Mover, Split, Step, Target, host_node};
+use crate::node::tuning::{MOMENT, TRANSFER_TICKS};
 use crate::storage::log::Files;
-
-/// The number of ticks between two transfers to the wanted leader. That replica may be unable to keep the leadership.
-const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS;
 
 #[derive(Debug, Default)]
 pub(super) struct Placed {

@@ -10,16 +10,11 @@ use bytes::Bytes;
 
 use super::Group;
 use crate::group::pipeline::Work;
-use crate::machine::Stamp;
-use crate::machine::command::{Decoded, LogCommand, is_routed, is_thaw, is_write};
-use crate::machine::results::RequestId;
-use crate::membership::members::NamesChange;
-use crate::membership::roles::ClusterChange;
-use crate::storage::group::GroupStorage;
+use crate::machine::{Decoded, LogCommand, RequestId, Stamp, is_routed, is_thaw, is_write};
+use crate::membership::{ClusterChange, NamesChange};
+use crate::node::tuning::MAX_FORWARDED_BYTES;
+use crate::storage::GroupStorage;
 use crate::storage::log::{Files, GroupId};
-
-/// The maximum size of the commands of other hosts that wait for room in the log of the leader, in bytes.
-const MAX_FORWARDED_BYTES: usize = 64 << 20;
 
 /// Writes of callers on other hosts that the leader has not appended yet.
 #[derive(Debug, Default)]

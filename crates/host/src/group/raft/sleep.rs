@@ -7,25 +7,13 @@
 use almadia::{Body, Message, NodeId, RoleKind, Token};
 use bytes::BytesMut;
 
-use super::{Group, MOMENT};
-use crate::membership::liveness::Liveness;
-use crate::node::tuning::ELECTION_TICKS;
+use super::Group;
+use crate::membership::Liveness;
+use crate::node::tuning::{
+    ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, MOMENT, OVERTAKEN_TICKS, PRECEDENCE, SEARCH_TICKS,
+};
 use crate::storage::log::Files;
-use crate::transport::wire::Lull;
-
-/// After a read, a leader with leases stays awake for this number of ticks, so that further reads can use the lease.
-const LEASE_TICKS: u64 = 60;
-/// A leader sleeps without a replica that has not answered for this number of ticks.
-const ABSENT_TICKS: u64 = 2 * MOMENT;
-/// A follower that is awake asks its leader for news after this number of ticks without any.
-const ASK_TICKS: u32 = 6;
-/// After this number of such ticks, it asks all hosts. It may know no leader or a former one, and may be unable to campaign.
-const SEARCH_TICKS: u32 = ELECTION_TICKS as u32;
-
-/// For this number of ticks, the signs of a new leader can be from before its election. Its entries use another connection.
-const OVERTAKEN_TICKS: u64 = 4;
-/// How often a chosen successor asks for votes again instead of supporting a rival. It may be unable to win.
-const PRECEDENCE: u8 = 3;
+use crate::transport::Lull;
 
 /// Whether a replica knows what the other replicas do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::RunningGroup;
-use crate::membership::liveness::Liveness;
-use crate::service::consistency::Checks;
-
-/// A group that has woken for one request usually sleeps again within this number of ticks.
-const WOKEN_TICKS: u64 = 4;
+use crate::membership::Liveness;
+use crate::node::tuning::WOKEN_TICKS;
+use crate::service::Checks;
 
 /// The place of a group in the timetable of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,20 +42,18 @@ impl RunningGroup {
     /// Returns `None` if the group needs the next tick.
     pub(crate) fn rest(&self, hosts: &Liveness) -> Option<Rest> {
         let checks = self.checks.as_deref().filter(|_| self.is_checking);
-        let rest = match self.group.is_asleep() {
-            true => checks.map_or(Rest::Sleep, |it| {
-                Rest::Ticks(it.until_due(self.group.now()))
-            }),
+        let rest = match self.raft.is_asleep() {
+            true => checks.map_or(Rest::Sleep, |it| Rest::Ticks(it.until_due(self.raft.now()))),
             // The members cannot change during the rest.
-            false if self.activity != Activity::Resting && !self.group.is_member() => return None,
-            false => Rest::Ticks(self.group.rest(hosts)?),
+            false if self.activity != Activity::Resting && !self.raft.is_member() => return None,
+            false => Rest::Ticks(self.raft.rest(hosts)?),
         };
         self.is_well().then_some(rest)
     }
 
     /// Returns false if the group gets no ticks although it needs some.
     pub(crate) fn may_stay_asleep(&self) -> bool {
-        let is_calm = || self.group.is_asleep() && self.is_well();
+        let is_calm = || self.raft.is_asleep() && self.is_well();
         match self.activity {
             Activity::Asleep => !self.is_checking && is_calm(),
             Activity::Dozing => is_calm(),
@@ -71,10 +67,10 @@ impl RunningGroup {
             !(self.readers.is_empty() && self.transfers.is_empty() && self.verifying.is_empty());
         let has_failed =
             self.save_failure.is_some() || self.read_failure.is_some() || self.has_bad_snapshot;
-        let is_alert = |it: &Checks| it.is_alert(self.is_leader(), self.group.now());
+        let is_alert = |it: &Checks| it.is_alert(self.is_leader(), self.raft.now());
         let is_alert = self.is_checking && self.checks.as_deref().is_some_and(is_alert);
-        let is_settled = !self.group.is_removed() && !self.group.declines_leadership();
-        let committed = self.group.node().commit_index();
+        let is_settled = !self.raft.is_removed() && !self.raft.declines_leadership();
+        let committed = self.raft.node().commit_index();
         let has_applied = self.applied >= self.handed.max(committed) && !self.is_machine_stuck();
         is_settled
             && has_applied
@@ -88,7 +84,7 @@ impl RunningGroup {
     }
 
     pub(crate) fn free_buffers(&mut self) {
-        self.group.shrink_to_fit();
+        self.raft.shrink_to_fit();
         self.waiting.shrink_to_fit();
         self.applier.callers.shrink_to_fit();
     }
@@ -110,10 +106,9 @@ impl RunningGroup {
     /// Counts the ticks for which the group has rested, up to this tick of the engine.
     pub(crate) fn catch_up(&mut self, tick: u64) {
         if tick > self.ticked {
-            self.group.skip(tick - self.ticked);
+            self.raft.skip(tick - self.ticked);
             self.rested = tick;
-            (self.ticked, self.served, self.progressed) =
-                (tick, self.group.now(), self.group.now());
+            (self.ticked, self.served, self.progressed) = (tick, self.raft.now(), self.raft.now());
         }
     }
 

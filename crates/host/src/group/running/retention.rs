@@ -8,10 +8,7 @@ use almadia::{LogIndex, NodeId};
 use super::RunningGroup;
 use crate::api::settings::Settings;
 use crate::api::status::SnapshotTransfer;
-use crate::node::tuning::ELECTION_TICKS;
-
-/// The leader stops keeping entries for a replica that makes no progress for this number of ticks.
-const RETENTION_TICKS: u64 = 30 * ELECTION_TICKS;
+use crate::node::tuning::RETENTION_TICKS;
 
 pub(super) struct Retention {
     /// The replica needs all entries after this index.
@@ -45,12 +42,12 @@ impl RunningGroup {
             after,
             size_bytes: 0,
             done_bytes: 0,
-            progressed: self.group.now(),
-            committed: self.group.node().commit_index(),
+            progressed: self.raft.now(),
+            committed: self.raft.node().commit_index(),
         };
         let retention = self.retentions.entry(to).or_insert(new);
         retention.after = after;
-        self.group
+        self.raft
             .retain_after(self.retentions.values().map(|it| it.after).min());
     }
 
@@ -73,7 +70,7 @@ impl RunningGroup {
         if has_progressed {
             (retention.size_bytes, retention.progressed) = (
                 retention.size_bytes.max(transfer.size_bytes),
-                self.group.now(),
+                self.raft.now(),
             );
         }
         has_progressed
@@ -81,7 +78,7 @@ impl RunningGroup {
 
     /// Ends the holds that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
     pub(crate) fn review_retentions(&mut self, kept_bytes: u64, max_log_bytes: u64) {
-        let (node, now) = (self.group.node(), self.group.now());
+        let (node, now) = (self.raft.node(), self.raft.now());
         self.retentions.retain(|&to, retention| {
             let Some(stored) = node.progress(to).map(almadia::Progress::match_index) else {
                 return false;
@@ -90,11 +87,11 @@ impl RunningGroup {
                 (retention.after, retention.progressed) = (stored, now);
             }
             let is_affordable = kept_bytes <= retention.affordable_bytes(max_log_bytes);
-            !self.group.has_caught_up(stored)
+            !self.raft.has_caught_up(stored)
                 && now - retention.progressed < RETENTION_TICKS
                 && is_affordable
         });
-        self.group
+        self.raft
             .retain_after(self.retentions.values().map(|it| it.after).min());
     }
 
@@ -107,7 +104,7 @@ impl RunningGroup {
         max_log_bytes: u64,
         settings: &Settings,
     ) -> bool {
-        let node = self.group.node();
+        let node = self.raft.node();
         let ends = self.retentions.iter_mut().filter_map(|(&to, retention)| {
             let earlier = std::mem::replace(&mut retention.committed, node.commit_index());
             let new = retention.committed.0 - earlier.0;
@@ -119,7 +116,7 @@ impl RunningGroup {
             is_paced.then_some((to, end))
         });
         let ends = ends.collect();
-        self.group.send_only_before(ends)
+        self.raft.send_only_before(ends)
     }
 
     /// Returns whether the writers may soon make another snapshot necessary.

@@ -1,14 +1,20 @@
 //! The pause of a replica, the commands that its leader adds by itself, and its calls of `verify`.
 
+use std::mem;
+use std::time::Instant;
+
 use bytes::{Buf, Bytes};
 use tokio::sync::oneshot::Sender;
 
 use super::RunningGroup;
 use crate::api::error::{ReadError, WriteError};
 use crate::api::problem::Problem;
+use crate::api::settings::{Divergence, Settings};
 use crate::api::status::Verification;
 use crate::jobs::reply;
-use crate::service::consistency::Checks;
+use crate::machine::{CheckKind, Items};
+use crate::membership::Liveness;
+use crate::service::{Checks, Condition, Likeness, Moment};
 
 /// The reason why a replica applies nothing any more. It still stores entries, and votes.
 pub(crate) enum Pause {
@@ -42,6 +48,114 @@ impl RunningGroup {
         }
     }
 
+    fn moment(&self, settings: &Settings, instant: Instant) -> Moment {
+        let (clock, tick) = ((settings.clock.0)(instant), self.raft.now());
+        Moment {
+            instant,
+            clock,
+            tick,
+        }
+    }
+
+    /// Gives a leader the stamp for its next writes, and the commands that are its own duty.
+    pub(crate) fn stamp(&mut self, settings: &Settings, now: Instant) {
+        let Some(checks) = self.service() else {
+            return;
+        };
+        let stamp = || checks.stamp(self.raft.node().membership(), self.moment(settings, now));
+        let stamp = self.is_leader().then(stamp).flatten();
+        if let Some(command) = stamp.and_then(|it| checks.duty(it)).cloned() {
+            self.do_duty(command);
+        }
+        self.raft.set_stamp(stamp, now);
+    }
+
+    pub(crate) fn tick_checks(&mut self, settings: &Settings, now: Instant, hosts: &Liveness) {
+        let now = self.moment(settings, now);
+        let own = Condition {
+            is_idle: self.raft.is_idle(),
+            is_paused: self.is_paused(),
+            is_verifying: !self.verifying.is_empty(),
+        };
+        if let Some(checks) = self.checks.as_mut().filter(|_| !self.raft.is_removed()) {
+            let members = self.raft.node().membership();
+            self.is_checking = checks.tick(members, now, own, &|id| hosts.is_lost(id));
+        }
+    }
+
+    pub(crate) fn add_to_checks(&mut self, kind: CheckKind, items: Option<Items>, last: u64) {
+        if let Some(checks) = &mut self.checks {
+            self.is_checking |= items.as_ref().is_some_and(|it| !it.list.is_empty());
+            checks.add(kind, items, last, self.raft.now());
+        }
+    }
+
+    /// Begins to compare the states of all replicas. `is_known` says whether all members know the command.
+    pub(crate) fn verify(
+        &mut self,
+        is_known: bool,
+        caller: Sender<Result<Verification, WriteError>>,
+    ) {
+        let error = match self.checks.as_ref().map(|it| it.divergence) {
+            _ if self.raft.is_removed() => return,
+            None | Some(Divergence::Ignore) => WriteError::NotCompared,
+            Some(_) if self.is_paused() => WriteError::Paused,
+            Some(_) if !is_known => WriteError::NeedsUpgrade,
+            Some(Divergence::Report | Divergence::Stop) => match self.raft.verify() {
+                Some(number) => {
+                    self.is_checking = true;
+                    return self.verifying.push(Verifying {
+                        number,
+                        index: None,
+                        caller,
+                    });
+                }
+                None => WriteError::Busy,
+            },
+        };
+        reply(caller, Err(error));
+    }
+
+    /// Answers the calls of `verify` that are complete.
+    pub(crate) fn answer_verifications(&mut self) {
+        for call in mem::take(&mut self.verifying) {
+            match call.index.and_then(|it| self.verification(it)) {
+                Some(verification) => reply(call.caller, Ok(verification)),
+                None if call.caller.is_closed() => {}
+                None => self.verifying.push(call),
+            }
+        }
+    }
+
+    /// Returns `None` while the comparison at this index continues.
+    fn verification(&self, index: u64) -> Option<Verification> {
+        let (node, at_once) = (
+            self.raft.node(),
+            self.is_paused().then_some(Likeness::Unknown),
+        );
+        let [mut same, mut different, mut unknown] = [const { Vec::new() }; 3];
+        for id in node
+            .membership()
+            .members()
+            .into_iter()
+            .filter(|&it| it != node.id())
+        {
+            let likeness = self.checks.as_ref()?.likeness(id, index, self.raft.now());
+            let names = match likeness.or(at_once)? {
+                Likeness::Same => &mut same,
+                Likeness::Different => &mut different,
+                Likeness::Unknown => &mut unknown,
+            };
+            names.push(self.raft.name(id).unwrap_or_default());
+        }
+        Some(Verification {
+            index,
+            same: same.into_iter().collect(),
+            different: different.into_iter().collect(),
+            unknown: unknown.into_iter().collect(),
+        })
+    }
+
     /// Stops applying entries until the host is started again, and ends all writes and reads.
     pub(crate) fn pause(&mut self, pause: Pause) {
         if matches!(pause, Pause::Diverged) && !planted!(ServiceDivergedReads) {
@@ -49,7 +163,7 @@ impl RunningGroup {
         }
         (self.pause, self.duty) = (Some(Box::new(pause)), None);
         self.applier.pause();
-        self.group.give_up();
+        self.raft.give_up();
         self.applier.callers.fail(WriteError::HasPaused);
         self.retry_waiting();
         let readers = std::mem::take(&mut self.readers).into_values();
@@ -73,14 +187,14 @@ impl RunningGroup {
 
     /// Adds a command of the leader itself, unless an earlier one is unfinished. A command that changes nothing is repeated at most once
     /// in a tick.
-    pub(crate) fn do_duty(&mut self, command: Bytes) {
-        let tick = self.group.now();
+    fn do_duty(&mut self, command: Bytes) {
+        let tick = self.raft.now();
         let is_early = |it: &Duty| it.number.is_some() || it.tick == tick && it.command == command;
         if !self.duty.as_deref().is_some_and(is_early)
             && !self.is_paused()
-            && !self.group.is_disk_full()
+            && !self.raft.is_disk_full()
         {
-            let number = self.group.write(&command);
+            let number = self.raft.write(&command);
             self.duty = Some(Box::new(Duty {
                 command,
                 tick,
@@ -106,7 +220,7 @@ impl RunningGroup {
 
     /// Returns the problem that has paused this replica, or the divergence that it only reports.
     pub(crate) fn worst_problem(&self) -> Option<Problem> {
-        let group = self.key().group.0;
+        let group = self.id().0;
         match (self.pause.as_deref(), self.diverged) {
             (Some(Pause::NeedsUpgrade(reason)), _) => Some(Problem::NeedsUpgrade {
                 group,
@@ -119,23 +233,23 @@ impl RunningGroup {
     }
 
     pub(super) fn problems_of_checks(&self) -> Vec<Problem> {
-        let (group, mut problems) = (self.key().group.0, Vec::from_iter(self.worst_problem()));
+        let (group, mut problems) = (self.id().0, Vec::from_iter(self.worst_problem()));
         // A removed replica exchanges no notes, so its checks are outdated.
-        let Some(checks) = self.checks.as_ref().filter(|_| !self.group.is_removed()) else {
+        let Some(checks) = self.checks.as_ref().filter(|_| !self.raft.is_removed()) else {
             return problems;
         };
         let differences = checks.differences().filter(|_| self.diverged.is_none());
         problems.extend(
             differences.map(|(id, (after, last))| Problem::MemberDiffers {
                 group,
-                name: self.group.name(id).unwrap_or_default(),
+                name: self.raft.name(id).unwrap_or_default(),
                 first: after + 1,
                 last,
             }),
         );
         problems.extend(
             checks
-                .has_wrong_clock(self.group.now())
+                .has_wrong_clock(self.raft.now())
                 .then_some(Problem::Clock),
         );
         problems.extend(

@@ -9,8 +9,7 @@ use super::Replica;
 use crate::api::error::replica::ReplicaError;
 use crate::machine::Machine;
 use crate::machine::group_list::GroupList;
-use crate::membership::identity::Plan;
-use crate::membership::members::Members;
+use crate::membership::{Members, Plan};
 
 impl<M: Machine> Replica<M> {
     /// Prepares the data from a backup for a new cluster. Removes the members and the list of groups of the old cluster. Keeps

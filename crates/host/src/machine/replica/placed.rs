@@ -9,8 +9,7 @@ use super::Replica;
 use crate::api::error::replica::ReplicaError;
 use crate::machine::Machine;
 use crate::machine::state::State;
-use crate::membership::placed::Directed;
-use crate::membership::roles::Roles;
+use crate::membership::{Directed, Roles};
 
 impl<M: Machine> Replica<M> {
     pub(crate) fn roles(&self) -> Option<Arc<Roles>> {

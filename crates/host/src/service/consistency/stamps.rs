@@ -3,12 +3,9 @@
 use almadia::{Membership, NodeId};
 use bytes::Bytes;
 
-use super::{Checks, FRESH_TICKS, Moment};
+use super::{Checks, Moment};
 use crate::machine::{Agenda, Stamp};
-use crate::node::tuning::ELECTION_TICKS;
-
-/// A timer is reported if commands leave it due for this number of ticks.
-const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
+use crate::node::tuning::{ELECTION_TICKS, FRESH_STANDING_TICKS, OVERDUE_TICKS};
 
 /// The last agenda of a service. Other state machines need no memory for it.
 #[derive(Default)]
@@ -78,7 +75,7 @@ impl Checks {
     }
 
     pub(crate) const fn has_wrong_clock(&self, tick: u64) -> bool {
-        self.is_service() && tick - self.clock_agreed > FRESH_TICKS
+        self.is_service() && tick - self.clock_agreed > FRESH_STANDING_TICKS
     }
 
     /// Returns the stamp for the next entries of this leader. `None` if they have to wait for the standings of other replicas.

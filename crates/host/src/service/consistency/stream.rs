@@ -10,11 +10,9 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::items::{Contents, Items};
+use crate::machine::{Contents, Items};
+use crate::node::tuning::QUESTION_TICKS;
 use crate::small::{grow_map, grow_queue};
-
-/// A question is repeated after this number of ticks without an answer.
-const ASK_TICKS: u64 = 20;
 
 /// The indexes after the first number, up to the second one.
 pub(super) type Span = (u64, u64);
@@ -313,7 +311,7 @@ impl Stream {
             .asks_at
             .as_mut()
             .filter(|it| **it <= tick)?;
-        *asks_at = tick + ASK_TICKS;
+        *asks_at = tick + QUESTION_TICKS;
         peer.question()
     }
 

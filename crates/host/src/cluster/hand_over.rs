@@ -1,0 +1,39 @@
+//! The callers that wait until other hosts lead the groups of this one.
+
+use std::mem;
+
+use tokio::sync::oneshot::Sender;
+
+use crate::group::{Groups, RunningGroup};
+use crate::jobs::reply;
+use crate::node::tuning::HAND_OVER_TICKS;
+
+#[derive(Default)]
+pub(crate) struct HandOver {
+    /// Each caller, with the tick at which it began to wait. `None` stops the host afterwards.
+    callers: Vec<(Option<Sender<()>>, u64)>,
+}
+
+impl HandOver {
+    pub(crate) fn begin(&mut self, caller: Option<Sender<()>>, groups: &mut Groups) {
+        groups.leave();
+        self.callers.push((caller, groups.now()));
+    }
+
+    /// Answers the callers that need not wait any longer. Returns whether the host has to stop now.
+    pub(crate) fn tick(&mut self, groups: &Groups) -> bool {
+        let is_led = |it: &RunningGroup| it.raft.is_led_elsewhere() && it.shows_leader();
+        let is_done = self.callers.is_empty() || groups.all().all(is_led);
+        let mut stops = false;
+        for (caller, since) in mem::take(&mut self.callers) {
+            match caller {
+                _ if !is_done && groups.now() - since <= HAND_OVER_TICKS => {
+                    self.callers.push((caller, since))
+                }
+                Some(caller) => reply(caller, ()),
+                None => stops = true,
+            }
+        }
+        stops
+    }
+}

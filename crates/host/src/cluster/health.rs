@@ -1,0 +1,203 @@
+//! What this host knows about the other hosts, and what it sends them regularly: keepalives and greetings.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::sync::Arc;
+
+use almadia::NodeId;
+
+use crate::api::problem::Problem;
+use crate::api::settings::Settings;
+use crate::api::status::published::Contact;
+use crate::group::Groups;
+use crate::membership::{ALIVE_TICKS, FIRST_GROUP, Identity, Liveness};
+use crate::node::tuning::{
+    ELECTION_TICKS, GREET_TICKS, LIFE_TICKS, PLACEMENT_LIFE_TICKS, REACHABLE_TICKS, STRANGER_TICKS,
+};
+use crate::storage::Storage;
+use crate::transport::{Frame, Life, Transport};
+
+pub(crate) struct Neighbors {
+    settings: Arc<Settings>,
+    me: u64,
+    pub(crate) hosts: Liveness,
+    /// The last epoch of each other host.
+    epochs: BTreeMap<NodeId, u64>,
+    /// The other members that were lost at the last tick.
+    lost: BTreeSet<NodeId>,
+    /// The listed addresses at which a host of another cluster has answered, with that cluster and the tick.
+    strangers: BTreeMap<String, (u64, u64)>,
+}
+
+impl Neighbors {
+    pub(crate) fn new(settings: Arc<Settings>, me: u64) -> Self {
+        Self {
+            settings,
+            me,
+            hosts: Liveness::default(),
+            epochs: BTreeMap::new(),
+            lost: BTreeSet::new(),
+            strangers: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn is_reachable(&self, id: NodeId) -> bool {
+        id.get() == self.me || self.hosts.was_heard(id, REACHABLE_TICKS)
+    }
+
+    /// Records a keepalive. Returns whether its sender can lead groups again.
+    pub(crate) fn note_life(&mut self, from: NodeId, life: Life) -> bool {
+        let was_unable = self.hosts.unable_to_lead().any(|it| it == from);
+        self.hosts.set_full(from, life.is_disk_full);
+        self.hosts.set_unfit(from, life.is_unfit);
+        was_unable && !life.is_disk_full && !life.is_unfit
+    }
+
+    /// Returns whether the host has restarted or has lost frames since its last epoch.
+    pub(crate) fn note_epoch(&mut self, host: NodeId, epoch: u64) -> bool {
+        self.epochs.insert(host, epoch) != Some(epoch)
+    }
+
+    /// Returns those of these hosts that have fallen silent or have come back since the last call.
+    pub(crate) fn changes(&mut self, watched: &[NodeId]) -> Vec<NodeId> {
+        let is_lost = |it: &NodeId| it.get() != self.me && self.hosts.is_lost(*it);
+        let lost = watched.iter().copied().filter(is_lost).collect();
+        let earlier = mem::replace(&mut self.lost, lost);
+        self.lost.symmetric_difference(&earlier).copied().collect()
+    }
+
+    /// Notices a host of another cluster at a listed address, for example after a backup was restored on several hosts.
+    pub(crate) fn greeted(
+        &mut self,
+        address: String,
+        identity: Identity,
+        now: u64,
+        transport: &Transport,
+    ) {
+        let cluster = identity
+            .plan
+            .filter(|_| identity.has_started)
+            .map(|it| it.cluster);
+        let other = cluster.filter(|&it| transport.cluster.is_some_and(|own| own != it));
+        match other.filter(|_| transport.greeting.listed.contains(&address)) {
+            Some(cluster) => self.strangers.insert(address, (cluster.0, now)),
+            None => self.strangers.remove(&address),
+        };
+    }
+
+    pub(crate) fn tick(
+        &mut self,
+        (is_new, has_placement): (bool, bool),
+        groups: &Groups,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) {
+        let (now, asks) = (groups.now(), || {
+            groups.awake().any(|it| it.raft.asks_for_admission())
+        });
+        if now % GREET_TICKS == 0 && (is_new || asks()) {
+            transport.greet();
+        }
+        if let Some(first) = groups.first() {
+            transport.greeting.has_leader = Some(first.node().leader().is_some());
+            // An idle group notices the failure of its leader only from these messages.
+            let period = match groups.len() {
+                _ if has_placement => PLACEMENT_LIFE_TICKS,
+                1 => LIFE_TICKS,
+                _ => ALIVE_TICKS.into(),
+            };
+            if now % period == 0 {
+                self.send_keepalives(groups, storage, transport);
+            }
+            if now % STRANGER_TICKS == ELECTION_TICKS {
+                self.greet_strangers(groups, transport);
+            }
+        }
+        // On a full disk, the remaining space is reserved for votes.
+        if !storage.is_disk_full() && transport.starts.is_to_store() {
+            storage.store_others(&transport.starts, &transport.features);
+        }
+    }
+
+    pub(crate) fn send_keepalives(
+        &self,
+        groups: &Groups,
+        storage: &Storage,
+        transport: &mut Transport,
+    ) {
+        let life = Life {
+            last_write: storage.log(FIRST_GROUP).last_write(),
+            is_disk_full: storage.is_disk_full(),
+            is_unfit: groups.is_leaving() || storage.is_failing(),
+        };
+        for other in groups
+            .member_ids()
+            .into_iter()
+            .filter(|it| it.get() != self.me)
+        {
+            transport.send(other, Frame::Alive(life));
+            transport.send(other, Frame::Epoch(transport.epoch(other)));
+        }
+    }
+
+    fn greet_strangers(&mut self, groups: &Groups, transport: &mut Transport) {
+        self.strangers
+            .retain(|_, (_, since)| groups.now() - *since <= STRANGER_TICKS);
+        let members = groups.member_ids();
+        for listed in self.settings.others() {
+            if members
+                .iter()
+                .all(|&id| transport.address(id) != Some(listed))
+            {
+                transport.call(listed.clone());
+            }
+        }
+    }
+
+    /// Updates what the statuses of all groups show about the other hosts.
+    pub(crate) fn describe(&self, contacts: &mut BTreeMap<u64, Contact>, transport: &Transport) {
+        for id in transport
+            .addresses()
+            .map(|it| it.0)
+            .chain(NodeId::new(self.me))
+        {
+            let (contact, address) = (contacts.entry(id.get()).or_default(), transport.address(id));
+            address.inspect(|&it| contact.address.clone_from(it));
+            contact.is_reachable = self.is_reachable(id);
+            let problem = address.and_then(|it| transport.problem(it));
+            contact.problem = problem.map(Problem::to_string);
+        }
+    }
+
+    pub(crate) fn problems(
+        &self,
+        groups: &Groups,
+        transport: &Transport,
+    ) -> impl Iterator<Item = Problem> {
+        let strangers = self
+            .strangers
+            .iter()
+            .map(|(address, it)| Problem::OtherCluster {
+                address: address.clone(),
+                cluster: it.0,
+            });
+        let first = groups
+            .first()
+            .filter(|it| it.is_member() && it.now() >= REACHABLE_TICKS);
+        let silent = groups
+            .member_ids()
+            .into_iter()
+            .filter(|&id| !self.is_reachable(id));
+        strangers.chain(silent.filter_map(move |id| {
+            let (name, address) = (
+                first?.name(id)?,
+                transport.address(id).cloned().unwrap_or_default(),
+            );
+            // A host with a wrong certificate does not have to be started.
+            transport
+                .problem(&address)
+                .is_none()
+                .then_some(Problem::Unreachable { name, address })
+        }))
+    }
+}

@@ -1,0 +1,285 @@
+//! The calls that change the members, and the other commands that the engine itself sends to the first group.
+//!
+//! A call first changes the list of wanted members. The leaders of all groups then follow this list on their own. The call ends
+//! when its own change is visible in every group, or when a later call has reversed it: see `completion`. Until then, `pending` says
+//! what it waits for. `naming` checks the name of this host.
+
+mod completion;
+mod naming;
+mod pending;
+
+use std::collections::BTreeSet;
+use std::mem;
+
+use bytes::Bytes;
+
+use self::completion::MemberCall;
+use self::naming::Naming;
+use crate::api::error::WriteError;
+use crate::group::{Group, Groups, LifeCycle, Proposals};
+use crate::jobs::reply;
+use crate::machine::{Output, Waiter};
+use crate::membership::{
+    ClusterChange, FIRST_GROUP, Features, Members, NamesChange, RoleChange, Wanted,
+};
+use crate::node::tuning::{FEW_RESULTS, MAX_OWN_REQUESTS};
+use crate::storage::files::AnyFiles;
+use crate::storage::log::GroupId;
+use crate::transport::Transport;
+
+/// What a change of the members has to know about placed groups.
+pub(crate) trait PlacedGroups {
+    /// Returns whether a group on the member `name` would lack hosts among the `remaining` members.
+    fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool;
+
+    /// Returns the number of groups that may need the member with this name, in any of its directories.
+    fn replicas_of(&self, name: &str, members: &Members) -> usize;
+
+    /// Returns whether placement is ready for a change that all groups on all hosts have completed.
+    fn is_ready_for(&self, change: &NamesChange, members: &Members) -> bool;
+}
+
+/// A request of the engine to the first group.
+pub(crate) enum OwnRequest {
+    /// Changes the wanted members. Without a caller, this host changes its own name.
+    Change(NamesChange, Option<Waiter>),
+    /// An empty change, after which this host knows whether it has to refuse this one.
+    Recheck(NamesChange, Waiter),
+    Create(GroupId),
+    /// Repeats a creation. The replicas drop the results of a host only at its next request.
+    DropResults(GroupId),
+    Delete(GroupId, Waiter),
+    Role(RoleChange, Waiter),
+    /// The function receives whether placement is enabled.
+    Enable(Box<dyn FnOnce(bool) + Send>),
+    Cluster(ClusterChange),
+}
+
+impl OwnRequest {
+    /// Returns the number of the write.
+    fn send_to(&self, first: &mut Group<AnyFiles>) -> Option<u64> {
+        match self {
+            Self::Change(change, _) => first.change_names(change),
+            Self::Recheck(..) => first.change_names(&NamesChange::default()),
+            Self::Create(group) | Self::DropResults(group) => first.create_group(*group),
+            Self::Delete(group, _) => first.delete_group(*group),
+            Self::Role(change, _) => first.change_cluster(&ClusterChange::Role(change.clone())),
+            Self::Enable(_) => first.change_cluster(&ClusterChange::EnablePlacement),
+            Self::Cluster(change) => first.change_cluster(change),
+        }
+    }
+}
+
+pub(crate) struct MemberChanges {
+    requests: Proposals<OwnRequest>,
+    /// A group whose creation was requested together with many other requests.
+    one_of_many: Option<GroupId>,
+    /// The changes of [`Self::request_once`] that have no result yet.
+    unfinished: BTreeSet<ClusterChange>,
+    calls: Vec<MemberCall>,
+    naming: Naming,
+}
+
+/// Returns why a change is impossible with these members.
+fn refusal(change: &NamesChange, wanted: &Wanted, placed: &dyn PlacedGroups) -> Option<WriteError> {
+    let old = change.remove.as_ref().filter(|it| wanted.stays(it))?;
+    match &change.add {
+        Some(new) => (new != old && wanted.stays(new)).then_some(WriteError::AlreadyMember),
+        None => {
+            let remaining = wanted.staying().filter(|it| *it != old).collect();
+            placed
+                .needs(old, &remaining)
+                .then_some(WriteError::TooFewHosts)
+        }
+    }
+}
+
+impl MemberChanges {
+    pub(crate) const fn new() -> Self {
+        Self {
+            requests: Proposals::new(),
+            one_of_many: None,
+            unfinished: BTreeSet::new(),
+            calls: Vec::new(),
+            naming: Naming::Unchecked,
+        }
+    }
+
+    pub(crate) fn request(&mut self, request: OwnRequest) {
+        if let (OwnRequest::Create(group), FEW_RESULTS..) = (&request, self.requests.len()) {
+            self.one_of_many = Some(*group);
+        }
+        self.requests.add(request);
+    }
+
+    pub(crate) fn request_once(&mut self, change: ClusterChange) {
+        if self.unfinished.insert(change.clone()) {
+            self.request(OwnRequest::Cluster(change));
+        }
+    }
+
+    pub(crate) fn change_names(
+        &mut self,
+        change: NamesChange,
+        caller: Waiter,
+        wanted: &Wanted,
+        placed: &dyn PlacedGroups,
+    ) {
+        if change.add.as_ref().is_some_and(String::is_empty) {
+            return reply(caller, Err(WriteError::NoSuchMember));
+        }
+        // The list of this host can be outdated, for example while it applies its log after a start.
+        self.request(match refusal(&change, wanted, placed) {
+            Some(_) => OwnRequest::Recheck(change, caller),
+            None => OwnRequest::Change(change, Some(caller)),
+        });
+    }
+
+    pub(crate) fn change_role(
+        &mut self,
+        change: RoleChange,
+        caller: Waiter,
+        groups: &Groups,
+        transport: &Transport,
+    ) {
+        if change.name.is_empty() {
+            reply(caller, Err(WriteError::NoSuchMember));
+        } else if groups.wanted().roles.is_some()
+            || groups.all_members_have(Features::PLACEMENT, transport)
+        {
+            self.request(OwnRequest::Role(change, caller));
+        } else if groups.contains(FIRST_GROUP) {
+            reply(caller, Err(WriteError::NeedsUpgrade));
+        }
+    }
+
+    pub(crate) fn delete_group(
+        &mut self,
+        id: GroupId,
+        caller: Waiter,
+        groups: &Groups,
+        transport: &Transport,
+    ) {
+        if groups.all_members_have(Features::DELETION, transport) {
+            self.request(OwnRequest::Delete(id, caller));
+        } else if groups.contains(FIRST_GROUP) {
+            reply(caller, Err(WriteError::NeedsUpgrade));
+        }
+    }
+
+    /// Passes the waiting requests to the first group. Ends them if this host no longer takes part in it.
+    pub(crate) fn send(&mut self, groups: &mut Groups, life_cycle: &mut LifeCycle) {
+        if self.requests.len() == 0 {
+            match self.one_of_many.take() {
+                Some(group) => self.request(OwnRequest::DropResults(group)),
+                None => return,
+            }
+        }
+        if groups
+            .get(FIRST_GROUP)
+            .is_some_and(|it| !it.raft.is_removed() && !it.is_paused())
+        {
+            let send = |it: &OwnRequest| it.send_to(&mut groups.touch(FIRST_GROUP)?.raft);
+            return self.requests.send(MAX_OWN_REQUESTS, send);
+        }
+        self.unfinished.clear();
+        self.one_of_many = None;
+        for request in self.requests.give_up() {
+            if let OwnRequest::Create(id) = request {
+                // A group may still need a removed host, to remove it too.
+                life_cycle.created(id, life_cycle.known_first_voters(id), groups);
+            }
+        }
+    }
+
+    /// Takes the results of the engine's own requests from the results of the first group.
+    pub(crate) fn finished(
+        &mut self,
+        results: Vec<(u64, Option<Bytes>)>,
+        groups: &Groups,
+        life_cycle: &mut LifeCycle,
+        placed: &dyn PlacedGroups,
+    ) {
+        let (wanted, roles) = (groups.wanted(), groups.wanted().roles());
+        for (number, result) in results {
+            let Some(request) = self.requests.finish(number) else {
+                continue;
+            };
+            let is_refused = result.as_ref().and_then(bool::from_bytes) == Some(false);
+            match request {
+                // An earlier call may have requested the same change, which is possibly still in progress.
+                OwnRequest::Change(change, Some(caller))
+                    if is_refused && !roles.remaining(&wanted.members).includes(&change) =>
+                {
+                    reply(caller, Err(WriteError::NoSuchMember));
+                }
+                OwnRequest::Change(mut change, Some(caller)) => {
+                    change
+                        .remove
+                        .take_if(|it| Some(&*it) == change.add.as_ref());
+                    let is_learner = change.add.iter().any(|it| roles.learners.contains(it));
+                    self.calls.push(MemberCall::new(change, is_learner, caller));
+                }
+                OwnRequest::Role(role, caller) if is_refused && role.is_new => {
+                    reply(caller, Err(WriteError::AlreadyMember))
+                }
+                OwnRequest::Role(_, caller) if is_refused => {
+                    reply(caller, Err(WriteError::NoSuchMember))
+                }
+                OwnRequest::Role(role, caller) => {
+                    let (add, remove) = (Some(role.name), None);
+                    self.calls.push(MemberCall::new(
+                        NamesChange { add, remove },
+                        role.is_learner,
+                        caller,
+                    ));
+                }
+                OwnRequest::Enable(answer) => answer(!is_refused),
+                OwnRequest::Cluster(change) => drop(self.unfinished.remove(&change)),
+                OwnRequest::Recheck(change, caller) => match refusal(&change, wanted, placed) {
+                    Some(error) => reply(caller, Err(error)),
+                    None if caller.is_closed() => {}
+                    None => self.request(OwnRequest::Change(change, Some(caller))),
+                },
+                OwnRequest::Create(id) => life_cycle.created(id, result, groups),
+                OwnRequest::Delete(_, caller) if is_refused => {
+                    reply(caller, Err(WriteError::NoSuchGroup))
+                }
+                OwnRequest::Delete(id, caller) => life_cycle.answer_when_removed(id, caller),
+                OwnRequest::Change(_, None) | OwnRequest::DropResults(_) => {}
+            }
+        }
+    }
+
+    /// Returns the calls that have ended, with their results.
+    pub(crate) fn tick(
+        &mut self,
+        groups: &mut Groups,
+        life_cycle: &LifeCycle,
+        placed: &dyn PlacedGroups,
+    ) -> Vec<(Waiter, Result<(), WriteError>)> {
+        let mut results = Vec::new();
+        for mut call in mem::take(&mut self.calls) {
+            match call.result(groups, life_cycle, placed) {
+                Some(result) => results.push((call.caller, result)),
+                None if call.caller.is_closed() => {}
+                None => self.calls.push(call),
+            }
+        }
+        results
+    }
+
+    /// Asserts that no request is taken for unfinished after its end, and that the wanted members include a voter.
+    pub(crate) fn check_invariants(&self, wanted: &Wanted) {
+        assert!(
+            self.unfinished.len() <= self.requests.len(),
+            "a request is never repeated"
+        );
+        let (names, learners) = (&wanted.members.wanted, &wanted.roles().learners);
+        assert!(learners.is_subset(names), "a learner is no member");
+        assert!(
+            names.is_empty() || names.len() > learners.len(),
+            "no member votes"
+        );
+    }
+}

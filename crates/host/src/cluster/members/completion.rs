@@ -1,0 +1,161 @@
+//! When a call that changes the members ends.
+
+use std::collections::BTreeMap;
+
+use almadia::LogIndex;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self, Receiver};
+
+use super::PlacedGroups;
+use crate::api::error::{ReadError, WriteError};
+use crate::api::problem::Obstacle;
+use crate::group::{Group, Groups, LifeCycle, RunningGroup};
+use crate::machine::Waiter;
+use crate::membership::{CATALOG, FIRST_GROUP, NamesChange, Wanted};
+use crate::node::tuning::BLIND_TICKS;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::GroupId;
+
+/// A call whose change is in the list of wanted members.
+pub(super) struct MemberCall {
+    pub(super) change: NamesChange,
+    /// Whether the added member does not vote.
+    is_learner: bool,
+    pub(super) caller: Waiter,
+    /// A read of each group. Before it is answered (`None`), this host may still see the members of an earlier time.
+    reads: BTreeMap<GroupId, Option<Receiver<Result<(), ReadError>>>>,
+    /// The last entry of the first group when it had completed the change. Groups that are created later have the new members.
+    completed_at: Option<LogIndex>,
+    /// The number of ticks for which this host has been removed, and has had no news of an incomplete group.
+    blind_ticks: u64,
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+impl MemberCall {
+    pub(super) const fn new(change: NamesChange, is_learner: bool, caller: Waiter) -> Self {
+        Self {
+            change,
+            is_learner,
+            caller,
+            reads: BTreeMap::new(),
+            completed_at: None,
+            blind_ticks: 0,
+            obstacle: None,
+        }
+    }
+
+    /// Returns `None` while the call has to wait. Call this once in each tick.
+    pub(super) fn result(
+        &mut self,
+        groups: &mut Groups,
+        life_cycle: &LifeCycle,
+        placed: &dyn PlacedGroups,
+    ) -> Option<Result<(), WriteError>> {
+        let is_out = |it: &RunningGroup| {
+            it.is_paused() || it.raft.is_removed() && !self.is_complete(&it.raft)
+        };
+        if groups.get(FIRST_GROUP).is_none_or(is_out) {
+            return Some(Err(WriteError::Stopped));
+        }
+        if self.is_reversed(groups.wanted()) {
+            return Some(Err(WriteError::Cancelled));
+        }
+        // No group can have a replica whose name the cluster has never recorded.
+        let mut known = groups.wanted().members.known.values();
+        let concerns_groups = self.change.add.is_some()
+            || known.any(|it| Some(&it.name) == self.change.remove.as_ref());
+        let others = life_cycle
+            .listed()
+            .clone()
+            .into_iter()
+            .filter(|_| concerns_groups);
+        let (mut closed, mut incomplete, mut has_no_news) = (Vec::new(), Vec::new(), false);
+        for id in [FIRST_GROUP].into_iter().chain(others.map(GroupId)) {
+            let Some(group) = groups.get_mut(id) else {
+                self.reads.remove(&id);
+                closed.extend((!planted!(ClosedIgnored)).then_some(id.0));
+                continue;
+            };
+            if !self.is_served_by(group) {
+                let node = group.raft.node();
+                has_no_news |=
+                    node.leader().is_none() || node.membership().members() == [node.id()];
+                groups.line_up(id);
+                incomplete.push(id.0);
+            }
+        }
+        // A removed host does not learn that such a group was deleted, or that the other hosts have completed the change.
+        let is_blind = groups.first()?.is_removed() && (!closed.is_empty() || has_no_news);
+        self.blind_ticks = if is_blind { self.blind_ticks + 1 } else { 0 };
+        if self.blind_ticks > BLIND_TICKS {
+            return Some(Err(WriteError::Stopped));
+        }
+        self.obstacle = Some(match (closed.is_empty(), incomplete.is_empty()) {
+            (true, true) if placed.is_ready_for(&self.change, &groups.wanted().members) => {
+                return Some(Ok(()));
+            }
+            (true, true) => Obstacle::Groups(vec![CATALOG.0]),
+            (false, _) => Obstacle::ClosedGroups(closed),
+            (true, false) => Obstacle::Groups(incomplete),
+        });
+        None
+    }
+
+    fn is_reversed(&self, wanted: &Wanted) -> bool {
+        let has_role = |name: &String| {
+            wanted.stays(name) && wanted.roles().learners.contains(name) == self.is_learner
+        };
+        !self.change.add.iter().all(has_role)
+            || self.change.remove.iter().any(|it| wanted.stays(it))
+    }
+
+    /// Returns whether a group has completed the change, as far as this host knows.
+    fn is_complete(&self, raft: &Group<AnyFiles>) -> bool {
+        let (NamesChange { add, remove }, members) = (&self.change, raft.node().membership());
+        if raft.is_removed() {
+            return remove.is_some() && raft.name(raft.node().id()) == *remove;
+        }
+        let replicas = match self.is_learner {
+            true => members.learners(),
+            false => members.incoming(),
+        };
+        let is_added = |name| {
+            replicas
+                .iter()
+                .any(|&id| raft.name(id).as_ref() == Some(name))
+        };
+        let is_other = |id, name: &String| raft.name(id).is_some_and(|it| it != *name);
+        let is_gone = |name| members.members().into_iter().all(|id| is_other(id, name));
+        let is_final = !members.is_joint() && raft.has_stored_members();
+        is_final && add.iter().all(is_added) && remove.iter().all(is_gone)
+    }
+
+    /// Returns whether a group has completed the change, and this host knows all that this depends on.
+    fn is_served_by(&mut self, group: &mut RunningGroup) -> bool {
+        // The others may still need the vote of this replica, until they too know that its removal is committed.
+        let is_confirmed = group.raft.is_member() || group.raft.is_removed();
+        let is_confirmed = is_confirmed || planted!(RemovalUnconfirmed);
+        let is_complete = self.is_complete(&group.raft) && is_confirmed;
+        if group.id() != FIRST_GROUP {
+            return (group.raft.is_removed() || self.has_read(group)) && is_complete;
+        }
+        self.completed_at = is_complete.then(|| self.completed_at.unwrap_or(group.handed));
+        self.completed_at
+            .is_some_and(|index| group.applied >= index)
+    }
+
+    /// Returns whether a read of the group has ended since the change was requested. If there is no such read, begins one.
+    fn has_read(&mut self, group: &mut RunningGroup) -> bool {
+        let (id, read) = (group.id(), self.reads.get_mut(&group.id()));
+        match read.map(|it| it.as_mut().map_or(Ok(Ok(())), Receiver::try_recv)) {
+            Some(Ok(Ok(()))) => return self.reads.insert(id, None).is_some(),
+            Some(Err(TryRecvError::Empty)) => {}
+            Some(Ok(Err(_)) | Err(TryRecvError::Closed)) | None => {
+                let (reader, read) = oneshot::channel();
+                group.read(true, reader);
+                self.reads.insert(id, Some(read));
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,58 @@
+//! The comparison of the name in the settings with the name under which the cluster knows this replica.
+//!
+//! With two different names, the host could not replace a lost directory. The cluster takes over the new name if the host has had
+//! none, or if it is the only member. Otherwise the host stops.
+
+use super::{MemberChanges, OwnRequest};
+use crate::group::Groups;
+use crate::membership::{FIRST_GROUP, Member, NamesChange};
+use crate::transport::Transport;
+
+#[derive(PartialEq)]
+pub(super) enum Naming {
+    Unchecked,
+    Changing,
+    Correct,
+}
+
+impl MemberChanges {
+    /// Returns the reason if the host has to stop.
+    pub(crate) fn check_name(
+        &mut self,
+        configured: Option<&String>,
+        groups: &mut Groups,
+        transport: &Transport,
+    ) -> Option<String> {
+        // Earlier entries may contain an earlier name.
+        let first = groups
+            .get(FIRST_GROUP)
+            .filter(|it| self.naming != Naming::Correct && it.is_current())?;
+        let (first, wanted, me) = (&first.raft, groups.wanted(), first.raft.node().id());
+        let old = first.name(me).filter(|_| first.takes_part(me))?;
+        let address = transport.address(me).cloned().unwrap_or_default();
+        let name = configured
+            .unwrap_or(if old.is_empty() { &address } else { &old })
+            .clone();
+        let is_taken = first.voters().any(|(voter, _)| voter == name);
+        let has_begun = wanted.stays(&name) && !wanted.stays(&old);
+        let is_alone = first.node().membership().members().len() == 1;
+        let first = &mut groups.get_mut(FIRST_GROUP)?.raft;
+        if name == old {
+            self.naming = Naming::Correct;
+        } else if self.naming == Naming::Changing {
+            // Only a leader can record its name.
+            first.transfer_leader(me);
+        } else if !is_taken && (old.is_empty() || is_alone || has_begun) {
+            self.naming = Naming::Changing;
+            let (add, remove) = (Some(name.clone()), Some(old));
+            first.rename(Member { name, address });
+            self.request(OwnRequest::Change(NamesChange { add, remove }, None));
+        } else {
+            return Some(format!(
+                "the cluster knows this directory under the name \"{old}\", but the host was started as \"{name}\". Use the old \
+                 name. To rename a member, start a host with an empty directory, and call `replace_member`"
+            ));
+        }
+        None
+    }
+}

@@ -1,0 +1,160 @@
+//! The changes of the members that are not complete yet, and what they wait for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia::NodeId;
+
+use super::{MemberChanges, PlacedGroups};
+use crate::api::problem::Obstacle;
+use crate::api::status::PendingChange;
+use crate::cluster::health::Neighbors;
+use crate::group::{Group, Groups, LifeCycle};
+use crate::membership::{FIRST_GROUP, Wanted};
+use crate::storage::Storage;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::GroupId;
+
+fn pending(name: &str, is_addition: bool, obstacle: Obstacle) -> PendingChange {
+    PendingChange {
+        name: name.to_owned(),
+        is_addition,
+        obstacle,
+    }
+}
+
+impl MemberChanges {
+    /// Returns the changes that a group has not completed, and those for which a caller of this host waits.
+    pub(crate) fn pending(
+        &self,
+        groups: &Groups,
+        life_cycle: &LifeCycle,
+        storage: &Storage,
+        neighbors: &Neighbors,
+        placed: &dyn PlacedGroups,
+    ) -> Vec<PendingChange> {
+        let first = groups.first();
+        let own = first.filter(|it| !it.is_removed());
+        let mut all = own.map_or_else(Vec::new, |it| {
+            of_first_group(it, groups.wanted(), neighbors, placed)
+        });
+        let mut further = Vec::new();
+        for call in &self.calls {
+            let added = call.change.add.iter().map(|it| (it, true));
+            for (name, is_addition) in added.chain(call.change.remove.iter().map(|it| (it, false)))
+            {
+                further.extend(
+                    call.obstacle
+                        .clone()
+                        .map(|it| pending(name, is_addition, it)),
+                );
+            }
+        }
+        further.extend(
+            first
+                .into_iter()
+                .flat_map(|it| of_other_groups(it, groups, life_cycle, storage)),
+        );
+        for change in further {
+            if all.iter().all(|it| it.name != change.name) {
+                all.push(change);
+            }
+        }
+        all
+    }
+}
+
+/// Compares the voters of the other groups with those of the first group. No call waits for the replacement of a lost
+/// directory, so only this comparison shows that a group has not completed it.
+fn of_other_groups(
+    first: &Group<AnyFiles>,
+    groups: &Groups,
+    life_cycle: &LifeCycle,
+    storage: &Storage,
+) -> Vec<PendingChange> {
+    let (me, voters) = (first.node().id(), first.node().membership().incoming());
+    let mut differences: BTreeMap<(bool, NodeId), Vec<u64>> = BTreeMap::new();
+    for group in groups.irregular().filter(|it| !it.raft.is_removed()) {
+        let own = group.raft.node().membership().incoming();
+        let lacking = voters.iter().filter(|it| !own.contains(it));
+        let surplus = own.iter().filter(|it| !voters.contains(it));
+        let all = lacking
+            .map(|&it| (true, it))
+            .chain(surplus.map(|&it| (false, it)));
+        // A removed host learns of no further changes of the first group.
+        let all = all.filter(|_| !first.is_removed());
+        for key in all.chain(first.is_removed().then_some((false, me))) {
+            differences.entry(key).or_default().push(group.id().0);
+        }
+    }
+    let are_all_open = !life_cycle.has_placement() && life_cycle.listed().len() < groups.len();
+    let mut closed: Vec<u64> = match first.is_removed() {
+        _ if are_all_open => Vec::new(),
+        true => life_cycle.listed().iter().copied().collect(),
+        false => life_cycle.earlier_groups().iter().map(|it| it.0).collect(),
+    };
+    closed.retain(|&id| {
+        !groups.contains(GroupId(id)) && storage.has_entries(GroupId(id)) == first.is_removed()
+    });
+    let closed =
+        (!closed.is_empty()).then(|| ((!first.is_removed(), me), Obstacle::ClosedGroups(closed)));
+    // The addition of a new replica stands for the removal of the lost one with the same name.
+    let open = differences
+        .into_iter()
+        .rev()
+        .map(|(key, ids)| (key, Obstacle::Groups(ids)));
+    let describe =
+        |((is_addition, id), obstacle)| Some(pending(&first.name(id)?, is_addition, obstacle));
+    closed
+        .into_iter()
+        .chain(open)
+        .filter_map(describe)
+        .collect()
+}
+
+fn of_first_group(
+    first: &Group<AnyFiles>,
+    wanted: &Wanted,
+    neighbors: &Neighbors,
+    placed: &dyn PlacedGroups,
+) -> Vec<PendingChange> {
+    let (roles, members, mut all) = (
+        wanted.roles(),
+        first.node().membership().members(),
+        Vec::new(),
+    );
+    let joined: BTreeSet<String> = members
+        .into_iter()
+        .filter_map(|id| first.name(id))
+        .collect();
+    for name in roles.draining.keys() {
+        let replicas = placed.replicas_of(name, &wanted.members);
+        all.push(pending(name, false, Obstacle::Replicas(replicas)));
+    }
+    for name in roles.learners.difference(&joined) {
+        all.push(pending(name, true, Obstacle::HostMissing));
+    }
+    let wanted: BTreeSet<String> = &wanted.members.wanted - &roles.learners;
+    let voters: BTreeMap<String, u64> = first.voters().collect();
+    let missing = Vec::from_iter(wanted.iter().filter(|it| !voters.contains_key(*it)));
+    for &name in &missing {
+        let obstacle = match joined.contains(name) {
+            true => Obstacle::CatchingUp,
+            false => Obstacle::HostMissing,
+        };
+        all.push(pending(name, true, obstacle));
+    }
+    for name in voters.keys().filter(|it| !wanted.contains(*it)) {
+        let is_silent = |id| NodeId::new(id).is_some_and(|id| !neighbors.is_reachable(id));
+        let silent = voters
+            .iter()
+            .filter(|&(name, &id)| wanted.contains(name) && is_silent(id));
+        let silent: Vec<String> = silent.map(|(name, _)| name.clone()).collect();
+        let obstacle = match missing.first() {
+            Some(&other) => Obstacle::Addition(other.clone()),
+            None if silent.is_empty() => Obstacle::Groups(vec![FIRST_GROUP.0]),
+            None => Obstacle::Unreachable(silent),
+        };
+        all.push(pending(name, false, obstacle));
+    }
+    all
+}

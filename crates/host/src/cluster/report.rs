@@ -1,0 +1,95 @@
+//! The part of the status that describes the whole host, and the log messages about its problems.
+
+use std::mem;
+use std::sync::Arc;
+
+use metrics::gauge;
+
+use super::health::Neighbors;
+use crate::api::problem::Problem;
+use crate::api::status::State;
+use crate::api::status::published::{HostStatus, Published};
+use crate::group::Groups;
+use crate::node::tuning::MAX_GROUP_PROBLEMS;
+use crate::storage::Storage;
+use crate::transport::Transport;
+
+pub(crate) struct Reporter {
+    pub(crate) published: Arc<Published>,
+    /// The problems that were last written to the log of the program.
+    logged: Vec<Problem>,
+}
+
+/// Returns whether two problems have the same cause. Their texts can differ, for example because they contain the time.
+fn is_same(first: &Problem, second: &Problem) -> bool {
+    let place = |problem: &Problem| problem.to_string().split(": ").next().map(str::to_owned);
+    let is_log_full = matches!(first, Problem::LogFull { .. });
+    mem::discriminant(first) == mem::discriminant(second)
+        && (is_log_full || first == second || place(first) == place(second))
+}
+
+/// Shortens the problems of single groups. All of them have the same clock.
+pub(crate) fn limited(problems: impl Iterator<Item = Problem>) -> impl Iterator<Item = Problem> {
+    let mut has_clock = false;
+    let is_new = move |it: &Problem| *it != Problem::Clock || !mem::replace(&mut has_clock, true);
+    problems.filter(is_new).take(MAX_GROUP_PROBLEMS)
+}
+
+impl Reporter {
+    pub(crate) const fn new(published: Arc<Published>) -> Self {
+        Self {
+            published,
+            logged: Vec::new(),
+        }
+    }
+
+    /// Shows why the host still waits for a cluster.
+    pub(crate) fn publish_waiting(&self, reason: String) {
+        let (state, mut status) = (State::Waiting(reason), self.published.first.lock());
+        if status.state != state {
+            tracing::info!(%state, "this host is waiting for its cluster");
+            status.state = state;
+        }
+    }
+
+    pub(crate) fn publish_hosts(
+        &self,
+        neighbors: &Neighbors,
+        groups: &Groups,
+        storage: &Storage,
+        transport: &Transport,
+    ) {
+        let mut hosts = self.published.hosts.lock();
+        neighbors.describe(&mut hosts.contacts, transport);
+        hosts.members = Arc::clone(&groups.wanted().members);
+        hosts.is_disk_hanging = storage.is_hanging();
+        hosts.updated = groups.instant;
+    }
+
+    /// Publishes a status, records its metrics, and logs new and solved problems.
+    pub(crate) fn publish(&mut self, status: HostStatus) {
+        let (old, new) = (
+            mem::replace(&mut self.logged, status.problems.clone()),
+            &status.problems,
+        );
+        let lacks = |list: &[Problem], problem| !list.iter().any(|it| is_same(it, problem));
+        for problem in new.iter().filter(|it| lacks(&old, it)) {
+            let is_severe = matches!(
+                problem,
+                Problem::DiskFull | Problem::NeedsUpgrade { .. } | Problem::Diverged { .. }
+            );
+            match is_severe {
+                true => tracing::error!("{problem}. {}", problem.remedy()),
+                false => tracing::warn!("{problem}. {}", problem.remedy()),
+            }
+        }
+        for problem in old.iter().filter(|it| lacks(new, it)) {
+            tracing::info!(%problem, "a problem has ended");
+        }
+        gauge!("almadia_log_size_bytes").set(status.log_bytes as f64);
+        gauge!("almadia_log_limit_bytes").set(status.max_log_bytes as f64);
+        gauge!("almadia_snapshot_transfers").set(status.transfers.len() as f64);
+        gauge!("almadia_problems").set(status.problems.len() as f64);
+        *self.published.host.lock() = status;
+    }
+}

@@ -1,0 +1,357 @@
+//! Which groups save their state so that the log can shrink, and whose writes wait meanwhile.
+//!
+//! Cleaning reports the groups that keep the oldest file in the log. Each of them removes these entries, after saving its state if
+//! necessary. A group that has not done so after two election timeouts counts as stuck, whatever the cause is: it may be closed,
+//! slow or broken. The log then moves its entries into kept files, so that the other groups continue. The kept entries still count
+//! against the room of the stuck group itself. The log waits for a large snapshot that makes progress, until other groups need the room.
+//!
+//! A leader also *retains* the entries after a snapshot while another replica catches up. These are kept too, but do not count against
+//! its room.
+//!
+//! `saves` runs the jobs that save states, and `room` decides which writes the log accepts.
+
+mod room;
+mod saves;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::sync::Arc;
+
+use almadia::{Body, LogId, LogIndex, SnapshotStatus};
+
+use self::room::Room;
+use self::saves::Saves;
+use super::groups::{GroupOutput, Groups};
+use super::running::RunningGroup;
+use crate::api::problem::Problem;
+use crate::api::settings::Settings;
+use crate::jobs::{Jobs, TypedJob};
+use crate::machine::{Purpose, SaveReport};
+use crate::membership::ReplicaKey;
+use crate::node::tuning::{SNAPSHOT_CHECK_TICKS, STUCK_TICKS};
+use crate::storage::log::{GroupId, Need};
+use crate::storage::{Storage, Written};
+use crate::transport::Transport;
+
+/// The result of a job.
+pub(crate) enum CompactionDone {
+    Save(ReplicaKey, SaveReport),
+    /// These snapshots have no files.
+    Missing(Vec<(GroupId, LogId)>),
+    /// The replaced snapshots of a placed replica were removed.
+    Tidied(GroupId),
+}
+
+/// Entries of a group that have to leave the log.
+#[derive(Clone, Copy)]
+struct Demand {
+    /// The group has made progress when it has removed this entry.
+    first_goal: LogIndex,
+    since: u64,
+    kept_bytes: u64,
+    /// The part of `kept_bytes` that was retained for other replicas.
+    retained_bytes: u64,
+}
+
+impl Demand {
+    const fn is_stuck(&self, now: u64) -> bool {
+        now - self.since >= STUCK_TICKS
+    }
+}
+
+pub(crate) struct Compaction {
+    settings: Arc<Settings>,
+    demands: BTreeMap<GroupId, Demand>,
+    /// The groups that retain entries for other replicas.
+    retaining: BTreeSet<GroupId>,
+    /// Whether the log may use kept files. With them, a host cannot go back to the first release.
+    pub(crate) may_keep: bool,
+    saves: Saves,
+    room: Room,
+    pub(crate) jobs: Jobs<CompactionDone>,
+}
+
+impl Compaction {
+    pub(crate) fn new(settings: Arc<Settings>) -> Self {
+        Self {
+            settings,
+            demands: BTreeMap::new(),
+            retaining: BTreeSet::new(),
+            may_keep: false,
+            saves: Saves::default(),
+            room: Room::default(),
+            jobs: Jobs::new(),
+        }
+    }
+
+    /// Returns the size of the kept entries that count against the room of a group.
+    fn charged_bytes(&self, id: GroupId) -> u64 {
+        let demand = self.demands.get(&id);
+        demand.map_or(0, |it| it.kept_bytes.saturating_sub(it.retained_bytes))
+    }
+
+    /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if other groups need the room.
+    pub(crate) fn stuck(&self, now: u64, can_wait: bool) -> BTreeSet<GroupId> {
+        let is_awaited = |id| can_wait && self.saves.is_worth_waiting(id, now);
+        let stuck = self
+            .demands
+            .iter()
+            .filter(|(id, it)| it.is_stuck(now) && !is_awaited(**id));
+        let all = stuck.map(|(id, _)| id).chain(&self.retaining);
+        all.copied().filter(|_| self.may_keep).collect()
+    }
+
+    /// Reacts to the output of a group, and sends its snapshots.
+    pub(crate) fn review(
+        &mut self,
+        id: GroupId,
+        output: GroupOutput,
+        groups: &mut Groups,
+        transport: &mut Transport,
+    ) {
+        let has_news =
+            output.wants_snapshot || output.is_out_of_room || !output.snapshots.is_empty();
+        let Some(group) = has_news.then(|| groups.get_mut(id)).flatten() else {
+            return;
+        };
+        if output.wants_snapshot {
+            self.want(group, Purpose::Host);
+        }
+        if output.is_out_of_room {
+            self.room.wait(group);
+        }
+        for message in output.snapshots {
+            if let (Body::InstallSnapshot(snapshot), true) = (&message.body, self.may_keep) {
+                group.retain_for(message.to, snapshot.last_included.index);
+                self.retaining.insert(id);
+            }
+            transport.send_snapshot(group.key(), message);
+        }
+    }
+
+    pub(crate) fn tick(
+        &mut self,
+        groups: &mut Groups,
+        storage: &mut Storage,
+        transport: &Transport,
+    ) {
+        if groups.is_time_for_all(SNAPSHOT_CHECK_TICKS) && !storage.is_hanging() {
+            self.check_snapshots(groups, storage);
+            self.release_snapshots(groups, transport);
+        }
+        self.room.tick(groups);
+        storage.brakes = !self.retaining.is_empty()
+            && self.tick_retentions(groups, storage.max_bytes(), transport);
+    }
+
+    /// Looks for the snapshot files that the groups need for their next start.
+    fn check_snapshots(&mut self, groups: &Groups, storage: &Storage) {
+        let in_memory = groups.all().filter(|it| !it.applier.replica.has_disk());
+        let mut needed: Vec<_> = in_memory
+            .filter_map(|it| Some((it.id(), it.last_snapshot()?)))
+            .collect();
+        if !needed.is_empty() {
+            let snapshots = Arc::clone(&storage.snapshots);
+            self.jobs.push(TypedJob::background(move || {
+                snapshots.retain_missing(&mut needed).ok()?;
+                (!needed.is_empty()).then_some(CompactionDone::Missing(needed))
+            }));
+        }
+    }
+
+    /// Lets placed replicas on a disk make their data durable after a transfer. Its file would otherwise double their size.
+    fn release_snapshots(&mut self, groups: &Groups, transport: &Transport) {
+        let in_use: BTreeSet<u64> = transport.transfers().map(|it| it.group).collect();
+        for group in groups
+            .all()
+            .filter(|it| it.raft.is_placed() && it.applier.replica.has_disk())
+        {
+            let is_applied = group
+                .last_snapshot()
+                .is_some_and(|it| it.index <= group.applied);
+            let is_busy = group.is_retaining() || group.is_machine_stuck();
+            if is_applied && !is_busy && !in_use.contains(&group.id().0) {
+                self.want(group, Purpose::Log);
+            }
+        }
+    }
+
+    /// Returns whether the writers have to be slowed down, because they may soon make another snapshot necessary.
+    fn tick_retentions(
+        &mut self,
+        groups: &mut Groups,
+        max_bytes: u64,
+        transport: &Transport,
+    ) -> bool {
+        let (mut has_progress, mut is_costly, now) = (false, false, groups.now());
+        // The waiting transfers come last.
+        for transfer in transport.transfers().filter(|it| it.is_sending) {
+            if let Some(group) = groups.get_mut(GroupId(transfer.group)) {
+                has_progress |= group.note_transfer(&transfer, has_progress);
+            }
+        }
+        self.retaining.retain(|&id| {
+            let Some(group) = groups.get_mut(id) else {
+                return false;
+            };
+            let kept_bytes = self.demands.get(&id).map_or(0, |it| it.kept_bytes);
+            group.review_retentions(kept_bytes, max_bytes);
+            is_costly |= group.has_costly_retention(kept_bytes, max_bytes);
+            let is_retaining = group.is_retaining();
+            if group.pace_retentions(kept_bytes, max_bytes, &self.settings) {
+                groups.touch(id);
+            }
+            if let Some(demand) = self.demands.get_mut(&id) {
+                // The time for compaction begins when the retention ends.
+                demand.since = now;
+                if is_retaining {
+                    demand.retained_bytes = kept_bytes;
+                }
+            }
+            is_retaining
+        });
+        is_costly
+    }
+
+    /// Asks the groups to remove the entries that keep the oldest log file, or that are in kept files.
+    pub(crate) fn cleaned(
+        &mut self,
+        blocking: &[Need],
+        kept: &[Need],
+        groups: &mut Groups,
+        storage: &mut Storage,
+    ) {
+        let (earlier, now) = (mem::take(&mut self.demands), groups.now());
+        let mut goals = BTreeMap::new();
+        let all = kept.iter().map(|it| (it, it.bytes));
+        for (&Need { group, last, .. }, kept_bytes) in all.chain(blocking.iter().map(|it| (it, 0)))
+        {
+            let demand = self.demands.entry(group).or_insert_with(|| {
+                let start = storage.log(group).begins_after().index;
+                let unmet = earlier.get(&group).filter(|it| start < it.first_goal);
+                let new = Demand {
+                    first_goal: last,
+                    since: now,
+                    kept_bytes: 0,
+                    retained_bytes: 0,
+                };
+                Demand {
+                    kept_bytes: 0,
+                    ..*unmet.unwrap_or(&new)
+                }
+            });
+            demand.kept_bytes += kept_bytes;
+            let goal = goals.entry(group).or_insert(last);
+            *goal = last.max(*goal);
+        }
+        let is_stuck = |need: &Need| self.demands[&need.group].is_stuck(now);
+        storage.is_limited = self.may_keep || !blocking.iter().any(is_stuck);
+        for (id, goal) in goals {
+            self.cut(id, goal, groups, storage);
+        }
+    }
+
+    /// Makes a group remove its entries up to `goal`, as far as they are applied.
+    fn cut(&mut self, id: GroupId, goal: LogIndex, groups: &mut Groups, storage: &mut Storage) {
+        let Some(group) = groups.get_mut(id).filter(|it| !it.is_retaining()) else {
+            return;
+        };
+        let goal = goal.min(group.applied);
+        if goal.0 > group.raft.log_start() {
+            match group.raft.cut(&mut storage.batch, goal) {
+                Ok(true) => drop(storage.report(Written::Compaction(id, None))),
+                Ok(false) => self.want(group, Purpose::Log),
+                failed @ Err(_) => drop(groups.check(id, failed)),
+            }
+        }
+    }
+
+    pub(crate) fn done(
+        &mut self,
+        done: CompactionDone,
+        groups: &mut Groups,
+        storage: &mut Storage,
+    ) {
+        match done {
+            CompactionDone::Save(key, SaveReport::Saving(saving, took)) => {
+                self.continue_save(key, (saving, took), groups.now(), storage)
+            }
+            CompactionDone::Save(key, SaveReport::Saved(saved)) => {
+                self.saved(key, &saved, groups, storage)
+            }
+            CompactionDone::Tidied(id) => groups.unpin(id),
+            CompactionDone::Missing(missing) => {
+                for (id, last) in missing {
+                    // The group may have replaced the missing file meanwhile.
+                    if let Some(group) = groups
+                        .get_mut(id)
+                        .filter(|it| it.last_snapshot() == Some(last))
+                    {
+                        tracing::warn!(group = %id, "the snapshot file is missing, so the host writes a new one");
+                        group.has_bad_snapshot = true;
+                        groups.wake(id);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Cleans up after a compaction is durable. `snapshot` is the new snapshot of the group, which replaces its older ones.
+    pub(crate) fn compacted(
+        &mut self,
+        (id, is_placed): (GroupId, bool),
+        snapshot: Option<LogId>,
+        groups: &mut Groups,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) {
+        groups.publish(id);
+        // Cleaning looks at all groups, so it waits for the saves that follow.
+        storage.was_cut(!self.saves.has_waiting());
+        let Some(last) = snapshot else {
+            return;
+        };
+        for (key, to) in transport.withdraw_snapshots(id, last) {
+            // The Raft node then offers the new one.
+            if let Some(group) = groups.touch_run(key) {
+                group.raft.snapshot_sent(to, SnapshotStatus::Failed);
+            }
+        }
+        if is_placed {
+            // A late job would remove the files of the next incarnation.
+            groups.pin(id);
+        }
+        let snapshots = Arc::clone(&storage.snapshots);
+        // After an error, the next snapshot removes these files.
+        self.jobs.push(TypedJob::background(move || {
+            drop(snapshots.remove_replaced(id, last));
+            is_placed.then_some(CompactionDone::Tidied(id))
+        }));
+    }
+
+    pub(crate) fn problems(&self, now: u64) -> impl Iterator<Item = Problem> {
+        let groups = || self.demands.keys().take(16).map(|it| it.0).collect();
+        let full = self
+            .room
+            .is_lacking(now)
+            .then(|| Problem::LogFull { groups: groups() });
+        let hanging = self.saves.hanging(now);
+        full.into_iter()
+            .chain(hanging.map(|id| Problem::MachineHanging { group: id.0 }))
+    }
+
+    /// Asserts that each request to save waits in the queue, and that the log keeps what leaders retain.
+    pub(crate) fn check_invariants(&self, groups: &Groups) {
+        self.saves.check_invariants(groups);
+        for id in groups
+            .all()
+            .filter(|it| it.is_retaining())
+            .map(RunningGroup::id)
+        {
+            assert!(
+                self.may_keep && self.retaining.contains(&id),
+                "group {id} retains entries in the shared log"
+            );
+        }
+    }
+}

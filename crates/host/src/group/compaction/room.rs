@@ -1,0 +1,121 @@
+//! Which writes the log accepts, and the order in which waiting leaders get room.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::mem;
+
+use almadia::Message;
+
+use super::Compaction;
+use crate::group::groups::Groups;
+use crate::group::raft::write_bytes;
+use crate::group::running::RunningGroup;
+use crate::node::tuning::{ELECTION_TICKS, GROUP_BYTES};
+use crate::storage::Storage;
+use crate::storage::log::GroupId;
+
+#[derive(Default)]
+pub(super) struct Room {
+    /// The groups whose writes wait for room in the log, in the order in which they get it.
+    queued: VecDeque<GroupId>,
+    /// The groups that may append one write without room. Each failed attempt to save a state allows one, because a command can
+    /// remove the cause of the failure, for example by deleting data.
+    pub(super) probes: BTreeSet<GroupId>,
+    /// The ticks at which writes began to wait for room, and at which they last had to.
+    waits: Option<(u64, u64)>,
+}
+
+impl Room {
+    /// Records that a group has used up its room.
+    pub(super) fn wait(&mut self, group: &mut RunningGroup) {
+        self.probes.remove(&group.id());
+        if group.is_leader() && group.raft.has_writes() && !mem::replace(&mut group.is_queued, true)
+        {
+            self.queued.push_back(group.id());
+        }
+    }
+
+    fn note_wait(&mut self, now: u64) {
+        self.waits = Some((self.waits.map_or(now, |it| it.0), now));
+    }
+
+    pub(super) fn is_lacking(&self, now: u64) -> bool {
+        self.waits.is_some_and(|it| now - it.0 > ELECTION_TICKS)
+    }
+
+    pub(super) fn tick(&mut self, groups: &mut Groups) {
+        self.waits
+            .take_if(|it| groups.now() - it.1 > ELECTION_TICKS / 2);
+        self.queued.retain(|&id| {
+            groups.get_mut(id).is_some_and(|group| {
+                group.is_queued &= group.is_leader() && group.raft.has_writes();
+                group.is_queued
+            })
+        });
+    }
+}
+
+impl Compaction {
+    /// Returns the number of bytes that the log still accepts for the writes of this group.
+    fn room_of(&self, id: GroupId, now: u64, storage: &Storage) -> u64 {
+        let stuck = self.demands.get(&id).filter(|it| it.is_stuck(now));
+        storage
+            .room()
+            .saturating_sub(stuck.map_or(0, |_| self.charged_bytes(id)))
+    }
+
+    /// Returns the number of bytes that a leader may append. Probes end when its entries are close to twice the limit.
+    pub(crate) fn room_to_append(&self, id: GroupId, groups: &Groups, storage: &Storage) -> u64 {
+        let needed =
+            || storage.used_bytes() + self.charged_bytes(id) + groups.len() as u64 * GROUP_BYTES;
+        let may_probe =
+            self.room.probes.contains(&id) && needed() < storage.max_bytes().saturating_mul(15) / 8;
+        self.room_of(id, groups.now(), storage)
+            .max(may_probe.into())
+    }
+
+    /// Decides whether a follower takes a message from its leader. If not, the leader sends its entries again.
+    pub(crate) fn accepts(
+        &mut self,
+        id: GroupId,
+        message: &Message,
+        groups: &Groups,
+        storage: &mut Storage,
+    ) -> bool {
+        let bytes = write_bytes(message);
+        let Some(group) = (bytes > 0).then(|| groups.get(id)).flatten() else {
+            return true;
+        };
+        // A group that has only uncommitted entries needs further ones to commit them. Its leader limits their size.
+        let room = match group.raft.node().commit_index().0 > group.raft.log_start() {
+            true => self.room_of(id, groups.now(), storage),
+            false => storage.room(),
+        };
+        match room {
+            0 => self.room.note_wait(groups.now()),
+            _ => storage.accept(bytes),
+        }
+        room > 0
+    }
+
+    /// Removes and returns the next group whose writes have waited for room, if the log has room again.
+    pub(crate) fn next_with_room(
+        &mut self,
+        groups: &mut Groups,
+        storage: &Storage,
+    ) -> Option<GroupId> {
+        self.room.queued.front()?;
+        let has_room = |&id| self.room_of(id, groups.now(), storage) > 0;
+        let position = (storage.room() > 0).then(|| self.room.queued.iter().position(has_room));
+        let Some(id) = position
+            .flatten()
+            .and_then(|at| self.room.queued.remove(at))
+        else {
+            self.room.note_wait(groups.now());
+            return None;
+        };
+        if let Some(group) = groups.get_mut(id) {
+            group.is_queued = false;
+        }
+        Some(id)
+    }
+}

@@ -1,0 +1,231 @@
+//! The jobs that save the states of groups.
+//!
+//! A large snapshot would take the whole disk, and the writes of the log would wait behind it. So it pauses after each fsync, as long as
+//! the log is in use and has room.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{io, mem};
+
+use almadia::LogId;
+use metrics::counter;
+
+use super::{Compaction, CompactionDone};
+use crate::api::problem::Operation;
+use crate::group::groups::Groups;
+use crate::group::running::RunningGroup;
+use crate::jobs::{Queue, TypedJob};
+use crate::machine::{Applier, Purpose, Saved, Saving};
+use crate::membership::ReplicaKey;
+use crate::node::tuning::{
+    HANGING_TICKS, MAX_HANGING_SAVES, MAX_SAVE_PAUSE_TICKS, MAX_SAVES, SAVE_PAUSE_FACTOR,
+    STUCK_TICKS,
+};
+use crate::storage::log::GroupId;
+use crate::storage::{Storage, Written};
+
+struct Save {
+    applier: Arc<Applier>,
+    purpose: Purpose,
+    since: u64,
+    /// The tick at which the last step has ended.
+    progressed: u64,
+    /// The number of fsyncs of the file, and the time of the steps since the last one.
+    syncs: u64,
+    work: Duration,
+}
+
+impl Save {
+    const fn is_hanging(&self, now: u64) -> bool {
+        now - self.progressed > HANGING_TICKS
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Saves {
+    /// The groups whose state has to be saved, in the order of their requests.
+    order: VecDeque<GroupId>,
+    wanted: BTreeMap<GroupId, Purpose>,
+    running: BTreeMap<GroupId, Save>,
+}
+
+impl Saves {
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.wanted.is_empty()
+    }
+
+    /// Returns whether a group writes a large snapshot that makes progress. Moving its entries instead would delay all writers.
+    pub(super) fn is_worth_waiting(&self, id: GroupId, now: u64) -> bool {
+        let save = self.running.get(&id);
+        save.is_some_and(|it| it.syncs > 0 && now - it.progressed < STUCK_TICKS)
+    }
+
+    pub(super) fn hanging(&self, now: u64) -> impl Iterator<Item = GroupId> {
+        self.running
+            .iter()
+            .filter(move |it| it.1.is_hanging(now))
+            .map(|it| *it.0)
+    }
+
+    /// Removes and returns the next group that may begin to save.
+    fn next(&mut self, now: u64) -> Option<GroupId> {
+        let position = self
+            .order
+            .iter()
+            .position(|id| !self.running.contains_key(id))?;
+        let may_begin = self.running.len() < MAX_HANGING_SAVES
+            && self.running.len() - self.hanging(now).count() < MAX_SAVES
+            && self
+                .running
+                .values()
+                .all(|it| now - it.since >= STUCK_TICKS);
+        may_begin.then(|| self.order.remove(position))?
+    }
+
+    pub(super) fn check_invariants(&self, groups: &Groups) {
+        let queued = BTreeSet::from_iter(&self.order);
+        assert!(
+            self.wanted.keys().all(|id| queued.contains(id)),
+            "a request to save is lost"
+        );
+        assert!(
+            self.running.keys().all(|&id| groups.is_pinned(id)),
+            "a state machine can be dropped while it is saved"
+        );
+    }
+}
+
+impl Compaction {
+    pub(crate) fn is_hanging(&self, id: GroupId, now: u64) -> bool {
+        self.saves
+            .running
+            .get(&id)
+            .is_some_and(|it| it.is_hanging(now))
+    }
+
+    /// Requests that a group saves its state, unless it pauses after a failure.
+    pub(crate) fn want(&mut self, group: &RunningGroup, purpose: Purpose) {
+        let Saves {
+            order,
+            wanted,
+            running,
+        } = &mut self.saves;
+        let is_running = running
+            .get(&group.id())
+            .is_some_and(|it| it.purpose >= purpose);
+        if group.may_save() && !is_running {
+            let wanted = wanted.entry(group.id()).or_insert_with(|| {
+                order.push_back(group.id());
+                purpose
+            });
+            *wanted = purpose.max(*wanted);
+        }
+    }
+
+    pub(crate) fn start_saves(&mut self, groups: &mut Groups) {
+        let now = groups.now();
+        while let Some(id) = self.saves.next(now) {
+            if let Some((purpose, group)) = self.saves.wanted.remove(&id).zip(groups.get(id)) {
+                let applier = Arc::clone(&group.applier);
+                let save = Save {
+                    applier: Arc::clone(&applier),
+                    purpose,
+                    since: now,
+                    progressed: now,
+                    syncs: 0,
+                    work: Duration::ZERO,
+                };
+                self.saves.running.insert(id, save);
+                groups.pin(id);
+                self.jobs.push(TypedJob::background(move || {
+                    Some(CompactionDone::Save(applier.key, applier.save(purpose)))
+                }));
+            }
+        }
+    }
+
+    /// Starts the next step of a snapshot. The last one has taken the time `took`.
+    pub(super) fn continue_save(
+        &mut self,
+        key: ReplicaKey,
+        (saving, took): (Box<Saving>, Duration),
+        now: u64,
+        storage: &Storage,
+    ) {
+        let yields = storage.is_in_use()
+            && storage.is_limited
+            && !storage.is_disk_full()
+            && storage.has_spare_room(self.charged_bytes(key.group));
+        let Some(save) = self.saves.running.get_mut(&key.group) else {
+            return;
+        };
+        (save.progressed, save.work) = (now, save.work + took);
+        let (tick, mut queue) = (self.settings.tick(), Queue::Background);
+        let syncs = saving.written_bytes() / self.settings.limits.step_bytes;
+        if mem::replace(&mut save.syncs, syncs) < syncs {
+            let pause = mem::take(&mut save.work).mul_f64(SAVE_PAUSE_FACTOR);
+            if yields {
+                queue = Queue::After(pause.min(MAX_SAVE_PAUSE_TICKS * tick));
+            }
+        }
+        let applier = Arc::clone(&save.applier);
+        self.jobs.push(TypedJob::new(queue, move |worker| {
+            let report = applier.write(saving, tick, worker.now);
+            (worker.report)(CompactionDone::Save(key, report));
+        }));
+    }
+
+    /// Removes old entries from the log after the state of a group was saved.
+    pub(super) fn saved(
+        &mut self,
+        key: ReplicaKey,
+        saved: &Result<Saved, (Operation, io::Error)>,
+        groups: &mut Groups,
+        storage: &mut Storage,
+    ) {
+        let id = key.group;
+        let purpose = self
+            .saves
+            .running
+            .remove(&id)
+            .map_or(Purpose::Log, |it| it.purpose);
+        groups.unpin(id);
+        counter!("almadia_snapshots_saved", "outcome" => if saved.is_ok() { "ok" } else { "failed" }).increment(1);
+        let Some(group) = groups.get_mut(id).filter(|it| it.key() == key) else {
+            return;
+        };
+        let batch = &mut storage.batch;
+        let (compacted, last) = match saved {
+            Ok(Saved::File(file)) => {
+                // The file also serves the requests that came meanwhile.
+                self.saves.wanted.remove(&id);
+                let is_log_full = purpose == Purpose::Log;
+                (
+                    group.raft.compact(batch, file, is_log_full),
+                    file.last_included,
+                )
+            }
+            Ok(Saved::OnDisk(position)) => {
+                let last = match group.raft.is_placed() {
+                    // The data also replaces a snapshot with the same position.
+                    true => LogId::new(0, position.last_included.index.0 + 1),
+                    false => position.last_included,
+                };
+                (group.raft.compact_durable(batch, position), last)
+            }
+            Err((operation, error)) => {
+                group.save_failed(purpose, *operation, error.to_string());
+                self.room.probes.insert(id);
+                self.want(group, purpose);
+                groups.touch(id);
+                return groups.wake(id);
+            }
+        };
+        self.room.probes.remove(&id);
+        group.save_succeeded(matches!(saved, Ok(Saved::File(_))));
+        if groups.check(id, compacted) == Some(true) {
+            storage.report(Written::Compaction(id, Some(last)));
+        }
+    }
+}

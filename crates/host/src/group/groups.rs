@@ -1,0 +1,290 @@
+//! The groups that run on this host.
+//!
+//! An event *touches* the groups that it concerns. A round of the engine collects the output only of these.
+//!
+//! * `messages` passes frames to a group, and collects its output. `applying` exchanges tasks and results with its state machine.
+//! * `timetable` knows which groups need ticks, and `ticks` passes these on. `sleep` wakes groups after failures, and `turns` limits
+//!   how many wake at once.
+//! * `consistency` stamps the time, fires timers, and compares the replicas.
+//! * `status` publishes the status of a group.
+
+mod applying;
+mod consistency;
+mod messages;
+mod sleep;
+mod status;
+mod ticks;
+mod timetable;
+mod turns;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use almadia::NodeId;
+
+use self::applying::Collected;
+pub(crate) use self::applying::Finished;
+pub(crate) use self::messages::GroupOutput;
+use self::timetable::Timetable;
+use super::raft::Group;
+use super::running::{Activity, Line, RunningGroup};
+use crate::api::settings::Settings;
+use crate::jobs::Jobs;
+use crate::machine::{Items, MachineReport, Summary};
+use crate::membership::{CallTarget, FIRST_GROUP, Features, ReplicaKey, Wanted};
+use crate::service::CheckResult;
+use crate::storage::Storage;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::GroupId;
+use crate::transport::Transport;
+
+/// The result of a job of a running group.
+pub(crate) enum GroupDone {
+    Machine(ReplicaKey, MachineReport),
+    Checked(ReplicaKey, CheckResult),
+    /// The state at this index was read for a comparison, or could not be read.
+    State(ReplicaKey, u64, Option<Items>),
+}
+
+pub(crate) struct Groups {
+    pub(crate) settings: Arc<Settings>,
+    /// The number of ticks since the start.
+    now: u64,
+    /// The time of the current event or round.
+    pub(crate) instant: Instant,
+    /// With the boxes, the map itself stays in the cache of the processor.
+    running: BTreeMap<GroupId, Box<RunningGroup>>,
+    touched: BTreeSet<GroupId>,
+    timetable: Timetable,
+    collected: Collected,
+    wanted: Wanted,
+    /// How often `wanted` has changed.
+    member_changes: u64,
+    is_leaving: bool,
+    /// The group of each job that uses a state machine or its files, outside of the queue of the group.
+    pins: Vec<GroupId>,
+    /// The groups that have lost a pin after their end.
+    pub(super) unpinned: Vec<GroupId>,
+    /// The groups that cannot continue, with the reasons. The engine ends them.
+    pub(crate) failed: BTreeMap<GroupId, String>,
+    /// Whether a replica has paused or diverged. The engine publishes this at once.
+    pub(crate) has_new_problem: bool,
+    pub(crate) jobs: Jobs<GroupDone>,
+}
+
+impl Groups {
+    pub(crate) fn new(settings: Arc<Settings>, instant: Instant) -> Self {
+        Self {
+            settings,
+            now: 0,
+            instant,
+            running: BTreeMap::new(),
+            touched: BTreeSet::new(),
+            timetable: Timetable::default(),
+            collected: Collected::default(),
+            wanted: Wanted::default(),
+            member_changes: 0,
+            is_leaving: false,
+            pins: Vec::new(),
+            unpinned: Vec::new(),
+            failed: BTreeMap::new(),
+            has_new_problem: false,
+            jobs: Jobs::new(),
+        }
+    }
+
+    pub(crate) const fn now(&self) -> u64 {
+        self.now
+    }
+
+    pub(crate) const fn wanted(&self) -> &Wanted {
+        &self.wanted
+    }
+
+    pub(crate) const fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.running.len()
+    }
+
+    pub(crate) fn contains(&self, id: GroupId) -> bool {
+        self.running.contains_key(&id)
+    }
+
+    pub(crate) fn get(&self, id: GroupId) -> Option<&RunningGroup> {
+        self.running.get(&id).map(Box::as_ref)
+    }
+
+    /// Returns a group whose clock is up to date. Its output is not collected.
+    pub(crate) fn get_mut(&mut self, id: GroupId) -> Option<&mut RunningGroup> {
+        current(&mut self.running, id, self.now)
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &RunningGroup> {
+        self.running.values().map(Box::as_ref)
+    }
+
+    /// Returns the Raft node of the first group.
+    pub(crate) fn first(&self) -> Option<&Group<AnyFiles>> {
+        self.get(FIRST_GROUP).map(|it| &it.raft)
+    }
+
+    /// Returns the replicas of the first group, including this one.
+    pub(crate) fn member_ids(&self) -> Vec<NodeId> {
+        self.first()
+            .map(|it| it.node().membership().members())
+            .unwrap_or_default()
+    }
+
+    /// Returns whether all members have announced a feature. Until then, this host does not use it.
+    pub(crate) fn all_members_have(&self, feature: Features, transport: &Transport) -> bool {
+        let members = self.member_ids();
+        !members.is_empty() && transport.all_have(&members, feature)
+    }
+
+    /// Returns a group, and marks it as touched.
+    pub(crate) fn touch(&mut self, id: GroupId) -> Option<&mut RunningGroup> {
+        let group = current(&mut self.running, id, self.now)?;
+        self.touched.insert(id);
+        Some(group)
+    }
+
+    /// Like [`touch`](Self::touch), but only for this run of the group.
+    pub(super) fn touch_run(&mut self, key: ReplicaKey) -> Option<&mut RunningGroup> {
+        self.touch(key.group).filter(|it| it.key() == key)
+    }
+
+    /// Returns the group of a caller. If it sleeps, its output is collected in its turn.
+    pub(crate) fn touch_target(&mut self, target: CallTarget) -> Option<&mut RunningGroup> {
+        let id = target.map_or(FIRST_GROUP, |it| it.group);
+        let group = current(&mut self.running, id, self.now)
+            .filter(|it| target.is_none_or(|key| it.key() == key))?;
+        match group.activity {
+            Activity::Awake | Activity::Resting | Activity::Dozing => drop(self.touched.insert(id)),
+            Activity::Asleep | Activity::InLine(_) => self.timetable.line_up(group, Line::Callers),
+        }
+        Some(group)
+    }
+
+    pub(crate) fn next_touched(&mut self) -> Option<GroupId> {
+        self.touched.pop_first()
+    }
+
+    /// Adds a group that was just opened.
+    pub(super) fn insert(
+        &mut self,
+        mut group: Box<RunningGroup>,
+        summary: &mut Summary,
+        storage: &mut Storage,
+    ) {
+        let (key, id) = (group.key(), group.id());
+        group.begin_at(self.now);
+        group.raft.set_wanted(&self.wanted);
+        if let Some(directed) = summary.directed.take() {
+            group.raft.set_directed(directed);
+        }
+        if self.is_leaving {
+            group.raft.leave();
+        }
+        self.timetable.check_members(&group);
+        match id {
+            FIRST_GROUP => self.timetable.wake(&mut group),
+            _ => self.timetable.line_up(&mut group, Line::Host),
+        }
+        group.set_disk_full(storage.is_disk_full());
+        self.running.insert(id, group);
+        self.take_findings(key, summary, storage);
+        match id {
+            FIRST_GROUP => self.touched.insert(id),
+            // Its output waits for its turn.
+            _ => self.touched.remove(&id),
+        };
+    }
+
+    pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<RunningGroup>> {
+        self.timetable.forget(id);
+        self.running.remove(&id)
+    }
+
+    /// Returns the value in the result of a call of a group. After an error, the group has to end.
+    pub(super) fn check<T>(&mut self, id: GroupId, result: Result<T, impl ToString>) -> Option<T> {
+        result.map_err(|error| self.fail(id, &error)).ok()
+    }
+
+    fn fail(&mut self, id: GroupId, error: &impl ToString) {
+        self.failed.entry(id).or_insert_with(|| error.to_string());
+    }
+
+    /// Keeps the state machine and the files of a group until [`unpin`](Self::unpin), even if the group ends.
+    pub(crate) fn pin(&mut self, id: GroupId) {
+        self.pins.push(id);
+    }
+
+    pub(crate) fn unpin(&mut self, id: GroupId) {
+        if let Some(position) = self.pins.iter().position(|&it| it == id) {
+            self.pins.swap_remove(position);
+        }
+        self.unpinned.extend((!self.contains(id)).then_some(id));
+    }
+
+    pub(super) fn is_pinned(&self, id: GroupId) -> bool {
+        self.pins.contains(&id)
+    }
+
+    fn for_each(&mut self, mut change: impl FnMut(&mut RunningGroup)) {
+        for group in self.running.values_mut() {
+            group.catch_up(self.now);
+            change(group);
+        }
+    }
+
+    pub(crate) fn set_wanted(&mut self, wanted: Wanted) {
+        self.for_each(|it| it.raft.set_wanted(&wanted));
+        self.wanted = wanted;
+        self.member_changes += 1;
+    }
+
+    pub(crate) fn set_disk_full(&mut self, is_full: bool) {
+        self.running
+            .values_mut()
+            .for_each(|it| it.set_disk_full(is_full));
+    }
+
+    /// Makes all groups pass their leadership to other hosts, also those that are opened later.
+    pub(crate) fn leave(&mut self) {
+        self.is_leaving = true;
+        self.for_each(|it| it.raft.leave());
+        self.wake_all();
+    }
+
+    /// Asserts that each group gets the ticks that it needs, and that no state machine is ahead of its log.
+    pub(crate) fn check_invariants(&self) {
+        assert!(
+            self.awake().count() == self.timetable.awake.len(),
+            "a group that has ended gets ticks"
+        );
+        for (id, group) in &self.running {
+            let is_planned = self.timetable.is_planned(group)
+                && (self.touched.contains(id) || group.may_stay_asleep());
+            assert!(is_planned, "group {id} lacks the ticks that it needs");
+            assert!(
+                group.handed <= group.raft.node().commit_index(),
+                "group {id} applies entries before their commit"
+            );
+        }
+    }
+}
+
+/// Returns a group whose clock has counted the ticks for which it has rested.
+fn current(
+    running: &mut BTreeMap<GroupId, Box<RunningGroup>>,
+    id: GroupId,
+    now: u64,
+) -> Option<&mut RunningGroup> {
+    let group = running.get_mut(&id)?;
+    group.catch_up(now);
+    Some(group)
+}

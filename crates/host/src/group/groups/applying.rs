@@ -1,0 +1,165 @@
+//! When the state machines get their tasks, and what follows from their results.
+//!
+//! Each job wakes two threads, and can be a transaction on a disk. So a busy host collects the tasks for which none of its callers waits.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::Arc;
+use std::time::Instant;
+
+use almadia::Entries;
+use bytes::Bytes;
+use metrics::counter;
+
+use super::{GroupDone, Groups};
+use crate::group::running::RunningGroup;
+use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::machine::{Applied, Applier, CheckKind, MachineReport, Summary, Task};
+use crate::membership::ReplicaKey;
+use crate::node::tuning::APPLY_PERIOD;
+use crate::storage::Storage;
+use crate::storage::log::GroupId;
+use crate::transport::Transport;
+
+#[derive(Default)]
+pub(super) struct Collected {
+    /// The groups with tasks that have no job yet.
+    groups: BTreeSet<GroupId>,
+    not_before: Option<Instant>,
+}
+
+/// What a task of a state machine means for other parts.
+pub(crate) struct Finished {
+    pub(crate) id: GroupId,
+    pub(crate) summary: Summary,
+    /// The numbers and the results of the writes of this host.
+    pub(crate) results: Vec<(u64, Option<Bytes>)>,
+    /// Whether a split has reached another stage.
+    pub(crate) has_split_changed: bool,
+}
+
+pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> TypedJob<GroupDone> {
+    let applier = Arc::clone(applier);
+    TypedJob::new(Queue::Apply(applier.key.group.0), move |worker| {
+        applier.run(is_retry, worker.now, &|it| {
+            (worker.report)(GroupDone::Machine(applier.key, it))
+        });
+    })
+}
+
+impl Collected {
+    /// Passes tasks to the state machine of a group. Adds a job if it has to begin now.
+    pub(super) fn hand_out(
+        &mut self,
+        group: &mut RunningGroup,
+        tasks: Vec<Task>,
+        jobs: &mut Jobs<GroupDone>,
+    ) {
+        let (id, has_new) = (group.id(), !tasks.is_empty());
+        let restores = tasks.iter().any(|it| matches!(it, Task::Restore(_)));
+        if let Some(task) = tasks.last() {
+            let last = match task {
+                Task::Apply(runs) => runs.last().and_then(Entries::last_id),
+                Task::Restore(snapshot) => Some(snapshot.last_included),
+            };
+            group.handed = last.map_or(group.handed, |it| it.index);
+            group.applier.add(tasks);
+        }
+        if group.has_time() && !restores {
+            self.groups.extend(has_new.then_some(id));
+        } else if self.groups.remove(&id) || has_new {
+            let is_inline = !restores && group.applier.is_fast();
+            jobs.push(TypedJob {
+                is_inline,
+                ..apply_job(&group.applier, false)
+            });
+        }
+    }
+}
+
+impl Groups {
+    /// Returns when the collected tasks have to begin.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.collected
+            .not_before
+            .filter(|_| !self.collected.groups.is_empty())
+    }
+
+    pub(crate) fn has_due_tasks(&self) -> bool {
+        !self.collected.groups.is_empty() && self.collected.not_before <= Some(self.instant)
+    }
+
+    pub(crate) fn start_collected(&mut self) {
+        if self.has_due_tasks() {
+            self.collected.not_before = Some(self.instant + APPLY_PERIOD);
+            let due = mem::take(&mut self.collected.groups);
+            for group in due.iter().filter_map(|id| self.running.get(id)) {
+                self.jobs.push(apply_job(&group.applier, false));
+            }
+        }
+    }
+
+    /// Processes the result of a job. Returns the outcome if a state machine has finished a task.
+    pub(crate) fn done(
+        &mut self,
+        done: GroupDone,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) -> Option<Finished> {
+        match done {
+            GroupDone::Machine(key, MachineReport::Applied(writes, summary, is_restored)) => {
+                let mut finished = self.applied(key, writes, summary, is_restored)?;
+                self.take_findings(key, &mut finished.summary, storage);
+                return Some(finished);
+            }
+            GroupDone::Machine(key, MachineReport::Stuck(operation, error)) => self
+                .touch_run(key)?
+                .apply_failed(operation, error.to_string()),
+            GroupDone::Machine(key, MachineReport::Failed(error)) => {
+                self.touch_run(key)?;
+                self.fail(key.group, &error);
+            }
+            GroupDone::Checked(key, result) => {
+                let group = self.touch_run(key)?;
+                group.checks.as_mut()?.checked(result, group.raft.now());
+                self.conclude(key.group, storage, transport);
+            }
+            GroupDone::State(key, index, state) => {
+                self.unpin(key.group);
+                self.touch_run(key)?
+                    .add_to_checks(CheckKind::States, state, index);
+            }
+        }
+        None
+    }
+
+    fn applied(
+        &mut self,
+        key: ReplicaKey,
+        writes: Vec<Applied>,
+        mut summary: Summary,
+        is_restored: bool,
+    ) -> Option<Finished> {
+        let (group, index) = (self.touch_run(key)?, summary.last_applied.index);
+        let results = match group.raft.applied(index, writes, &summary.members) {
+            Ok(results) => results,
+            Err(error) => return self.check(key.group, Err(error)),
+        };
+        group.applied(index);
+        if is_restored {
+            counter!("almadia_snapshots_restored").increment(1);
+            group.has_bad_snapshot = false;
+        }
+        group.services_finished(&results);
+        let has_split_changed = summary
+            .directed
+            .take()
+            .is_some_and(|it| group.raft.set_directed(it));
+        Some(Finished {
+            id: key.group,
+            summary,
+            results,
+            has_split_changed,
+        })
+    }
+}

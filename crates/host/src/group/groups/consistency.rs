@@ -1,0 +1,131 @@
+//! The work for groups whose replicas exchange notes: comparisons, versions, and the pause of a replica.
+//!
+//! [`Checks`](crate::service::consistency::Checks) keeps the knowledge of each group. This module passes notes and results to it, and
+//! acts on its conclusions.
+
+use std::mem;
+use std::sync::Arc;
+
+use almadia::NodeId;
+
+use super::{GroupDone, Groups, current};
+use crate::api::settings::Divergence;
+use crate::group::running::{Activity, Pause};
+use crate::jobs::TypedJob;
+use crate::machine::{CheckKind, Items, Summary};
+use crate::membership::{Liveness, ReplicaKey};
+use crate::storage::log::GroupId;
+use crate::storage::{Storage, Written, read_version, write_diverged, write_version};
+use crate::transport::{Frame, Transport};
+
+impl Groups {
+    pub(crate) fn receive_note(
+        &mut self,
+        (id, from): (GroupId, NodeId),
+        note: &[u8],
+        hosts: &Liveness,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) {
+        let Some(group) = current(&mut self.running, id, self.now) else {
+            return;
+        };
+        let (key, tick, from) = (group.key(), group.raft.now(), group.raft.replica_on(from));
+        let mut needs_plan = group.activity == Activity::Asleep;
+        if let Some(checks) = &mut group.checks {
+            group.is_checking = true;
+            needs_plan |= checks.ask_soon() && group.activity == Activity::Dozing;
+            if let Some(check) = checks.receive(from, note, self.instant, tick) {
+                self.jobs.push(TypedJob::background(move || {
+                    Some(GroupDone::Checked(key, check.run()))
+                }));
+            }
+        }
+        self.conclude(id, storage, transport);
+        if needs_plan {
+            self.plan_next_tick(id, hosts);
+        }
+    }
+
+    /// Processes what a state machine reports after a task.
+    pub(super) fn take_findings(
+        &mut self,
+        key: ReplicaKey,
+        summary: &mut Summary,
+        storage: &mut Storage,
+    ) -> Option<()> {
+        let (findings, last, id) = (
+            *summary.findings.take()?,
+            summary.last_applied.index.0,
+            key.group,
+        );
+        let group = self.running.get_mut(&id)?;
+        if findings.results.is_none() {
+            group.add_to_checks(CheckKind::States, None, last);
+        }
+        group.add_to_checks(CheckKind::Results, findings.results, last);
+        if let Some(reason) = findings.unknown {
+            group.pause(Pause::NeedsUpgrade(reason));
+            self.publish(id);
+            self.has_new_problem = true;
+            return None;
+        }
+        let (checks, agenda) = (
+            group.checks.as_mut()?,
+            findings.agenda.map(|it| *it).unwrap_or_default(),
+        );
+        let version = agenda.version;
+        if version > checks.agenda().version && read_version(&storage.log(id)) < Some(version) {
+            tracing::info!(group = %id, version, "the group has a new version");
+            if !planted!(ServiceOldStarts) {
+                write_version(storage.report(Written::Nothing), id, version);
+            }
+        }
+        checks.set_agenda(agenda, group.raft.now());
+        let (copy, is_decoded, applier) = (
+            findings.copy?,
+            checks.is_service(),
+            Arc::clone(&group.applier),
+        );
+        self.pin(id);
+        self.jobs.push(TypedJob::background(move || {
+            let bytes = copy.and_then(|it| applier.bytes_to_compare(it, is_decoded));
+            let bytes = bytes.inspect_err(
+                |error| tracing::warn!(group = %id, %error, "the state cannot be verified"),
+            );
+            let items = bytes.ok().map(|it| Items::single(last, it, is_decoded));
+            Some(GroupDone::State(key, last, items))
+        }));
+        Some(())
+    }
+
+    /// Sends the notes of a group, answers the calls of `verify` that are complete, and stops the group if it has diverged.
+    pub(super) fn conclude(
+        &mut self,
+        id: GroupId,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) -> Option<()> {
+        let group = self.running.get_mut(&id)?;
+        if group.is_leader() && group.is_service {
+            // A timer may be due, or writes may have waited for a stamp.
+            self.touched.insert(id);
+        }
+        for (to, note) in mem::take(&mut group.checks.as_mut()?.outbox) {
+            transport.send(to, Frame::Note(id, note));
+        }
+        group.answer_verifications();
+        let checks = group.checks.as_ref().filter(|_| group.diverged.is_none())?;
+        let (after, last) = checks.diverged(group.raft.node().membership())?;
+        group.diverged = Some((after + 1, last));
+        if checks.divergence == Divergence::Stop {
+            let stored = group.diverged.filter(|_| !planted!(ServiceDivergedStarts));
+            write_diverged(storage.report(Written::Nothing), id, stored);
+            group.pause(Pause::Diverged);
+        }
+        self.timetable.wake(group);
+        self.publish(id);
+        self.has_new_problem = true;
+        Some(())
+    }
+}

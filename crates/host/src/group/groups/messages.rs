@@ -1,0 +1,145 @@
+//! The messages that a group receives, and its output.
+
+use almadia::{Body, Message, NodeId, SnapshotStatus};
+use bytes::Bytes;
+use metrics::counter;
+
+use super::{Groups, current};
+use crate::group::running::Activity;
+use crate::membership::{FIRST_GROUP, Liveness, ReplicaKey};
+use crate::storage::log::GroupId;
+use crate::storage::{Storage, Written};
+use crate::transport::{Frame, SendError, Sign, Transferred, Transport, in_parts};
+
+/// The part of the output of a group that concerns other parts.
+pub(crate) struct GroupOutput {
+    pub(crate) has_reads: bool,
+    pub(crate) wants_snapshot: bool,
+    /// Whether the writes have used up their room.
+    pub(crate) is_out_of_room: bool,
+    /// The `InstallSnapshot` messages, which were not sent yet.
+    pub(crate) snapshots: Vec<Message>,
+}
+
+impl Groups {
+    /// Passes a message to a group. Returns whether to call [`work`](Self::work) at once: a resting group has nothing to batch, and is
+    /// in the cache of the processor now.
+    pub(crate) fn step(&mut self, id: GroupId, message: Message, hosts: &Liveness) -> bool {
+        let Some(group) = self.running.get_mut(&id) else {
+            return false;
+        };
+        let is_for_other_incarnation =
+            group.raft.is_placed() && message.to != group.raft.node().id();
+        if is_for_other_incarnation || group.raft.is_needless(&message) {
+            return false;
+        }
+        group.catch_up(self.now);
+        if self.timetable.may_sleep(id) {
+            // Otherwise this replica would ignore a request for its vote.
+            group.raft.replace_lost_leader(hosts);
+        }
+        let stepped = group.raft.step(message);
+        let is_resting = group.activity == Activity::Resting && group.raft.is_idle();
+        self.touched.extend((!is_resting).then_some(id));
+        self.check(id, stepped).is_some() && is_resting
+    }
+
+    /// Records that a `Ready` is durable.
+    pub(crate) fn written(&mut self, key: ReplicaKey, number: u64) {
+        if let Some(written) = self.touch_run(key).map(|it| it.raft.written(number)) {
+            self.check(key.group, written);
+        }
+    }
+
+    pub(crate) fn unreachable(&mut self, host: NodeId) {
+        for group in self.running.values_mut() {
+            group.raft.unreachable(group.raft.replica_on(host));
+        }
+    }
+
+    /// Sends the writes for the groups that a host leads again, because some of them were lost on the way.
+    pub(crate) fn reachable(&mut self, host: NodeId) {
+        for (&id, group) in &mut self.running {
+            if group.raft.has_writes() && group.other_leader() == Some(group.raft.replica_on(host))
+            {
+                group.raft.send_again();
+                self.touched.insert(id);
+            }
+        }
+    }
+
+    pub(crate) fn snapshot_sent(&mut self, Transferred { key, to, result }: Transferred) {
+        let Some(group) = self.touch_run(key) else {
+            return;
+        };
+        group.has_bad_snapshot |= matches!(result, Err(SendError::Lost(_)));
+        let (status, outcome) = match result {
+            Ok(()) => (SnapshotStatus::Delivered, "ok"),
+            Err(_) => (SnapshotStatus::Failed, "failed"),
+        };
+        counter!("almadia_snapshots_sent", "outcome" => outcome).increment(1);
+        group.raft.snapshot_sent(to, status);
+    }
+
+    /// Collects the output of a group. As a leader, it appends about `room` bytes of users' writes.
+    pub(crate) fn work(
+        &mut self,
+        id: GroupId,
+        mut room: u64,
+        hosts: &Liveness,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) -> Option<GroupOutput> {
+        let mut group = current(&mut self.running, id, self.now)?;
+        if self.timetable.may_sleep(id) {
+            group.raft.replace_lost_leader(hosts);
+        }
+        if id != FIRST_GROUP {
+            for to in group.raft.take_askees(hosts) {
+                transport.send(to, Frame::Sign(id, Sign::Awake));
+            }
+        }
+        if let Some(leader) = group.other_leader().filter(|_| group.raft.has_writes()) {
+            room = transport.room(leader);
+        }
+        group.stamp(&self.settings, self.instant);
+        let work = match group.raft.work_within(&mut storage.batch, &mut room) {
+            Ok(work) => work,
+            Err(error) => return self.check(id, Err(error)),
+        };
+        if !group.shows_leader() {
+            // A caller may look at the status as soon as the new leader has served it.
+            self.publish(id);
+            group = self.running.get_mut(&id)?;
+        }
+        group.answer_reads(&work.reads);
+        self.collected.hand_out(group, work.tasks, &mut self.jobs);
+        if let Some(number) = work.written {
+            storage.report(Written::Ready(group.key(), number));
+        }
+        self.timetable
+            .review(group, hosts, self.settings.limits.turns);
+        let mut snapshots = Vec::new();
+        for message in work.messages {
+            if !matches!(message.body, Body::InstallSnapshot(_)) {
+                transport.send(message.to, Frame::Message(id, message));
+            } else if group.has_bad_snapshot || group.is_sealed() {
+                // The Raft node asks again, until the file is replaced.
+                group.raft.snapshot_sent(message.to, SnapshotStatus::Failed);
+            } else {
+                snapshots.push(message);
+            }
+        }
+        for (leader, commands) in work.forwarded {
+            for part in in_parts(commands, self.settings.max_message_bytes(), Bytes::len) {
+                transport.send(leader, Frame::Commands(id, part));
+            }
+        }
+        Some(GroupOutput {
+            has_reads: !work.reads.is_empty(),
+            wants_snapshot: work.wants_snapshot,
+            is_out_of_room: room == 0,
+            snapshots,
+        })
+    }
+}

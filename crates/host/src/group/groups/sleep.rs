@@ -1,0 +1,81 @@
+//! How sleeping groups learn of failures.
+//!
+//! A sleeping replica relies on other hosts. Each of them sends [`Sign::NotLeading`] when one of its replicas ends. That news fails
+//! to arrive only if the host falls silent, restarts or loses frames. The last two change its *epoch*, which each keepalive contains.
+//! So this host doubts another one whenever that falls silent, comes back, or shows another epoch.
+
+use almadia::NodeId;
+
+use super::{Groups, current};
+use crate::group::running::{Line, RunningGroup};
+use crate::membership::Liveness;
+use crate::storage::log::GroupId;
+use crate::transport::{Frame, Lull, Sign, Transport};
+
+impl Groups {
+    pub(crate) fn receive_sign(
+        &mut self,
+        (id, from): (GroupId, NodeId),
+        sign: Sign,
+        hosts: &Liveness,
+        transport: &mut Transport,
+    ) {
+        if sign == Sign::Awake && !self.get(id).is_some_and(RunningGroup::is_leader) {
+            transport.send(from, Frame::Sign(id, Sign::NotLeading));
+        }
+        let Some(RunningGroup { raft, .. }) = current(&mut self.running, id, self.now) else {
+            return;
+        };
+        let (may_sleep, from) = (self.timetable.may_sleep(id), raft.replica_on(from));
+        let has_work = match sign {
+            Sign::Sleep(_, lull) => {
+                if may_sleep {
+                    raft.sleep_as_follower(from, lull);
+                }
+                false
+            }
+            // A leader never sends this sign.
+            Sign::Awake => {
+                raft.answer_awake(from)
+                    || raft.replace_leader(from, hosts)
+                    || may_sleep && raft.replace_lost_leader(hosts)
+            }
+            Sign::NotLeading => raft.replace_leader(from, hosts) || raft.doubt(from),
+        };
+        self.touched.extend(has_work.then_some(id));
+    }
+
+    /// Wakes the groups that cannot sleep without this host, or that have results to compare with it.
+    pub(crate) fn doubt(&mut self, host: NodeId, is_lost: bool) {
+        for group in self.running.values_mut() {
+            group.catch_up(self.now);
+            let replica = group.raft.replica_on(host);
+            let open = group
+                .checks
+                .as_mut()
+                .filter(|it| !is_lost && it.is_open(replica));
+            let compares = open.is_some_and(|it| it.ask_once(group.is_checking));
+            group.is_checking |= compares;
+            if group.raft.doubt(replica) || compares {
+                self.timetable.line_up(group, Line::Host);
+            }
+        }
+    }
+
+    /// Wakes those groups that this host leads, and that another host should lead.
+    pub(crate) fn wake_leaders(&mut self, has_successor: impl Fn(GroupId) -> bool) {
+        let leaders = self.running.values_mut().filter(|it| it.is_leader());
+        for group in leaders.filter(|it| has_successor(it.id())) {
+            group.catch_up(self.now);
+            group.raft.wake();
+            self.timetable.line_up(group, Line::Host);
+        }
+    }
+
+    /// Informs the supporters of a leader that it sleeps. This must follow its last heartbeats.
+    pub(crate) fn announce_sleep(&self, id: GroupId, lull: Lull, transport: &mut Transport) {
+        for &to in self.get(id).map_or(&[][..], |it| it.raft.supporters()) {
+            transport.send(to, Frame::Sign(id, Sign::Sleep(transport.epoch(to), lull)));
+        }
+    }
+}

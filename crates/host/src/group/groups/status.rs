@@ -1,0 +1,129 @@
+//! The status of each group, and the metrics of all groups.
+
+use std::collections::BTreeMap;
+
+use almadia::NodeId;
+use metrics::{counter, gauge};
+
+use super::Groups;
+use crate::api::status::State;
+use crate::api::status::published::{self, Leader};
+use crate::group::running::RunningGroup;
+use crate::membership::FIRST_GROUP;
+use crate::storage::log::GroupId;
+
+fn state_of(group: &RunningGroup) -> State {
+    let (members, me) = (group.raft.node().membership(), group.raft.node().id());
+    match (group.raft.is_removed(), members.contains(me)) {
+        (true, _) => State::Removed,
+        (false, _) if group.is_paused() => State::Paused(
+            group
+                .worst_problem()
+                .map(|it| format!("{it}. {}", it.remedy()))
+                .unwrap_or_default(),
+        ),
+        (false, false) => State::Waiting("the host has asked its cluster to add it".to_owned()),
+        (false, true) if group.raft.takes_part(me) => State::Running,
+        (false, true) => State::Waiting("the host is receiving the data of its cluster".to_owned()),
+    }
+}
+
+impl Groups {
+    /// Updates the status of a group, and logs its changes.
+    pub(crate) fn publish(&self, id: GroupId) {
+        let Some(group) = self.get(id) else {
+            return;
+        };
+        let (raft, node) = (&group.raft, group.raft.node());
+        let is_needed = || {
+            self.all()
+                .any(|it| !it.raft.is_removed() && !it.raft.is_placed())
+        };
+        let state = match id == FIRST_GROUP
+            && raft.is_removed()
+            && is_needed()
+            && !planted!(RemovedEarly)
+        {
+            true => State::Waiting(
+                "the host is leaving its cluster, but some groups still need it".to_owned(),
+            ),
+            false => state_of(group),
+        };
+        let mut status = group.status.lock();
+        if let Some(leader) = node.leader().filter(|_| !group.shows_leader()) {
+            counter!("almadia_leader_changes").increment(1);
+            let name = raft.name(leader).unwrap_or_default();
+            tracing::info!(group = %id, leader = %name, term = node.current_term().0, "the group has a new leader");
+        }
+        group.shown.set((node.current_term(), node.leader()));
+        let (members, membership) = (node.membership().members(), node.membership());
+        let voters = members.iter().filter(|&&it| membership.is_voter(it));
+        if !voters.map(|it| it.get()).eq(status.voters()) {
+            let names: Vec<_> = raft.voters().map(|it| it.0).collect();
+            tracing::info!(group = %id, members = ?names, "the members have changed");
+        }
+        if status.state != state && id == FIRST_GROUP && state == State::Running {
+            tracing::info!("this host takes part in its cluster now");
+        } else if status.state != state && (id == FIRST_GROUP || status.term > 0) {
+            tracing::info!(group = %id, %state, "the state of this host has changed");
+        }
+        status.state = state;
+        status.leader = match node.why_no_leader() {
+            Some(reason) => Leader::Unknown(Box::new(reason)),
+            None => Leader::Known(node.leader().map_or(0, NodeId::get)),
+        };
+        status.version = group.service().map(|it| it.agenda().version);
+        status.is_leader = group.is_leader();
+        status.term = node.current_term().0;
+        status.last_applied = group.applied.0;
+        status.committed = node.commit_index().0;
+        status.last_entry = node.last_log().index.0;
+        status.log_entries = status.last_entry.saturating_sub(raft.log_start());
+        status.is_idle = raft.is_idle() || raft.is_asleep();
+        status.is_disk_hanging = raft.is_disk_hanging();
+        status.updated = self.instant;
+        status.replicas.clear();
+        status
+            .replicas
+            .extend(members.into_iter().map(|id| published::Replica {
+                id: id.get(),
+                is_voter: membership.is_voter(id),
+                last_entry: node.progress(id).map(|it| it.match_index().0),
+            }));
+    }
+
+    pub(crate) fn record_metrics(&self) {
+        let (mut apply_lag, mut writes, mut reads) = (0, 0, 0);
+        for group in self.awake() {
+            let (node, waiting) = (group.raft.node(), group.waiting_callers());
+            apply_lag += node.commit_index().0.saturating_sub(group.applied.0);
+            (writes, reads) = (writes + waiting.0, reads + waiting.1);
+        }
+        gauge!("almadia_groups").set(self.len() as f64);
+        gauge!("almadia_apply_lag_entries").set(apply_lag as f64);
+        gauge!("almadia_waiting_writes").set(writes as f64);
+        gauge!("almadia_waiting_reads").set(reads as f64);
+    }
+
+    /// Records the metrics for which sleeping groups count too.
+    pub(crate) fn record_leaders(&self) {
+        let mut led = 0_u32;
+        let mut lags: BTreeMap<NodeId, u64> =
+            self.member_ids().into_iter().map(|id| (id, 0)).collect();
+        for group in self.all().filter(|it| it.is_leader()) {
+            let (node, last) = (group.raft.node(), group.raft.node().last_log().index.0);
+            led += 1;
+            for (&id, lag) in &mut lags {
+                let progress = node.progress(group.raft.replica_on(id));
+                *lag += progress.map_or(0, |it| last.saturating_sub(it.match_index().0));
+            }
+        }
+        gauge!("almadia_groups_led").set(led);
+        for (id, lag) in lags {
+            let first = self.first().filter(|it| it.node().id() != id);
+            if let Some(name) = first.and_then(|it| it.name(id)) {
+                gauge!("almadia_peer_lag_entries", "peer" => name).set(lag as f64);
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The ticks of the groups.
+
+use almadia::NodeId;
+
+use super::Groups;
+use super::applying::apply_job;
+use super::timetable::{Conditions, Timetable};
+use crate::group::raft::Group;
+use crate::group::running::{Activity, Line, RunningGroup};
+use crate::machine::Purpose;
+use crate::membership::{Features, Liveness};
+use crate::node::tuning::DECLINE_TICKS;
+use crate::storage::Storage;
+use crate::storage::log::GroupId;
+use crate::transport::{Frame, Lull, Transport};
+
+/// What has to happen after a group has had its tick.
+pub(crate) struct Ticked {
+    /// The purpose for which an earlier attempt has left the state unsaved.
+    pub(crate) unsaved: Option<Purpose>,
+    /// The state of a leader that has fallen asleep. Its output has to be collected before [`Groups::announce_sleep`].
+    pub(crate) lull: Option<Lull>,
+    has_work: bool,
+    shows: bool,
+}
+
+impl Groups {
+    /// Returns the groups that get every tick. Only these have problems.
+    pub(crate) fn awake(&self) -> impl Iterator<Item = &RunningGroup> {
+        self.timetable.awake.iter().filter_map(|&id| self.get(id))
+    }
+
+    /// Returns the groups on all hosts that may have other members than the first group has.
+    pub(crate) fn irregular(&self) -> impl Iterator<Item = &RunningGroup> {
+        let irregular = self.timetable.irregular.iter();
+        irregular
+            .filter_map(|&id| self.get(id))
+            .filter(|it| !it.raft.is_placed())
+    }
+
+    /// Returns the hosts on whose keepalives sleeping groups rely.
+    pub(crate) fn watched_hosts(&self) -> &[NodeId] {
+        &self.timetable.conditions.hosts
+    }
+
+    /// Returns whether work for all groups is due.
+    pub(crate) fn is_time_for_all(&self, period: u64) -> bool {
+        self.settings
+            .limits
+            .is_time_for(self.len(), period, self.now)
+    }
+
+    /// Gives a group every tick from now on, because it has a problem.
+    pub(in crate::group) fn wake(&mut self, id: GroupId) {
+        if let Some(group) = self.running.get_mut(&id) {
+            self.timetable.wake(group);
+        }
+    }
+
+    /// Wakes a group in its turn.
+    pub(crate) fn line_up(&mut self, id: GroupId) {
+        if let Some(group) = self.running.get_mut(&id) {
+            self.timetable.line_up(group, Line::Host);
+        }
+    }
+
+    pub(super) fn wake_all(&mut self) {
+        for group in self.running.values_mut() {
+            self.timetable.check_members(group);
+            self.timetable.line_up(group, Line::Host);
+        }
+    }
+
+    pub(crate) fn has_due_turns(&self) -> bool {
+        self.timetable.turns.is_due(self.settings.limits.turns)
+    }
+
+    pub(crate) fn begin_turns(&mut self) {
+        let Timetable { turns, awake, .. } = &mut self.timetable;
+        turns.begin(self.settings.limits.turns, self.now, |id| {
+            let waiting = self.running.get_mut(&id);
+            let Some(group) = waiting.filter(|it| matches!(it.activity, Activity::InLine(_)))
+            else {
+                return false;
+            };
+            group.activity = Activity::Awake;
+            awake.insert(id);
+            self.touched.insert(id);
+            true
+        });
+    }
+
+    /// Advances the clock, and returns the groups that get this tick. `may_lead` is false if this host should lead no group.
+    pub(crate) fn begin_tick(
+        &mut self,
+        may_lead: bool,
+        has_placement: bool,
+        transport: &Transport,
+    ) -> Vec<GroupId> {
+        self.now += 1;
+        let own = self.first().filter(|it| it.is_member());
+        let complete = own.filter(|it| it.is_complete());
+        let watched = if has_placement { own } else { complete };
+        let hosts = watched.map(|it| it.node().membership().members());
+        let conditions = Conditions {
+            is_removed: self.first().is_some_and(Group::is_removed),
+            may_lead,
+            member_changes: self.member_changes,
+            members: complete.map(|it| it.node().membership().clone()),
+            can_sleep: hosts
+                .as_ref()
+                .is_some_and(|it| transport.all_have(it, Features::SLEEP)),
+            hosts: hosts.unwrap_or_default(),
+        };
+        if conditions != self.timetable.conditions {
+            self.timetable.conditions = conditions;
+            self.wake_all();
+        }
+        self.timetable.turns.tick(self.now);
+        let mut due = self.timetable.resting.remove(&self.now).unwrap_or_default();
+        due.retain(|&id| {
+            self.get(id)
+                .is_some_and(|it| matches!(it.activity, Activity::Resting | Activity::Dozing))
+        });
+        due.extend(&self.timetable.awake);
+        due
+    }
+
+    /// Passes `ticks` to a group. Call [`end_tick`](Self::end_tick) with the result.
+    pub(crate) fn tick(
+        &mut self,
+        id: GroupId,
+        (ticks, may_lead): (u32, bool),
+        hosts: &Liveness,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) -> Option<Ticked> {
+        let mut group = self.running.get_mut(&id)?;
+        group.begin_tick(self.now).then_some(())?;
+        if self.timetable.conditions.is_removed
+            && !group.raft.was_member()
+            && !group.raft.is_placed()
+        {
+            // A group that has never added this replica would not report its removal.
+            group.removed();
+        }
+        group.supervise(may_lead);
+        self.timetable.check_members(group);
+        let may_sleep = self.timetable.may_sleep(id);
+        if !may_sleep && group.raft.is_asleep() {
+            group.raft.wake();
+        }
+        let has_work = match group.raft.tick(ticks, hosts) {
+            Ok(has_work) => has_work,
+            Err(error) => return self.check(id, Err(error)),
+        };
+        if group.takes_retry() {
+            self.jobs.push(apply_job(&group.applier, true));
+        }
+        let declines = self.now % DECLINE_TICKS == 0 && group.raft.declines_leadership();
+        if let Some(leader) = group.other_leader().filter(|_| declines) {
+            transport.send(leader, Frame::Unfit(id));
+        }
+        let shows = has_work || group.activity == Activity::Awake;
+        if group.is_checking {
+            group.tick_checks(&self.settings, self.instant, hosts);
+            self.conclude(id, storage, transport);
+            group = self.running.get_mut(&id)?;
+        }
+        let tries_sleep = has_work && may_sleep && !group.is_retaining();
+        let lull = tries_sleep
+            .then(|| group.raft.sleep_as_leader(hosts))
+            .flatten();
+        Some(Ticked {
+            unsaved: group.unsaved(),
+            lull,
+            has_work: has_work && lull.is_none(),
+            shows,
+        })
+    }
+
+    /// Plans the next tick of a group. Returns whether to collect its output at once, like [`step`](Self::step).
+    pub(crate) fn end_tick(&mut self, id: GroupId, ticked: &Ticked, hosts: &Liveness) -> bool {
+        let is_resting = self.plan_next_tick(id, hosts);
+        if ticked.shows {
+            self.publish(id);
+        }
+        self.touched
+            .extend((ticked.has_work && !is_resting).then_some(id));
+        ticked.has_work && is_resting
+    }
+
+    pub(super) fn plan_next_tick(&mut self, id: GroupId, hosts: &Liveness) -> bool {
+        self.running
+            .get_mut(&id)
+            .is_some_and(|it| self.timetable.plan(it, hosts, self.now))
+    }
+}

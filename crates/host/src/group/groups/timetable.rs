@@ -1,0 +1,144 @@
+//! Which groups get a tick.
+//!
+//! The engine does not look at a group whose Raft node sleeps, unless the group has callers, problems or results to compare. An idle
+//! group that cannot sleep *rests*: it gets only some of the ticks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use almadia::{Membership, NodeId};
+
+use super::turns::Turns;
+use crate::group::running::{Activity, Line, Rest, RunningGroup};
+use crate::membership::{FIRST_GROUP, Liveness, host_node};
+use crate::storage::log::GroupId;
+
+#[derive(Default)]
+pub(super) struct Timetable {
+    pub(super) awake: BTreeSet<GroupId>,
+    /// The resting groups, by their next tick. Some of them may have woken up or ended.
+    pub(super) resting: BTreeMap<u64, Vec<GroupId>>,
+    pub(super) turns: Turns,
+    /// The groups whose members are not [`Conditions::members`], and the placed groups that move or rely on other hosts.
+    pub(super) irregular: BTreeSet<GroupId>,
+    pub(super) conditions: Conditions,
+}
+
+/// The facts about this host and its cluster to which all groups react.
+#[derive(Default, PartialEq)]
+pub(super) struct Conditions {
+    pub(super) is_removed: bool,
+    pub(super) may_lead: bool,
+    pub(super) member_changes: u64,
+    /// The members that each group on all hosts should have. `None` while the members change.
+    pub(super) members: Option<Membership>,
+    /// The hosts whose keepalives are watched.
+    pub(super) hosts: Vec<NodeId>,
+    /// Whether all members know how groups sleep.
+    pub(super) can_sleep: bool,
+}
+
+impl Timetable {
+    pub(super) fn wake(&mut self, group: &mut RunningGroup) {
+        if mem::replace(&mut group.activity, Activity::Awake) != Activity::Awake {
+            self.awake.insert(group.id());
+        }
+    }
+
+    pub(super) fn forget(&mut self, id: GroupId) {
+        self.awake.remove(&id);
+        self.irregular.remove(&id);
+        self.turns.end(id);
+    }
+
+    /// Makes a group wait for its turn, unless it is awake.
+    pub(super) fn line_up(&mut self, group: &mut RunningGroup, line: Line) {
+        match group.activity {
+            Activity::Awake => {}
+            Activity::InLine(earlier) if earlier <= line => {}
+            Activity::InLine(_) | Activity::Resting | Activity::Dozing | Activity::Asleep => {
+                group.activity = Activity::InLine(line);
+                self.turns.add(line, group.id());
+            }
+        }
+    }
+
+    pub(super) fn check_members(&mut self, group: &RunningGroup) {
+        let (raft, own) = (&group.raft, group.raft.node().membership());
+        let is_watched = |&it: &NodeId| self.conditions.hosts.contains(&host_node(it));
+        let is_regular = match raft.is_placed() {
+            true => {
+                raft.is_member()
+                    && raft.is_complete()
+                    && !own.is_joint()
+                    && own.incoming().iter().all(is_watched)
+            }
+            false => Some(own) == self.conditions.members.as_ref(),
+        };
+        match is_regular {
+            true => self.irregular.remove(&group.id()),
+            false => self.irregular.insert(group.id()),
+        };
+    }
+
+    pub(super) fn may_sleep(&self, id: GroupId) -> bool {
+        id != FIRST_GROUP && self.conditions.can_sleep && !self.irregular.contains(&id)
+    }
+
+    /// Wakes a group that has got work, and ends its turn when the work is done.
+    pub(super) fn review(&mut self, group: &mut RunningGroup, hosts: &Liveness, max_turns: usize) {
+        let stays = match group.activity {
+            Activity::Awake => true,
+            Activity::Dozing | Activity::Asleep => group.may_stay_asleep(),
+            Activity::Resting | Activity::InLine(_) => group.rest(hosts).is_some(),
+        };
+        if !stays {
+            self.wake(group);
+        }
+        if group.activity == Activity::Awake {
+            group.note_read_failure();
+        }
+        if !group.raft.is_occupied() && !self.irregular.contains(&group.id()) {
+            self.turns.end(group.id());
+            // Most of these groups only wait until they can sleep again.
+            if self.awake.len() > 2 * max_turns && group.has_just_woken() {
+                group.free_buffers();
+            }
+        }
+    }
+
+    /// Plans the next tick of a group. Returns whether it does not get the tick after `now`.
+    pub(super) fn plan(&mut self, group: &mut RunningGroup, hosts: &Liveness, now: u64) -> bool {
+        let activity = match group.rest(hosts) {
+            None => {
+                self.wake(group);
+                return false;
+            }
+            Some(Rest::Ticks(rest)) => {
+                self.resting.entry(now + rest).or_default().push(group.id());
+                match group.raft.is_asleep() {
+                    true => Activity::Dozing,
+                    false => Activity::Resting,
+                }
+            }
+            Some(Rest::Sleep) => {
+                group.shrink_to_fit();
+                Activity::Asleep
+            }
+        };
+        if mem::replace(&mut group.activity, activity) == Activity::Awake {
+            self.awake.remove(&group.id());
+        }
+        true
+    }
+
+    pub(super) fn is_planned(&self, group: &RunningGroup) -> bool {
+        match group.activity {
+            Activity::Awake => self.awake.contains(&group.id()),
+            Activity::Resting | Activity::Dozing => {
+                self.resting.values().any(|it| it.contains(&group.id()))
+            }
+            Activity::Asleep | Activity::InLine(_) => true,
+        }
+    }
+}

@@ -1,0 +1,389 @@
+//! The life of the groups on this host. It is the same for groups on all hosts, for the catalog and for placed replicas.
+//!
+//! ```text
+//! closed -> opening -> running -> handing over -> releasing -> closed
+//!                         |                          ^    |
+//!                         +--------> failed ---------+    +--> removed
+//! ```
+//!
+//! `attempts` opens groups, and `removal` removes their data. Releasing waits for the jobs of the state machine, and then drops it.
+//!
+//! Calls and results only mark their group as *due*. [`LifeCycle::settle`] then takes the next step with each such group.
+
+mod attempts;
+mod removal;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use almadia::NodeId;
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
+
+use self::attempts::Attempts;
+pub(crate) use self::attempts::{OpenRequest, Opened};
+use self::removal::Removals;
+use super::groups::Groups;
+use super::running::RunningGroup;
+use crate::api::error::{OUTDATED, OpenError};
+use crate::api::problem::Problem;
+use crate::api::settings::Settings;
+use crate::api::status::State;
+use crate::api::status::published::{GroupStatus, Published};
+use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::machine::{AnyReplica, Applier, GroupNews, Summary, Waiter};
+use crate::membership::{FIRST_GROUP, RESERVED, ReplicaKey};
+use crate::node::tuning::HAND_OVER_TICKS;
+use crate::storage::log::GroupId;
+use crate::storage::{Storage, Written};
+use crate::transport::Transport;
+
+/// Something that other parts have to learn.
+pub(crate) enum LifeEvent {
+    /// The first group runs, with this state, or could not be opened. Call [`LifeCycle::begin`].
+    FirstOpened(Option<Summary>),
+    /// Ask the first group for the first voters of this group, and pass them to [`LifeCycle::created`].
+    NeedsVoters(GroupId),
+    /// A group no longer runs. These other replicas may rely on it while they sleep.
+    Ended(GroupId, Vec<NodeId>),
+    /// The result of [`LifeCycle::remove_files`].
+    FilesRemoved(GroupId, Result<(), String>),
+}
+
+/// The result of a job.
+pub(crate) enum LifeDone {
+    Opened(ReplicaKey, Result<(Box<RunningGroup>, Summary), OpenError>),
+    /// The state machines of refused openings were dropped.
+    Refused(Vec<GroupId>),
+    /// The state machine of a group that has ended was dropped.
+    Released(GroupId),
+    /// The files of these groups were removed, or could not be removed. The flag is true for placed replicas.
+    Removed(Vec<(GroupId, Result<(), String>)>, bool),
+}
+
+/// A group that no longer runs, but still has its state machine.
+struct Ended {
+    applier: Arc<Applier>,
+    status: Arc<Mutex<GroupStatus>>,
+    is_released: bool,
+}
+
+pub(crate) struct LifeCycle {
+    settings: Arc<Settings>,
+    published: Arc<Published>,
+    first_replica: Arc<dyn AnyReplica>,
+    attempts: Attempts,
+    /// The groups that have to be closed: the tick of the request, and the callers.
+    closing: BTreeMap<GroupId, (u64, Vec<Waiter>)>,
+    ended: BTreeMap<GroupId, Ended>,
+    removals: Removals,
+    /// The existing groups that were created before this replica has joined.
+    earlier: BTreeSet<GroupId>,
+    /// The groups that the first group has left to the catalog, and the groups with a placed replica on this host.
+    adopted: BTreeSet<GroupId>,
+    placed: BTreeSet<GroupId>,
+    /// The first voters of groups that need this host after its removal.
+    needed: BTreeMap<GroupId, Bytes>,
+    /// The reason why no group can run on this host.
+    failure: Option<State>,
+    due: BTreeSet<GroupId>,
+    pub(crate) events: VecDeque<LifeEvent>,
+    pub(crate) jobs: Jobs<LifeDone>,
+}
+
+impl LifeCycle {
+    pub(crate) fn new(
+        settings: Arc<Settings>,
+        published: Arc<Published>,
+        first_replica: Arc<dyn AnyReplica>,
+        storage: &Storage,
+    ) -> Self {
+        let stored = storage
+            .logged_groups()
+            .into_iter()
+            .filter(|&it| it > FIRST_GROUP && !planted!(GroupsUnlisted));
+        published.groups.lock().extend(stored.map(|it| it.0));
+        Self {
+            settings,
+            published,
+            first_replica,
+            attempts: Attempts::new(storage),
+            closing: BTreeMap::new(),
+            ended: BTreeMap::new(),
+            removals: Removals::default(),
+            earlier: BTreeSet::new(),
+            adopted: BTreeSet::new(),
+            placed: BTreeSet::new(),
+            needed: BTreeMap::new(),
+            failure: None,
+            due: BTreeSet::new(),
+            events: VecDeque::new(),
+            jobs: Jobs::new(),
+        }
+    }
+
+    pub(crate) const fn failure(&self) -> Option<&State> {
+        self.failure.as_ref()
+    }
+
+    /// Returns the groups on all hosts that are in the directory or in the list of the cluster, without the first one.
+    pub(crate) fn listed(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.published.groups.lock()
+    }
+
+    /// Returns the groups that were created before this replica has joined the cluster.
+    pub(crate) const fn earlier_groups(&self) -> &BTreeSet<GroupId> {
+        &self.earlier
+    }
+
+    pub(crate) fn has_ended(&self, id: GroupId) -> bool {
+        self.ended.contains_key(&id)
+    }
+
+    /// Returns whether a group runs, or still has a state machine or a job.
+    pub(crate) fn is_using(&self, id: GroupId, groups: &Groups) -> bool {
+        groups.contains(id)
+            || groups.is_pinned(id)
+            || self.has_ended(id)
+            || self.attempts.is_using(id)
+    }
+
+    pub(crate) fn has_placement(&self) -> bool {
+        self.published.has_catalog.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn enable_placement(&self) {
+        self.published.has_catalog.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_adopted(&self, id: GroupId) -> bool {
+        self.adopted.contains(&id)
+    }
+
+    /// Returns whether only the catalog may open, close and delete this group.
+    pub(crate) fn belongs_to_catalog(&self, id: GroupId) -> bool {
+        self.has_placement() && RESERVED.contains(&id.0)
+            || self.placed.contains(&id)
+            || self.is_adopted(id)
+    }
+
+    /// Records whether this host has a placed replica of a group.
+    pub(crate) fn set_placed(&mut self, id: GroupId, is_placed: bool) {
+        self.listed().remove(&id.0);
+        match is_placed && !RESERVED.contains(&id.0) {
+            true => self.placed.insert(id),
+            false => self.placed.remove(&id),
+        };
+    }
+
+    /// Takes the changes of the list of groups from the first group.
+    pub(crate) fn learn(&mut self, news: GroupNews) {
+        for (id, is_earlier) in news.created {
+            self.listed().insert(id);
+            self.earlier.extend(is_earlier.then_some(GroupId(id)));
+        }
+        for id in news.deleted.into_iter().map(GroupId) {
+            self.learn_deleted(id);
+        }
+        for id in news.adopted.into_iter().map(GroupId) {
+            self.earlier.remove(&id);
+            self.adopted.insert(id);
+        }
+    }
+
+    /// Records that a group still needs this host, which the first group has removed.
+    pub(crate) fn learn_needed(&mut self, id: GroupId, voters: Bytes) {
+        if id > FIRST_GROUP && !self.is_deleted(id) {
+            self.needed.insert(id, voters);
+            self.listed().insert(id.0);
+        }
+    }
+
+    /// Returns the first voters of a group without a request to the first group, if this host knows them.
+    pub(crate) fn known_first_voters(&self, id: GroupId) -> Option<Bytes> {
+        let reported = || self.needed.get(&id).cloned();
+        self.first_replica.first_voters(id).or_else(reported)
+    }
+
+    /// Stops a running group. Its state machine stays until the group is closed.
+    fn end(&mut self, id: GroupId, state: State, groups: &mut Groups) {
+        if let Some(group) = groups.remove(id) {
+            let node = group.raft.node();
+            let mut others = node.membership().members();
+            others.retain(|&it| id != FIRST_GROUP && it != node.id());
+            self.events.push_back(LifeEvent::Ended(id, others));
+            let (status, applier) = (Arc::clone(&group.status), group.end(state));
+            self.ended.insert(
+                id,
+                Ended {
+                    applier,
+                    status,
+                    is_released: false,
+                },
+            );
+        }
+    }
+
+    /// Stops a group that cannot continue. Its status then shows the reason, and its callers receive errors.
+    pub(crate) fn fail(&mut self, id: GroupId, state: State, groups: &mut Groups) {
+        tracing::error!(group = %id, %state, "the group has stopped on this host");
+        self.end(id, state, groups);
+        self.due.insert(id);
+    }
+
+    /// Stops all groups for good, because the directory cannot be used.
+    pub(crate) fn fail_all(&mut self, state: &State, groups: &mut Groups) {
+        tracing::error!(%state, "this host has stopped");
+        self.failure = Some(state.clone());
+        self.end_all(state, groups);
+    }
+
+    pub(crate) fn end_all(&mut self, state: &State, groups: &mut Groups) {
+        self.published.first.lock().end(state.clone());
+        for id in Vec::from_iter(groups.all().map(RunningGroup::id)) {
+            self.end(id, state.clone(), groups);
+            self.due.insert(id);
+        }
+    }
+
+    pub(crate) fn close(&mut self, id: GroupId, caller: Waiter, groups: &mut Groups) {
+        self.cancel_openings(id);
+        match self.attempts.has_job(id) || groups.contains(id) || self.has_ended(id) {
+            true => self.begin_closing(id, caller, groups),
+            false => self.attempts.answer_closer(id, caller),
+        }
+    }
+
+    /// Closes a group without handing over.
+    pub(crate) fn close_at_once(&mut self, id: GroupId, groups: &mut Groups) {
+        self.end(id, State::Closed, groups);
+        self.close(id, oneshot::channel().0, groups);
+    }
+
+    /// Closes this run of a group, whose caller has given up before it took the handle.
+    pub(crate) fn abandon(&mut self, key: ReplicaKey, caller: Waiter, groups: &mut Groups) {
+        let ended = self.ended.get(&key.group).map(|it| it.applier.key);
+        if groups.get(key.group).map(RunningGroup::key).or(ended) == Some(key) {
+            self.begin_closing(key.group, caller, groups);
+        }
+    }
+
+    fn begin_closing(&mut self, id: GroupId, caller: Waiter, groups: &mut Groups) {
+        let (_, callers) = self.closing.entry(id).or_insert((groups.now(), Vec::new()));
+        callers.push(caller);
+        if let Some(group) = groups.touch(id) {
+            group.raft.leave();
+        }
+        self.due.insert(id);
+    }
+
+    /// Takes the next step with each group that is due.
+    pub(crate) fn settle(&mut self, groups: &mut Groups, storage: &mut Storage) {
+        self.due.extend(groups.unpinned.drain(..));
+        while let Some(id) = self.due.pop_first() {
+            if self.attempts.contains(id) || !self.continue_closing(id, groups) {
+                continue;
+            }
+            if self.removals.contains(id) {
+                // The user may now remove the data of the state machine.
+                self.listed().remove(&id.0);
+                storage.report(Written::Removal(id)).remove(id);
+            }
+            self.open_deferred(id, groups, storage);
+        }
+    }
+
+    /// Returns false while a group that has to be closed or removed still has its state machine.
+    fn continue_closing(&mut self, id: GroupId, groups: &mut Groups) -> bool {
+        let has_waited = match self.closing.get(&id) {
+            _ if self.removals.contains(id) => true,
+            Some((since, _)) => groups.now() - since > HAND_OVER_TICKS,
+            None => return true,
+        };
+        if !has_waited && groups.get(id).is_some_and(|it| !it.raft.is_led_elsewhere()) {
+            return false;
+        }
+        self.end(id, State::Closed, groups);
+        let Some(ended) = self.ended.get_mut(&id) else {
+            for caller in self.closing.remove(&id).into_iter().flat_map(|it| it.1) {
+                self.attempts.answer_closer(id, caller);
+            }
+            return true;
+        };
+        if !groups.is_pinned(id) && !mem::replace(&mut ended.is_released, true) {
+            ended.status.lock().end(State::Closed);
+            let applier = Arc::clone(&ended.applier);
+            // This follows the other jobs of the state machine.
+            self.jobs
+                .push(TypedJob::new(Queue::Apply(id.0), move |worker| {
+                    applier.replica.release();
+                    (worker.report)(LifeDone::Released(id));
+                }));
+        }
+        false
+    }
+
+    pub(crate) fn done(&mut self, done: LifeDone, groups: &mut Groups, storage: &mut Storage) {
+        match done {
+            LifeDone::Opened(key, opened) if key.group == FIRST_GROUP => {
+                self.first_opened(opened, groups, storage)
+            }
+            LifeDone::Opened(key, opened) => self.opened(key, opened, groups, storage),
+            LifeDone::Refused(ids) => ids.into_iter().for_each(|id| self.attempts.refused(id)),
+            LifeDone::Released(id) => {
+                self.ended.remove(&id);
+                self.due.insert(id);
+            }
+            LifeDone::Removed(results, are_placed) => self.files_removed(results, are_placed),
+        }
+    }
+
+    pub(crate) fn tick(&mut self, now: u64, storage: &Storage, transport: &Transport) {
+        self.drop_cancelled(now);
+        self.due.extend(self.closing.keys());
+        self.start_removals(storage, transport);
+    }
+
+    /// Drops all state machines, even if handles still exist. So the user can open their data again.
+    pub(crate) fn release_all(&self) {
+        let ended = self.ended.values().map(|it| &it.applier.replica);
+        let all = [&self.first_replica]
+            .into_iter()
+            .chain(ended)
+            .chain(self.attempts.replicas());
+        all.for_each(|it| it.release());
+    }
+
+    pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
+        self.ended.iter().filter_map(|(id, ended)| {
+            let error = match &ended.status.lock().state {
+                State::Failed(error) => error.clone(),
+                State::Outdated => OUTDATED.to_owned(),
+                State::Waiting(_)
+                | State::Paused(_)
+                | State::Running
+                | State::Removed
+                | State::Closed => return None,
+            };
+            Some(Problem::GroupFailed { group: id.0, error })
+        })
+    }
+
+    /// Asserts that a group has at most one state machine, and that no deleted group runs.
+    pub(crate) fn check_invariants(&self, groups: &Groups) {
+        for id in groups.all().map(RunningGroup::id) {
+            assert!(
+                !self.has_ended(id) && !self.attempts.contains(id),
+                "group {id} is open twice"
+            );
+            assert!(!self.is_deleted(id), "the deleted group {id} runs");
+        }
+        assert!(
+            !self.ended.keys().any(|&id| self.attempts.contains(id)),
+            "a group is opened before its last state machine is dropped"
+        );
+    }
+}

@@ -1,0 +1,532 @@
+//! The attempts to open groups.
+//!
+//! An attempt asks the first group for the first voters, unless the log has them, and then restores the state in a job.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
+use std::sync::Arc;
+use std::time::Instant;
+
+use almadia::ConfState;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::sync::oneshot::{self, Sender};
+
+use super::{LifeCycle, LifeDone, LifeEvent};
+use crate::api::error::OpenError;
+use crate::api::settings::Divergence;
+use crate::api::status::State;
+use crate::api::status::published::GroupStatus;
+use crate::group::groups::Groups;
+use crate::group::opener::Opener;
+use crate::group::running::RunningGroup;
+use crate::jobs::{Queue, TypedJob, reply};
+use crate::machine::{
+    AnyReplica, Beginning, GroupFile, Opening, Origin, Owner, Summary, Waiter, first_voters,
+};
+use crate::membership::{FIRST_GROUP, Members, Plan, ReplicaKey};
+use crate::node::tuning::HEAVY_OPENING;
+use crate::storage::log::GroupId;
+use crate::storage::{Random, Storage, Written, has_state, read_first_voters, write_first_voters};
+
+/// The key, the status and the room for writes of a group that was opened.
+pub(crate) type Opened = (ReplicaKey, Arc<Mutex<GroupStatus>>, Arc<Semaphore>);
+
+pub(crate) struct OpenRequest {
+    pub(crate) group: GroupId,
+    pub(crate) replica: Arc<dyn AnyReplica>,
+    pub(crate) beginning: Beginning,
+    pub(crate) caller: Sender<Result<Opened, OpenError>>,
+}
+
+/// A group that is being opened.
+struct Attempt {
+    replica: Arc<dyn AnyReplica>,
+    /// `None` as soon as a job has it, or the caller has given up.
+    beginning: Option<Beginning>,
+    caller: Sender<Result<Opened, OpenError>>,
+    start: u32,
+    /// Zero until a job has it.
+    weight: usize,
+    voters: Bytes,
+}
+
+/// An opening that ends with an error.
+type Refusal = (
+    GroupId,
+    Arc<dyn AnyReplica>,
+    Sender<Result<Opened, OpenError>>,
+    OpenError,
+);
+
+pub(super) struct Attempts {
+    all: BTreeMap<GroupId, Attempt>,
+    /// The attempts that wait for a job, and the summed weight of those in jobs.
+    ready: VecDeque<GroupId>,
+    weight: usize,
+    /// Requests that wait for the first group, until their group is closed, or until a cancelled attempt has ended.
+    deferred: BTreeMap<GroupId, Vec<OpenRequest>>,
+    /// Whether the first group was opened.
+    has_begun: bool,
+    /// The number of refused openings whose state machines jobs are dropping, and the callers of `close` that wait for this.
+    refusing: BTreeMap<GroupId, (usize, Vec<Waiter>)>,
+    /// The number of the start of this process, and the groups that were open in it.
+    start: u32,
+    used: BTreeSet<GroupId>,
+    /// The members with which the last group was opened. Most groups have the same ones.
+    first_members: Arc<Members>,
+    group_file: Arc<GroupFile>,
+}
+
+impl Attempts {
+    pub(super) fn new(storage: &Storage) -> Self {
+        Self {
+            all: BTreeMap::new(),
+            ready: VecDeque::new(),
+            weight: 0,
+            deferred: BTreeMap::new(),
+            has_begun: false,
+            refusing: BTreeMap::new(),
+            start: storage.about.starts,
+            used: BTreeSet::new(),
+            first_members: Arc::default(),
+            group_file: Arc::new(GroupFile::new(storage.snapshots.files().clone())),
+        }
+    }
+
+    pub(super) fn contains(&self, id: GroupId) -> bool {
+        self.all.contains_key(&id)
+    }
+
+    pub(super) fn has_job(&self, id: GroupId) -> bool {
+        self.all.get(&id).is_some_and(|it| it.weight > 0)
+    }
+
+    pub(super) fn is_using(&self, id: GroupId) -> bool {
+        self.contains(id) || self.refusing.contains_key(&id)
+    }
+
+    pub(super) fn replicas(&self) -> impl Iterator<Item = &Arc<dyn AnyReplica>> {
+        let deferred = self.deferred.values().flatten().map(|it| &it.replica);
+        self.all.values().map(|it| &it.replica).chain(deferred)
+    }
+
+    pub(super) fn answer_closer(&mut self, id: GroupId, caller: Waiter) {
+        match self.refusing.get_mut(&id) {
+            Some((_, callers)) => callers.push(caller),
+            None => reply(caller, Ok(())),
+        }
+    }
+
+    pub(super) fn refused(&mut self, id: GroupId) {
+        if let Entry::Occupied(mut refusing) = self.refusing.entry(id) {
+            refusing.get_mut().0 -= 1;
+            if refusing.get().0 == 0 {
+                let (_, closers) = refusing.remove();
+                closers.into_iter().for_each(|it| reply(it, Ok(())));
+            }
+        }
+    }
+}
+
+impl Attempt {
+    /// Takes the caller away, unless a job has the attempt. The attempt itself stays until its requests are answered.
+    fn cancel(&mut self, id: GroupId) -> Option<Refusal> {
+        self.beginning.take()?;
+        let caller = mem::replace(&mut self.caller, oneshot::channel().0);
+        Some((
+            id,
+            Arc::clone(&self.replica),
+            caller,
+            OpenError::GroupClosed(id.0),
+        ))
+    }
+}
+
+impl OpenRequest {
+    fn cancel(self) -> Refusal {
+        let id = self.group;
+        (id, self.replica, self.caller, OpenError::GroupClosed(id.0))
+    }
+}
+
+impl LifeCycle {
+    /// Lets the first group keep a long list of groups in a file. With it, a host cannot go back to the first release.
+    pub(crate) fn allow_group_file(&self) {
+        self.attempts
+            .group_file
+            .allow_above(self.settings.limits.listed_groups);
+    }
+
+    fn opener(
+        &self,
+        key: ReplicaKey,
+        replica: Arc<dyn AnyReplica>,
+        (beginning, voters, members): (Beginning, ConfState, Arc<Members>),
+        storage: &Storage,
+        random: &mut Random,
+    ) -> Opener {
+        let (about, group) = (&storage.about, key.group.0);
+
+        // The comparison of replicas grows with the square of their number, and the catalog has one on each host.
+        let is_catalog = matches!(beginning, Beginning::Catalog);
+        let opening = Opening {
+            beginning,
+            voters,
+            members,
+            owner: Owner {
+                cluster: storage.cluster(),
+                group,
+            },
+            former_clusters: about.former_clusters.clone(),
+            origin: Origin {
+                replica: storage.me(),
+                start: key.start,
+            },
+            log: storage.log(key.group),
+            snapshots: Arc::clone(&storage.snapshots),
+            writer: Arc::clone(&storage.writer),
+            group_file: Arc::clone(&self.attempts.group_file),
+            is_disk_full: storage.is_disk_full(),
+            divergence: is_catalog
+                .then_some(Divergence::Ignore)
+                .or(self.settings.divergence),
+        };
+        Opener {
+            key,
+            replica,
+            opening,
+            seed: random.id(),
+        }
+    }
+
+    fn first_opener(&self, plan: &Plan, storage: &Storage, random: &mut Random) -> Opener {
+        let key = ReplicaKey {
+            group: FIRST_GROUP,
+            start: storage.about.starts,
+        };
+        let first = (
+            Beginning::Empty,
+            plan.conf_state(),
+            Arc::new(Members::new(plan)),
+        );
+        self.opener(key, Arc::clone(&self.first_replica), first, storage, random)
+    }
+
+    /// Opens the first group without a job, so that the caller receives its errors.
+    pub(crate) fn open_first_now(
+        &mut self,
+        plan: &Plan,
+        groups: &mut Groups,
+        storage: &mut Storage,
+        random: &mut Random,
+    ) -> Result<(), OpenError> {
+        let opened = self
+            .first_opener(plan, storage, random)
+            .open(&self.settings, GroupStatus::new(groups.instant))?;
+        self.first_opened(Ok(opened), groups, storage);
+        Ok(())
+    }
+
+    pub(crate) fn open_first(
+        &mut self,
+        plan: &Plan,
+        now: Instant,
+        storage: &Storage,
+        random: &mut Random,
+    ) {
+        self.run_openers(vec![self.first_opener(plan, storage, random)], now);
+    }
+
+    pub(super) fn first_opened(
+        &mut self,
+        opened: Result<(Box<RunningGroup>, Summary), OpenError>,
+        groups: &mut Groups,
+        storage: &mut Storage,
+    ) {
+        let summary = match opened {
+            Ok((mut group, mut summary)) => {
+                group.status = Arc::clone(&self.published.first);
+                groups.insert(group, &mut summary, storage);
+                Some(summary)
+            }
+            Err(error) => {
+                self.fail_all(&State::Failed(error.to_string()), groups);
+                None
+            }
+        };
+        self.events.push_back(LifeEvent::FirstOpened(summary));
+    }
+
+    /// Continues with the requests that have waited for the first group.
+    pub(crate) fn begin(&mut self) {
+        self.attempts.has_begun = true;
+        self.due.extend(self.attempts.deferred.keys());
+    }
+
+    fn run_openers(&mut self, openers: Vec<Opener>, now: Instant) {
+        let (settings, status) = (
+            Arc::clone(&self.settings),
+            self.published.first.lock().of_new_group(now),
+        );
+        self.jobs
+            .push(TypedJob::new(Queue::Background, move |worker| {
+                for opener in openers {
+                    let key = opener.key;
+                    (worker.report)(LifeDone::Opened(
+                        key,
+                        opener.open(&settings, status.clone()),
+                    ));
+                }
+            }));
+    }
+
+    pub(crate) fn open(&mut self, request: OpenRequest, groups: &Groups, storage: &mut Storage) {
+        let (id, beginning) = (request.group, &request.beginning);
+        let is_cancelled = self
+            .attempts
+            .all
+            .get(&id)
+            .is_some_and(|it| it.caller.is_closed());
+        let error = if id < FIRST_GROUP {
+            OpenError::GroupId
+        } else if self.failure.is_some() {
+            OpenError::Stopped
+        } else if self.is_deleted(id) {
+            OpenError::GroupDeleted(id.0)
+        } else if self.belongs_to_catalog(id)
+            && !matches!(beginning, Beginning::Catalog | Beginning::Placed(_))
+        {
+            OpenError::GroupPlaced(id.0)
+        } else if !self.attempts.has_begun || is_cancelled || self.closing.contains_key(&id) {
+            return self.attempts.deferred.entry(id).or_default().push(request);
+        } else if id == FIRST_GROUP
+            || groups.contains(id)
+            || self.attempts.contains(id)
+            || self.has_ended(id)
+        {
+            OpenError::GroupInUse(id.0)
+        } else if matches!(beginning, Beginning::Backup(_)) && storage.has_entries(id) {
+            OpenError::GroupExists(id.0)
+        } else {
+            return self.begin_attempt(request, groups, storage);
+        };
+        self.refuse(vec![(id, request.replica, request.caller, error)]);
+    }
+
+    pub(super) fn open_deferred(&mut self, id: GroupId, groups: &Groups, storage: &mut Storage) {
+        for request in self.attempts.deferred.remove(&id).into_iter().flatten() {
+            self.open(request, groups, storage);
+        }
+    }
+
+    /// Drops state machines, and then answers. A caller may open its data again as soon as it has the error.
+    fn refuse(&mut self, refusals: Vec<Refusal>) {
+        if refusals.is_empty() {
+            return;
+        }
+        for (id, ..) in &refusals {
+            self.attempts.refusing.entry(*id).or_default().0 += 1;
+        }
+        self.jobs.push(TypedJob::background(move || {
+            let ids = refusals.into_iter().map(|(id, replica, caller, error)| {
+                replica.release();
+                reply(caller, Err(error));
+                id
+            });
+            Some(LifeDone::Refused(ids.collect()))
+        }));
+    }
+
+    /// Drops the state machines whose callers have given up. Without a leader, their requests could wait for a long time.
+    pub(super) fn drop_cancelled(&mut self, now: u64) {
+        let Attempts { all, deferred, .. } = &mut self.attempts;
+        if !self.settings.limits.is_time_for(all.len(), 1, now) {
+            return;
+        }
+        let mut refusals = Vec::new();
+        deferred.retain(|_, requests| {
+            let (given_up, others): (Vec<_>, _) =
+                requests.drain(..).partition(|it| it.caller.is_closed());
+            refusals.extend(given_up.into_iter().map(OpenRequest::cancel));
+            *requests = others;
+            !requests.is_empty()
+        });
+        let given_up = all.iter_mut().filter(|(_, it)| it.caller.is_closed());
+        refusals.extend(given_up.filter_map(|(&id, it)| it.cancel(id)));
+        self.refuse(refusals);
+    }
+
+    /// Refuses the calls that wait to open a group, which can take until the cluster has a leader.
+    pub(super) fn cancel_openings(&mut self, id: GroupId) {
+        let requests = self.attempts.deferred.remove(&id).into_iter().flatten();
+        let attempt = self.attempts.all.get_mut(&id).and_then(|it| it.cancel(id));
+        self.refuse(requests.map(OpenRequest::cancel).chain(attempt).collect());
+    }
+
+    fn begin_attempt(&mut self, request: OpenRequest, groups: &Groups, storage: &mut Storage) {
+        let id = request.group;
+        let attempt = Attempt {
+            replica: request.replica,
+            beginning: Some(request.beginning),
+            caller: request.caller,
+            start: 0,
+            weight: 0,
+            voters: Bytes::new(),
+        };
+        self.attempts.all.insert(id, attempt);
+        if !self.attempts.used.contains(&id) || planted!(NumbersReused) {
+            return self.find_voters(id, self.attempts.start, groups, storage);
+        }
+        // The new run counts its writes and reads from zero. Without a new start, they would get the results of the old ones.
+        // This write also ends only after all writes of the old run.
+        storage.about.starts += 1;
+        storage.store_about(Written::Start(id, storage.about.starts));
+    }
+
+    /// Continues to open a group, as soon as the number of its start is durable.
+    pub(crate) fn find_voters(
+        &mut self,
+        id: GroupId,
+        start: u32,
+        groups: &Groups,
+        storage: &Storage,
+    ) {
+        let Some(attempt) = self.attempts.all.get_mut(&id) else {
+            return;
+        };
+        attempt.start = start;
+        let voters = match attempt.beginning {
+            Some(Beginning::Placed(_)) => return self.attempts.ready.push_back(id),
+            // A backup may be restored only if the current members allow it, and the request makes sure that they are current.
+            Some(Beginning::Backup(_)) => None,
+            Some(Beginning::Empty | Beginning::Derived(_) | Beginning::Catalog) | None => {
+                read_first_voters(&storage.log(id))
+            }
+        };
+        match voters {
+            Some(_) => self.created(id, voters, groups),
+            None => self.events.push_back(LifeEvent::NeedsVoters(id)),
+        }
+    }
+
+    /// Continues to open a group with its first voters. `None` if the first group has stopped.
+    pub(crate) fn created(&mut self, id: GroupId, voters: Option<Bytes>, groups: &Groups) {
+        let is_placed = self.belongs_to_catalog(id);
+        let Some(attempt) = self.attempts.all.get_mut(&id) else {
+            return;
+        };
+        let is_backup = matches!(attempt.beginning, Some(Beginning::Backup(_)));
+        let is_alone = |voters: &Bytes| {
+            let me = self.published.hosts.lock().replica;
+            groups
+                .member_ids()
+                .iter()
+                .chain(&first_voters(voters).voters)
+                .all(|it| it.get() == me)
+        };
+        let error = match voters.filter(|_| !attempt.caller.is_closed()) {
+            None => OpenError::Stopped,
+            Some(voters) if voters.is_empty() && is_placed => OpenError::GroupPlaced(id.0),
+            Some(voters) if voters.is_empty() => OpenError::GroupDeleted(id.0),
+            Some(voters) if is_backup && !is_alone(&voters) => OpenError::NotAlone,
+            Some(voters) => {
+                attempt.voters = voters;
+                return self.attempts.ready.push_back(id);
+            }
+        };
+        self.end_attempt(id, error);
+    }
+
+    fn end_attempt(&mut self, id: GroupId, error: OpenError) {
+        if let Some(attempt) = self.attempts.all.remove(&id) {
+            self.refuse(vec![(id, attempt.replica, attempt.caller, error)]);
+        }
+        self.due.insert(id);
+    }
+
+    pub(crate) fn start_openings(&mut self, now: Instant, storage: &Storage, random: &mut Random) {
+        let mut light = Vec::new();
+        while self.attempts.weight < self.settings.limits.openings {
+            let Attempts {
+                all,
+                ready,
+                weight,
+                first_members,
+                ..
+            } = &mut self.attempts;
+            let Some(group) = ready.pop_front() else {
+                break;
+            };
+            let Some(attempt) = all.get_mut(&group) else {
+                continue;
+            };
+            let Some(beginning) = attempt.beginning.take() else {
+                self.end_attempt(group, OpenError::Stopped);
+                continue;
+            };
+            let (replica, start) = (Arc::clone(&attempt.replica), attempt.start);
+            let is_light =
+                beginning.is_empty() && !replica.has_disk() && !has_state(&storage.log(group));
+            attempt.weight = if is_light { 1 } else { HEAVY_OPENING };
+            *weight += attempt.weight;
+            let voters = first_voters(&attempt.voters);
+            let members = Members::of_group(&voters);
+            if **first_members != members {
+                *first_members = Arc::new(members);
+            }
+            let first = (beginning, voters, Arc::clone(first_members));
+            let opener = self.opener(ReplicaKey { group, start }, replica, first, storage, random);
+            match is_light {
+                true => light.push(opener),
+                false => self.run_openers(vec![opener], now),
+            }
+        }
+        if !light.is_empty() {
+            self.run_openers(light, now);
+        }
+    }
+
+    pub(super) fn opened(
+        &mut self,
+        key: ReplicaKey,
+        opened: Result<(Box<RunningGroup>, Summary), OpenError>,
+        groups: &mut Groups,
+        storage: &mut Storage,
+    ) {
+        let id = key.group;
+        self.attempts.weight -= self.attempts.all.get(&id).map_or(0, |it| it.weight);
+        let (mut group, mut summary) = match opened {
+            _ if self.is_deleted(id) => return self.end_attempt(id, OpenError::GroupDeleted(id.0)),
+            _ if self.failure.is_some() => return self.end_attempt(id, OpenError::Stopped),
+            Ok(opened) => opened,
+            Err(error) => return self.end_attempt(id, error),
+        };
+        let Some(Attempt { caller, voters, .. }) = self.attempts.all.remove(&id) else {
+            return;
+        };
+        if !group.raft.is_placed() {
+            if read_first_voters(&storage.log(id)).is_none() {
+                write_first_voters(storage.report(Written::Nothing), id, &voters);
+            }
+            self.listed().insert(id.0);
+        }
+        if self.closing.contains_key(&id) {
+            group.raft.leave();
+        }
+        let handle = (
+            key,
+            Arc::clone(&group.status),
+            Arc::clone(&group.applier.callers.room),
+        );
+        groups.insert(group, &mut summary, storage);
+        self.attempts.used.insert(id);
+        if caller.send(Ok(handle)).is_err() {
+            // No handle exists, and the next call must be able to open the group.
+            self.close_at_once(id, groups);
+        }
+        self.due.insert(id);
+    }
+}

@@ -1,0 +1,51 @@
+//! The commands that a part of the engine sends to a group, until they have their results.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
+
+pub(crate) struct Proposals<T> {
+    unsent: VecDeque<T>,
+    /// By the numbers of their writes.
+    sent: BTreeMap<u64, T>,
+}
+
+impl<T> Proposals<T> {
+    pub(crate) const fn new() -> Self {
+        Self {
+            unsent: VecDeque::new(),
+            sent: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, proposal: T) {
+        self.unsent.push_back(proposal);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.unsent.len() + self.sent.len()
+    }
+
+    /// Passes proposals to `write`, until `limit` of them wait for their results. `write` returns the number of the write, or `None`
+    /// if the group accepts none now.
+    pub(crate) fn send(&mut self, limit: usize, mut write: impl FnMut(&T) -> Option<u64>) {
+        while self.sent.len() < limit {
+            let Some(proposal) = self.unsent.pop_front() else {
+                return self.unsent.shrink_to_fit();
+            };
+            let Some(number) = write(&proposal) else {
+                return self.unsent.push_front(proposal);
+            };
+            self.sent.insert(number, proposal);
+        }
+    }
+
+    pub(crate) fn finish(&mut self, number: u64) -> Option<T> {
+        self.sent.remove(&number)
+    }
+
+    /// Removes all proposals, because this host no longer takes part in the group.
+    pub(crate) fn give_up(&mut self) -> impl Iterator<Item = T> + use<T> {
+        let sent = mem::take(&mut self.sent).into_values();
+        mem::take(&mut self.unsent).into_iter().chain(sent)
+    }
+}

@@ -1,0 +1,83 @@
+//! The calls of the handles.
+
+use tokio::sync::oneshot::Sender;
+
+use super::Engine;
+use super::event::Request;
+use crate::api::error::WriteError;
+use crate::jobs::reply;
+use crate::membership::{FIRST_GROUP, Features};
+
+impl Engine {
+    pub(super) fn call(&mut self, request: Request) {
+        let needs_cluster = !matches!(
+            request,
+            Request::CallHost(_)
+                | Request::Open(_)
+                | Request::Close(..)
+                | Request::HandOver(_)
+                | Request::Stop(_)
+        );
+        if let Some(backlog) = self.backlog.as_mut().filter(|_| needs_cluster) {
+            return backlog.push(request);
+        }
+        let Self {
+            groups,
+            life_cycle,
+            members,
+            transport,
+            ..
+        } = self;
+        match request {
+            Request::Write(target, command, caller) => {
+                self.linger.write_arrived();
+                if let Some(group) = groups.touch_target(target) {
+                    group.write(command, caller);
+                }
+            }
+            Request::Read(target, needs_majority, reader) => {
+                if let Some(group) = groups.touch_target(target) {
+                    group.read(needs_majority, reader);
+                }
+            }
+            Request::Transfer(target, to, caller) => {
+                if let Some(group) = groups.touch_target(target) {
+                    group.transfer(to, caller);
+                }
+            }
+            Request::Verify(target, caller) => {
+                let is_known = groups.all_members_have(Features::NOTES, transport);
+                if let Some(group) = groups.touch_target(target) {
+                    group.verify(is_known, caller);
+                }
+            }
+            Request::ChangeMembers(change, caller) => {
+                members.change_names(change, caller, groups.wanted(), &self.placement.catalog)
+            }
+            Request::ChangeRole(change, caller) => {
+                members.change_role(change, caller, groups, transport)
+            }
+            Request::CallHost(address) => transport.call(address),
+            Request::Open(request) => life_cycle.open(*request, groups, &mut self.storage),
+            Request::Close(id, caller) | Request::Delete(id, caller)
+                if id <= FIRST_GROUP || life_cycle.belongs_to_catalog(id) =>
+            {
+                reply(caller, Err(WriteError::NoSuchGroup))
+            }
+            Request::Close(id, caller) => life_cycle.close(id, caller, groups),
+            Request::Abandon(key, caller) => life_cycle.abandon(key, caller, groups),
+            Request::Delete(id, caller) => members.delete_group(id, caller, groups, transport),
+            Request::Place(request) => self.place(*request),
+            Request::HandOver(caller) => self.leave(Some(caller)),
+            Request::Stop(true) => self.leave(None),
+            Request::Stop(false) => self.stop(),
+        }
+    }
+
+    /// Passes the leadership of all groups to other hosts. Without a caller, the host stops afterwards.
+    fn leave(&mut self, caller: Option<Sender<()>>) {
+        self.hand_over.begin(caller, &mut self.groups);
+        self.neighbors
+            .send_keepalives(&self.groups, &self.storage, &mut self.transport);
+    }
+}

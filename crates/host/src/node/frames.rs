@@ -1,0 +1,135 @@
+//! The reports of the transport, and the frames of other hosts.
+
+use almadia::NodeId;
+
+use super::Engine;
+use crate::api::status::State;
+use crate::cluster::admission;
+use crate::storage::{Written, write_outdated};
+use crate::transport::{Frame, Report, Sign};
+
+impl Engine {
+    pub(super) fn take_reports(&mut self) {
+        while let Some(report) = self.transport.next_report(&|id| self.groups.contains(id)) {
+            let Self {
+                groups,
+                storage,
+                transport,
+                ..
+            } = self;
+            match report {
+                Report::Frame(from, frame) => self.receive(from, frame),
+                Report::Greeted(address, greeting) => {
+                    match &mut self.bootstrap {
+                        Some(bootstrap) => bootstrap.greeted(&address, *greeting, transport),
+                        None => self.neighbors.greeted(
+                            address,
+                            greeting.identity,
+                            groups.now(),
+                            transport,
+                        ),
+                    }
+                    self.advance_bootstrap();
+                }
+                Report::Candidate(replica, member) => {
+                    admission::asked(replica, &member, groups, storage, transport)
+                }
+                Report::OthersChanged => {
+                    storage.store_others(&transport.starts, &transport.features)
+                }
+                // Several connections can report the same problem.
+                Report::Outdated if self.life_cycle.failure() != Some(&State::Outdated) => {
+                    planted!(OldCopy => continue);
+                    if !planted!(OutdatedForgotten) {
+                        write_outdated(storage.report(Written::Nothing));
+                    }
+                    self.life_cycle.fail_all(&State::Outdated, groups);
+                }
+                Report::Unreachable(host) => groups.unreachable(host),
+                Report::Reachable(host) => {
+                    self.placement.router.doubt(host);
+                    groups.reachable(host);
+                }
+                Report::SnapshotSent(outcome) => groups.snapshot_sent(outcome),
+                Report::Outdated | Report::Fetched(_) => {}
+            }
+        }
+    }
+
+    fn receive(&mut self, from: NodeId, frame: Frame) {
+        self.neighbors.hosts.heard(from);
+        if let Frame::Epoch(epoch) | Frame::Sign(_, Sign::Sleep(epoch, _)) = frame {
+            if self.neighbors.note_epoch(from, epoch) {
+                self.doubt(from);
+            }
+        }
+        let Self {
+            groups,
+            storage,
+            transport,
+            life_cycle,
+            neighbors,
+            ..
+        } = self;
+        match frame {
+            // A removed host does not learn from the first group that it no longer needs this one.
+            Frame::Message(id, message)
+                if life_cycle.is_deleted(id) && !groups.member_ids().contains(&message.from) =>
+            {
+                transport.send(message.from, Frame::Removed(id))
+            }
+            Frame::Message(id, message) => {
+                let is_accepted = self.compaction.accepts(id, &message, groups, storage);
+                if is_accepted && groups.step(id, message, &neighbors.hosts) {
+                    self.work_of(id);
+                }
+            }
+            Frame::Commands(id, commands) => {
+                if let Some(group) = groups.touch(id) {
+                    group.raft.forward(commands);
+                }
+            }
+            Frame::Candidate(id, replica, member) => {
+                admission::candidate(id, replica, member, groups, transport)
+            }
+            Frame::Removed(id) => {
+                if let Some(group) = groups.touch(id).filter(|it| !it.raft.is_placed()) {
+                    group.removed();
+                }
+                // The group has dropped its requests. The next frame can already add this replica again.
+                self.members.send(groups, life_cycle);
+                self.placement.catalog.observe(groups, life_cycle);
+                self.placement.catalog.send(groups);
+            }
+            Frame::Note(id, note) => {
+                groups.receive_note((id, from), &note, &neighbors.hosts, storage, transport)
+            }
+            Frame::Needed(id, voters) => life_cycle.learn_needed(id, voters),
+            Frame::Unfit(id) => {
+                if let Some(group) = groups.get_mut(id) {
+                    group.raft.note_unfit(group.raft.replica_on(from));
+                }
+            }
+            Frame::Alive(life) => {
+                if neighbors.note_life(from, life) {
+                    self.offer_leadership(from);
+                }
+            }
+            Frame::Sign(id, sign) => {
+                groups.receive_sign((id, from), sign, &neighbors.hosts, transport)
+            }
+            Frame::Relay(id, content) => self.receive_relay(from, id, &content),
+            Frame::Epoch(_) | Frame::Ping => {}
+        }
+    }
+
+    /// Stops relying on a host that has fallen silent, has come back, or may have missed frames.
+    pub(super) fn doubt(&mut self, host: NodeId) {
+        self.placement.router.doubt(host);
+        let is_lost = self.neighbors.hosts.is_lost(host);
+        if !is_lost {
+            self.offer_leadership(host);
+        }
+        self.groups.doubt(host, is_lost);
+    }
+}

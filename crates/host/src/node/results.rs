@@ -1,0 +1,226 @@
+//! The results of jobs, and the news that one part has for another one.
+
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Engine;
+use super::event::Outcome;
+use super::placement::PlacementParts;
+use crate::api::status::State;
+use crate::cluster::OwnRequest;
+use crate::group::{Finished, GroupDone, LifeEvent};
+use crate::machine::{MachineReport, Summary};
+use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
+use crate::placement::send_results;
+use crate::storage::log::GroupId;
+use crate::storage::{Consequence, LogReport, Written};
+use crate::transport::{Frame, Sign};
+
+impl Engine {
+    pub(super) fn done(&mut self, outcome: Outcome) {
+        let Self {
+            groups, storage, ..
+        } = self;
+        match outcome {
+            Outcome::Log(report) => self.log_done(*report),
+            Outcome::Transport(result) => self.transport.finished(*result),
+            Outcome::Group(done) => self.group_done(*done),
+            Outcome::LifeCycle(done) => self.life_cycle.done(*done, groups, storage),
+            Outcome::Compaction(done) => self.compaction.done(*done, groups, storage),
+            Outcome::Coordinator(done) => {
+                let PlacementParts {
+                    coordinator,
+                    catalog,
+                    ..
+                } = &mut self.placement;
+                coordinator.done(*done, catalog, &self.settings, groups.now());
+            }
+            Outcome::Relay(outgoing) => self.placement.outbox.push_back(*outgoing),
+        }
+    }
+
+    fn log_done(&mut self, (report, took): (LogReport, Duration)) {
+        let was_full = self.storage.is_disk_full();
+        let consequence = self.storage.finished(report, took);
+        if self.storage.is_disk_full() != was_full {
+            self.groups.set_disk_full(!was_full);
+        }
+        match consequence {
+            Consequence::Written(all) => all.into_iter().for_each(|it| self.written(it)),
+            Consequence::Cleaned(blocking, kept) => {
+                self.compaction
+                    .cleaned(&blocking, &kept, &mut self.groups, &mut self.storage)
+            }
+            Consequence::Lost(error) => self
+                .life_cycle
+                .fail_all(&State::Failed(error.to_string()), &mut self.groups),
+            Consequence::Nothing => {}
+        }
+    }
+
+    fn written(&mut self, written: Written) {
+        let Self {
+            groups,
+            storage,
+            transport,
+            life_cycle,
+            ..
+        } = self;
+        match written {
+            Written::Ready(key, number) => groups.written(key, number),
+            Written::Compaction(id, snapshot) => {
+                let group = (id, life_cycle.belongs_to_catalog(id));
+                self.compaction
+                    .compacted(group, snapshot, groups, storage, transport);
+            }
+            Written::Identity => {
+                self.bootstrap
+                    .iter_mut()
+                    .for_each(|it| it.stored(storage, transport));
+                self.advance_bootstrap();
+            }
+            Written::Start(id, start) => life_cycle.find_voters(id, start, groups, storage),
+            Written::Removal(id) => {
+                storage.was_cut(false);
+                life_cycle.remove_files(id, None);
+            }
+            Written::Incarnation(id) => self.placement.reconciler.written(id, life_cycle, storage),
+            Written::Nothing => {}
+        }
+    }
+
+    fn group_done(&mut self, done: GroupDone) {
+        let Self {
+            groups,
+            storage,
+            transport,
+            placement,
+            ..
+        } = self;
+        if let GroupDone::Machine(key, MachineReport::Applied(writes, ..)) = &done {
+            send_results(key.group, writes, groups, &mut placement.outbox);
+        }
+        let Some(Finished {
+            id,
+            results,
+            summary,
+            has_split_changed,
+        }) = groups.done(done, storage, transport)
+        else {
+            return;
+        };
+        if has_split_changed {
+            placement.reconciler.split_changed(id, groups);
+            placement.server.dismiss(id, groups, &mut placement.outbox);
+        }
+        self.linger.answered(results.len(), groups.instant);
+        if id == FIRST_GROUP {
+            self.learn(summary);
+            self.members.finished(
+                results,
+                &self.groups,
+                &mut self.life_cycle,
+                &self.placement.catalog,
+            );
+        } else if id == CATALOG {
+            placement.catalog.follow(results);
+        }
+    }
+
+    /// Passes the members and the groups in the state of the first group to the other parts.
+    fn learn(&mut self, summary: Summary) {
+        let Summary {
+            members,
+            roles,
+            groups,
+            ..
+        } = summary;
+        if !Arc::ptr_eq(&self.groups.wanted().members, &members) {
+            self.transport.learn(&members);
+            self.groups.set_wanted(Wanted { members, roles });
+            if self.groups.wanted().roles().has_placement {
+                self.placement.catalog.enable(&mut self.storage);
+                self.life_cycle.enable_placement();
+            }
+            self.publish_hosts();
+        }
+        if let Some(news) = groups {
+            self.placement
+                .reconciler
+                .due
+                .extend(news.adopted.iter().copied().map(GroupId));
+            self.life_cycle.learn(*news);
+        }
+    }
+
+    /// Passes on what the parts have left for each other, until nothing is left.
+    pub(super) fn follow_up(&mut self) {
+        while !self.is_stopped {
+            let Self {
+                groups, life_cycle, ..
+            } = self;
+            while let Some((id, error)) = groups.failed.pop_first() {
+                let state = State::Failed(error);
+                self.placement
+                    .reconciler
+                    .fail(id, Some(state.to_string()), groups.now());
+                life_cycle.fail(id, state, groups);
+            }
+            life_cycle.settle(groups, &mut self.storage);
+            let Some(event) = life_cycle.events.pop_front() else {
+                self.follow_up_placement();
+                if mem::take(&mut self.groups.has_new_problem) {
+                    self.publish_host();
+                }
+                return;
+            };
+            self.needs_round = true;
+            self.life_event(event);
+        }
+    }
+
+    fn life_event(&mut self, event: LifeEvent) {
+        let (placement, now) = (&mut self.placement, self.groups.now());
+        match event {
+            LifeEvent::FirstOpened(summary) => {
+                summary.into_iter().for_each(|it| self.learn(it));
+                self.allow_kept_files();
+                self.life_cycle.begin();
+                // These calls end with an error if the group could not be opened.
+                self.backlog
+                    .take()
+                    .into_iter()
+                    .flatten()
+                    .for_each(|it| self.call(it));
+            }
+            LifeEvent::NeedsVoters(id) => self.members.request(OwnRequest::Create(id)),
+            LifeEvent::Ended(id, others) => {
+                self.transport.cancel_snapshots(id);
+                for to in others {
+                    self.transport.send(to, Frame::Sign(id, Sign::NotLeading));
+                }
+                placement
+                    .server
+                    .dismiss(id, &self.groups, &mut placement.outbox);
+            }
+            LifeEvent::FilesRemoved(id, result) => {
+                placement
+                    .reconciler
+                    .cleared(id, result, now, &mut self.storage)
+            }
+        }
+    }
+
+    /// This is never taken back. Otherwise a new member with unknown features, or a failure of the first group, would lift the limit.
+    pub(super) fn allow_kept_files(&mut self) {
+        if !self.compaction.may_keep
+            && self
+                .groups
+                .all_members_have(Features::KEPT_FILES, &self.transport)
+        {
+            self.compaction.may_keep = true;
+            self.life_cycle.allow_group_file();
+        }
+    }
+}

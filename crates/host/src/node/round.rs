@@ -1,0 +1,111 @@
+//! A round: it collects the output of all parts, and orders the effects by their urgency.
+
+use super::Engine;
+use super::event::{Effect, Job, Outcome};
+use crate::group::RunningGroup;
+use crate::jobs::Jobs;
+use crate::storage::log::GroupId;
+
+impl Engine {
+    pub(super) fn round(&mut self) {
+        self.linger.round_begins();
+        if self.placement.catalog.is_enabled() {
+            self.placement_round();
+        }
+        self.members.send(&mut self.groups, &mut self.life_cycle);
+        self.life_cycle
+            .start_openings(self.groups.instant, &self.storage, &mut self.random);
+        self.groups.begin_turns();
+        while let Some(id) = self
+            .compaction
+            .next_with_room(&mut self.groups, &self.storage)
+        {
+            self.work_of(id);
+        }
+        while let Some(id) = self.groups.next_touched() {
+            self.work_of(id);
+        }
+        self.follow_up();
+        self.groups.start_collected();
+        self.compaction.start_saves(&mut self.groups);
+        self.needs_round |= self.groups.has_due_turns() || self.placement.has_work();
+        self.collect_effects();
+    }
+
+    /// Collects the output of a group.
+    pub(super) fn work_of(&mut self, id: GroupId) {
+        let Self {
+            groups,
+            storage,
+            transport,
+            compaction,
+            placement,
+            ..
+        } = self;
+        let room = compaction.room_to_append(id, groups, storage);
+        if let Some(output) = groups.work(id, room, &self.neighbors.hosts, storage, transport) {
+            placement
+                .server
+                .attend(id, output.has_reads, groups, &mut placement.outbox);
+            compaction.review(id, output, groups, transport);
+        }
+    }
+
+    /// Returns whether the engine has nothing to do during a write of the log.
+    fn can_wait_for_disk(&self) -> bool {
+        // A leader that polls during its write notices at once if its followers are faster.
+        let stays_free = |it: &RunningGroup| {
+            self.polling.is_worthwhile(self.groups.instant) && it.commits_without_own_disk()
+        };
+        let has_time =
+            |it: &RunningGroup| it.has_time() || it.has_single_batch() && !stays_free(it);
+        // With several groups, the others would have to wait for the disk.
+        self.groups.len() == 1
+            && self.groups.all().all(has_time)
+            && !self.storage.snapshots.is_writing()
+    }
+
+    fn collect_effects(&mut self) {
+        let is_inline = self.can_wait_for_disk() && self.storage.has_inline_write();
+        let can_wait = self.groups.len() == 1 || self.storage.has_spare_room(0);
+        let stuck = || self.compaction.stuck(self.groups.now(), can_wait);
+        let log_jobs = self.storage.jobs(stuck).into_iter();
+        let mut jobs: Vec<Job> = log_jobs.map(|it| Job::of(it, Outcome::Log)).collect();
+        // The way to the disks of the other hosts is the longest.
+        self.effects
+            .extend(self.transport.effects().map(Effect::Net));
+        let inline = (is_inline && jobs.len() == 1).then(|| jobs.remove(0));
+        self.take_jobs(&mut jobs);
+        // An inline job delays everything after it.
+        let is_alone = jobs.len() == 1 && inline.is_none();
+        for mut job in jobs {
+            job.is_brief &= is_alone;
+            self.effects.push_back(Effect::Run(job));
+        }
+        self.effects.extend(inline.map(|it| {
+            Effect::Run(Job {
+                is_brief: true,
+                ..it
+            })
+        }));
+    }
+
+    /// Takes the jobs of all parts, except those of the log. Those that drop a state machine follow those that use it.
+    pub(super) fn take_jobs(&mut self, jobs: &mut Vec<Job>) {
+        fn take<R: 'static>(from: &mut Jobs<R>, wrap: fn(Box<R>) -> Outcome, jobs: &mut Vec<Job>) {
+            jobs.extend(from.drain(..).map(|it| Job::of(it, wrap)));
+        }
+        let placement = &mut self.placement;
+        take(&mut self.groups.jobs, Outcome::Group, jobs);
+        take(&mut placement.server.jobs, Outcome::Relay, jobs);
+        take(&mut placement.surveys.jobs, Outcome::Relay, jobs);
+        take(&mut placement.coordinator.jobs, Outcome::Coordinator, jobs);
+        take(&mut self.compaction.jobs, Outcome::Compaction, jobs);
+        take(&mut self.life_cycle.jobs, Outcome::LifeCycle, jobs);
+        jobs.extend(
+            self.transport
+                .jobs()
+                .map(|it| Job::of(it, Outcome::Transport)),
+        );
+    }
+}

@@ -1,0 +1,65 @@
+//! The status of the whole host, from the problems and the work of all parts.
+
+use super::Engine;
+use crate::api::problem::Problem;
+use crate::api::status::published::HostStatus;
+use crate::cluster::report::limited;
+use crate::group::RunningGroup;
+use crate::membership::host_of;
+
+impl Engine {
+    pub(super) fn publish_hosts(&self) {
+        self.reporter.publish_hosts(
+            &self.neighbors,
+            &self.groups,
+            &self.storage,
+            &self.transport,
+        );
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        let (placement, now) = (&self.placement, self.groups.now());
+        let of_groups = (self.life_cycle.problems())
+            .chain(placement.catalog.problem())
+            .chain(placement.coordinator.problems())
+            .chain(placement.reconciler.problems(&self.life_cycle))
+            .chain(placement.router.problems(&placement.catalog, now))
+            .chain(self.groups.awake().flat_map(RunningGroup::problems));
+        (self.storage.problems())
+            .chain(self.compaction.problems(now))
+            .chain(limited(of_groups))
+            .chain(self.transport.problems())
+            .chain(self.neighbors.problems(&self.groups, &self.transport))
+            .collect()
+    }
+
+    pub(super) fn publish_host(&mut self) {
+        let Self {
+            groups,
+            storage,
+            life_cycle,
+            neighbors,
+            ..
+        } = &*self;
+        let (wanted, catalog) = (groups.wanted(), &self.placement.catalog);
+        let mut transfers: Vec<_> = self.transport.transfers().collect();
+        if catalog.is_enabled() {
+            transfers
+                .iter_mut()
+                .for_each(|it| it.replica = host_of(it.replica));
+        }
+        groups.record_metrics();
+        let status = HostStatus {
+            problems: self.problems(),
+            wanted_members: wanted.staying().cloned().collect(),
+            learners: wanted.roles().learners.clone(),
+            pending_changes: self
+                .members
+                .pending(groups, life_cycle, storage, neighbors, catalog),
+            transfers,
+            log_bytes: storage.size_bytes(),
+            max_log_bytes: storage.max_bytes(),
+        };
+        self.reporter.publish(status);
+    }
+}

@@ -1,0 +1,235 @@
+//! What each host reports to the catalog, and the work of its leader: it copies the members, runs the planner, and releases drained hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use almadia::NodeId;
+use metrics::{counter, gauge};
+
+use super::catalog::{Change, GroupChange, Profile, Roster};
+use super::copy::{Author, CatalogCopy};
+use super::kinds::Kinds;
+use super::planner::plan;
+use super::view::{ClusterView, Health};
+use crate::api::problem::Problem;
+use crate::api::settings::Settings;
+use crate::cluster::PlacedGroups;
+use crate::group::Groups;
+use crate::jobs::{Jobs, TypedJob};
+use crate::membership::{CATALOG, ClusterChange, FIRST_GROUP, Liveness, Wanted, host_of};
+use crate::node::tuning::{
+    AMPLE_BYTES, CALM_TICKS, ELECTION_TICKS, MAX_STRANDED, PLAN_TICKS, SPACE_TICKS,
+};
+use crate::storage::Storage;
+
+/// The result of a job.
+pub(crate) enum CoordinatorDone {
+    /// The free space and the size of the disk.
+    Space(Option<(u64, u64)>),
+    Planned(Vec<Change>),
+}
+
+#[derive(Default)]
+pub(crate) struct Coordinator {
+    /// `None` until the disk is measured.
+    is_nearly_full: Option<bool>,
+    next_measurement: u64,
+    is_planning: bool,
+    /// The input of the last plan: the index of the catalog, the health of the hosts, and whether it has balanced.
+    planned: Option<(u64, Health, bool)>,
+    /// The tick from which the planner may balance.
+    calm_from: u64,
+    /// Some of the groups that the planner cannot repair.
+    stranded: Vec<Problem>,
+    pub(crate) jobs: Jobs<CoordinatorDone>,
+}
+
+fn health(roster: &Roster, hosts: &Liveness, groups: &Groups, storage: &Storage) -> Health {
+    let silent_for = |ticks| {
+        let others = roster
+            .names
+            .keys()
+            .copied()
+            .filter(|&it| it != storage.me());
+        others
+            .filter(|&it| NodeId::new(it).is_some_and(|it| hosts.silence(it) >= ticks))
+            .collect()
+    };
+    let mut unfit: BTreeSet<u64> = hosts.unable_to_lead().map(NodeId::get).collect();
+    unfit.extend((groups.is_leaving() || storage.is_disk_full()).then_some(storage.me()));
+    unfit.retain(|it| roster.names.contains_key(it));
+    Health {
+        silent: silent_for(ELECTION_TICKS),
+        lost: silent_for(groups.settings.repair_ticks()),
+        unfit,
+    }
+}
+
+/// Returns the members of the first group, if they differ from the copy in the catalog.
+fn new_roster(view: &ClusterView, groups: &Groups, storage: &Storage) -> Option<Roster> {
+    // Otherwise the Raft node and the state would describe different times.
+    let first = groups
+        .get(FIRST_GROUP)
+        .filter(|it| it.applied == it.raft.node().commit_index())?;
+    let (version, wanted) = ((storage.cluster(), first.applied.0), groups.wanted());
+    let known = Some(&view.catalog.head.roster).filter(|it| it.is_before(version))?;
+    let named = groups
+        .member_ids()
+        .into_iter()
+        .filter_map(|id| Some((id.get(), first.raft.name(id)?)));
+    let mut names: BTreeMap<u64, String> = named
+        .filter(|(id, name)| wanted.members.wanted.contains(name) && host_of(*id) == *id)
+        .collect();
+    // The first group can drop the successor of a lost directory, and add it again. Its placed replicas work meanwhile.
+    let Health { silent, lost, .. } = &view.health;
+    for (id, name) in known.names.iter().filter(|it| !silent.contains(it.0)) {
+        if !names.contains_key(id) && names.iter().any(|it| it.1 == name && lost.contains(it.0)) {
+            names.insert(*id, name.clone());
+        }
+    }
+    let draining = wanted.roles().draining.clone();
+    ((&names, &draining) != (&known.names, &known.draining)).then_some(Roster {
+        version,
+        names,
+        draining,
+    })
+}
+
+/// The catalog gives no replicas to a host that it knows as draining. So a host that has none now stays without any.
+fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
+    let mut draining = catalog.view.catalog.head.roster.draining.clone();
+    draining.retain(|name, index| wanted.roles().draining.get(name) == Some(index));
+    draining.retain(|name, _| catalog.replicas_of(name, &wanted.members) == 0);
+    draining
+        .into_iter()
+        .map(|(name, index)| ClusterChange::Release(name, index))
+        .collect()
+}
+
+impl Coordinator {
+    /// Returns the commands for the first group.
+    pub(crate) fn tick(
+        &mut self,
+        catalog: &mut CatalogCopy,
+        kinds: &Kinds,
+        hosts: &Liveness,
+        groups: &Groups,
+        storage: &Storage,
+    ) -> Vec<ClusterChange> {
+        let (now, settings) = (groups.now(), &groups.settings);
+        if now >= self.next_measurement {
+            self.next_measurement = u64::MAX;
+            let snapshots = Arc::clone(&storage.snapshots);
+            self.jobs.push(TypedJob::background(move || {
+                Some(CoordinatorDone::Space(snapshots.space_bytes()))
+            }));
+        }
+        if now % PLAN_TICKS != 0 || !catalog.is_usable() {
+            return Vec::new();
+        }
+        catalog.view.health = health(&catalog.view.catalog.head.roster, hosts, groups, storage);
+        self.register(catalog, kinds, &settings.zone, storage.me());
+        let view = &catalog.view;
+        let leads = groups
+            .get(CATALOG)
+            .is_some_and(|it| it.is_leader() && it.is_current());
+        if !leads || view.health.silent != view.health.lost || !view.has_profiles() {
+            self.calm_from = now + CALM_TICKS;
+        }
+        let records = view.catalog.records.len();
+        if settings.limits.is_time_for(records, ELECTION_TICKS, now) {
+            self.record_placement(view);
+        }
+        if !leads {
+            return Vec::new();
+        }
+        if let Some(roster) = new_roster(view, groups, storage) {
+            catalog.propose(Author::Planner, vec![Change::Roster(roster)]);
+        }
+        if settings.limits.is_time_for(records, PLAN_TICKS, now) {
+            self.start_plan(catalog, settings.max_moves, now >= self.calm_from);
+        }
+        releases(catalog, groups.wanted())
+    }
+
+    fn register(&self, catalog: &mut CatalogCopy, kinds: &Kinds, zone: &str, me: u64) {
+        let (head, Some(is_nearly_full)) = (&catalog.view.catalog.head, self.is_nearly_full) else {
+            return;
+        };
+        let (zone, kinds) = (zone.to_owned(), kinds.0.keys().cloned().collect());
+        let profile = Profile {
+            zone,
+            kinds,
+            is_nearly_full,
+        };
+        if head.roster.names.contains_key(&me) && head.profiles.get(&me) != Some(&profile) {
+            catalog.propose(Author::Profile, vec![Change::Register(me, profile)]);
+        }
+    }
+
+    fn start_plan(&mut self, catalog: &CatalogCopy, max_moves: usize, may_balance: bool) {
+        let (view, head) = (&catalog.view, &catalog.view.catalog.head);
+        let input = Some((head.index, view.health.clone(), may_balance));
+        let is_busy = self.is_planning || catalog.authors.contains(&Author::Planner);
+        if !is_busy && !head.is_paused && self.planned != input {
+            (self.is_planning, self.planned) = (true, input);
+            let view = view.for_job();
+            self.jobs.push(TypedJob::background(move || {
+                Some(CoordinatorDone::Planned(plan(view, max_moves, may_balance)))
+            }));
+        }
+    }
+
+    pub(crate) fn done(
+        &mut self,
+        done: CoordinatorDone,
+        catalog: &mut CatalogCopy,
+        settings: &Settings,
+        now: u64,
+    ) {
+        match done {
+            CoordinatorDone::Space(space) => {
+                let is_nearly_full = space.is_some_and(|(free, size)| {
+                    let least = settings
+                        .min_free_bytes
+                        .unwrap_or(AMPLE_BYTES.min(size / 10));
+                    // Otherwise the same replica would come and go.
+                    let margin = u64::from(self.is_nearly_full == Some(true)) * (least / 4);
+                    free < least.saturating_add(margin)
+                });
+                (self.is_nearly_full, self.next_measurement) =
+                    (Some(is_nearly_full), now + SPACE_TICKS);
+            }
+            CoordinatorDone::Planned(changes) => {
+                self.is_planning = false;
+                for change in &changes {
+                    if let Change::Group(group, _, GroupChange::Retarget(hosts, reason)) = change {
+                        let hosts: Vec<_> = hosts.iter().map(|&it| catalog.view.name(it)).collect();
+                        tracing::info!(group, ?hosts, %reason, "the planner moves a group");
+                        counter!("almadia_moves_planned", "reason" => reason.to_string())
+                            .increment(1);
+                    }
+                }
+                catalog.propose(Author::Planner, changes);
+            }
+        }
+    }
+
+    fn record_placement(&mut self, view: &ClusterView) {
+        let stranded = view.catalog.groups().filter(|it| view.is_stranded(it.1));
+        let stranded = stranded.map(|(group, it)| Problem::MajorityLost {
+            group,
+            name: it.about.name.clone(),
+        });
+        self.stranded = stranded.take(MAX_STRANDED).collect();
+        let lacking = view.catalog.groups().filter(|it| view.missing(it.1) > 0);
+        gauge!("almadia_placed_groups").set(view.catalog.names.len() as f64);
+        gauge!("almadia_placed_groups_lacking").set(lacking.count() as f64);
+        gauge!("almadia_moves").set(view.catalog.moving.len() as f64);
+    }
+
+    pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
+        let full = (self.is_nearly_full == Some(true)).then_some(Problem::DiskNearlyFull);
+        full.into_iter().chain(self.stranded.iter().cloned())
+    }
+}

@@ -1,0 +1,325 @@
+//! The copy of the catalog on this host, and the commands that this host sends to the catalog.
+//!
+//! After a restart, the catalog applies old commands again. They would bring destroyed replicas back, and destroy new ones. So the host
+//! stores the index on which it acts, and does nothing before the copy has reached this index again.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::Arc;
+
+use almadia::NodeId;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self, Receiver};
+
+use super::catalog::{Change, GroupChange, Head};
+use super::error::PlacementError;
+use super::machine::{CatalogMachine, Updates, decode_result, encode};
+use super::orders::Order;
+use super::record::{Description, Record, hosts_of};
+use super::request::{Orderer, Outlook, Watcher};
+use super::view::ClusterView;
+use crate::api::error::OpenError;
+use crate::api::problem::Problem;
+use crate::cluster::PlacedGroups;
+use crate::group::{Groups, LifeCycle, OpenRequest, Opened, Proposals, RunningGroup};
+use crate::jobs::reply;
+use crate::machine::{Beginning, SharedReplica};
+use crate::membership::{CATALOG, Members, NamesChange};
+use crate::node::tuning::ELECTION_TICKS;
+use crate::storage::log::GroupId;
+use crate::storage::{Storage, Written, read_acted, write_acted};
+
+/// The part of the engine that sends a command. It decides again only when all its commands have their results.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Author {
+    Planner,
+    Profile,
+    Replica(GroupId),
+}
+
+struct Proposal {
+    change: Change,
+    /// Only the last command of a plan has an author.
+    author: Option<Author>,
+    caller: Option<Orderer>,
+}
+
+pub(crate) struct CatalogCopy {
+    pub(super) view: ClusterView,
+    is_enabled: bool,
+    /// Whether the replica of the catalog runs, and whether it has stopped for good.
+    is_running: bool,
+    is_lost: bool,
+    /// The highest index of the catalog on which this host has acted.
+    acted: u64,
+    updates: Arc<Mutex<Updates>>,
+    opening: Option<Receiver<Result<Opened, OpenError>>>,
+    next_opening: u64,
+    error: Option<String>,
+    proposals: Proposals<Proposal>,
+    pub(super) authors: BTreeSet<Author>,
+    /// Each watcher, with the tick at which it has begun.
+    watchers: Vec<(Watcher, u64)>,
+    /// The groups whose records have changed since the engine has last taken this list.
+    pub(crate) changed: Vec<GroupId>,
+}
+
+impl CatalogCopy {
+    /// Continues placement if this directory has had it. The first group may learn only from a leader that it is enabled.
+    pub(crate) fn new(storage: &Storage) -> Self {
+        let acted = read_acted(&storage.log(CATALOG));
+        Self {
+            view: ClusterView::default(),
+            is_enabled: acted.is_some(),
+            is_running: false,
+            is_lost: false,
+            acted: acted.unwrap_or(0),
+            updates: Arc::default(),
+            opening: None,
+            next_opening: 0,
+            error: None,
+            proposals: Proposals::new(),
+            authors: BTreeSet::new(),
+            watchers: Vec::new(),
+            changed: Vec::new(),
+        }
+    }
+
+    pub(crate) const fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    pub(crate) const fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    /// Returns whether this host may act on its copy.
+    pub(super) fn is_usable(&self) -> bool {
+        self.is_running && (self.view.catalog.head.index >= self.acted || planted!(PlacedReplay))
+    }
+
+    pub(crate) fn record(&self, id: GroupId) -> Option<&Record> {
+        self.view.catalog.get(id.0).map(Arc::as_ref)
+    }
+
+    pub(crate) fn enable(&mut self, storage: &mut Storage) {
+        if !mem::replace(&mut self.is_enabled, true) {
+            self.store_acted(Written::Nothing, storage);
+        }
+    }
+
+    pub(super) fn store_acted(&mut self, written: Written, storage: &mut Storage) {
+        self.acted = self.view.catalog.head.index;
+        write_acted(storage.report(written), self.acted);
+    }
+
+    /// Notes the condition of the replica of the catalog.
+    pub(crate) fn observe(&mut self, groups: &Groups, life_cycle: &LifeCycle) {
+        if self.is_enabled {
+            let is_out = groups
+                .get(CATALOG)
+                .map(|it| it.raft.is_removed() || it.is_paused());
+            self.is_running = is_out.is_some();
+            self.is_lost = is_out
+                .unwrap_or_else(|| life_cycle.failure().is_some() || life_cycle.has_ended(CATALOG));
+        }
+    }
+
+    /// Returns the request that opens the replica of the catalog, if an attempt is due.
+    pub(crate) fn next_opening(&mut self, now: u64) -> Option<OpenRequest> {
+        match self.opening.as_mut().map(Receiver::try_recv) {
+            Some(Err(TryRecvError::Empty)) => {}
+            Some(opened) => {
+                let error = opened.unwrap_or(Err(OpenError::Stopped)).err();
+                self.next_opening = error.as_ref().map_or(u64::MAX, |_| now + ELECTION_TICKS);
+                (self.opening, self.error) = (None, error.map(|it| it.to_string()));
+                self.follow(Vec::new());
+            }
+            None if now >= self.next_opening => {
+                let (machine, (caller, opening)) = (CatalogMachine::default(), oneshot::channel());
+                (self.updates, self.opening) = (Arc::clone(&machine.updates), Some(opening));
+                let replica = Arc::new(SharedReplica::new(machine));
+                return Some(OpenRequest {
+                    group: CATALOG,
+                    replica,
+                    beginning: Beginning::Catalog,
+                    caller,
+                });
+            }
+            None => {}
+        }
+        None
+    }
+
+    /// Takes the changes of the catalog, and the results of the commands of this host.
+    pub(crate) fn follow(&mut self, results: Vec<(u64, Option<Bytes>)>) {
+        if !self.is_running {
+            return;
+        }
+        let updates = mem::take(&mut *self.updates.lock());
+        updates.apply_to(&mut self.view.catalog);
+        self.changed
+            .extend(self.view.catalog.changed.drain(..).map(GroupId));
+        for (number, result) in results {
+            if let Some(proposal) = self.proposals.finish(number) {
+                let result = result.as_deref().map(decode_result);
+                self.conclude(proposal, result.ok_or(PlacementError::Stopped));
+            }
+        }
+    }
+
+    /// Lets further decisions see a group that is being created. Otherwise many creations at once would choose the same hosts.
+    fn count_planned(&mut self, change: &Change, sign: isize) {
+        if let Change::Create(_, hosts, _) | Change::Adopt(_, _, [.., hosts]) = change {
+            self.view.planned.count(hosts, hosts[0], sign);
+        }
+    }
+
+    fn add(&mut self, change: Change, author: Option<Author>, caller: Option<Orderer>) {
+        self.count_planned(&change, 1);
+        self.proposals.add(Proposal {
+            change,
+            author,
+            caller,
+        });
+    }
+
+    fn conclude(&mut self, proposal: Proposal, result: Result<Option<u64>, PlacementError>) {
+        self.count_planned(&proposal.change, -1);
+        if let Some(author) = proposal.author {
+            self.authors.remove(&author);
+        }
+        if let Some(caller) = proposal.caller {
+            reply(caller, result);
+        }
+    }
+
+    /// Sends commands, unless earlier ones of this author have no results yet.
+    pub(super) fn propose(&mut self, author: Author, mut changes: Vec<Change>) {
+        if let Some(last) = changes.pop().filter(|_| self.authors.insert(author)) {
+            changes.into_iter().for_each(|it| self.add(it, None, None));
+            self.add(last, Some(author), None);
+        }
+    }
+
+    pub(super) fn propose_for(&mut self, id: GroupId, change: GroupChange) {
+        self.propose(Author::Replica(id), vec![Change::Group(id.0, None, change)]);
+    }
+
+    pub(crate) fn order(&mut self, order: Order, caller: Orderer) {
+        match self.view.decide(order) {
+            Ok(Some(change)) => self.add(change, None, Some(caller)),
+            other => reply(caller, other.map(|_| None)),
+        }
+    }
+
+    pub(crate) fn adopt(&mut self, about: Description, group: &RunningGroup, caller: Orderer) {
+        let node = group.raft.node();
+        let lists = [
+            node.storage().first_members().voters.clone(),
+            node.membership().voters(),
+        ];
+        let lists = lists.map(|it| it.into_iter().map(NodeId::get).collect());
+        self.order(Order::Adopt(about, group.id().0, lists), caller);
+    }
+
+    /// Passes the waiting commands to the catalog. Ends them if this host no longer takes part in it.
+    pub(crate) fn send(&mut self, groups: &mut Groups) {
+        if self.is_lost {
+            for proposal in self.proposals.give_up() {
+                self.conclude(proposal, Err(PlacementError::Stopped));
+            }
+        }
+        self.proposals.send(usize::MAX, |it| {
+            groups.touch(CATALOG)?.raft.write(&encode(&it.change))
+        });
+    }
+
+    /// Runs a watcher that has begun at the tick `since`, and keeps it unless it is done.
+    pub(crate) fn watch(&mut self, mut watcher: Watcher, since: u64, groups: &Groups) {
+        let outlook = Outlook {
+            view: &self.view,
+            is_enabled: self.is_enabled,
+            has_leader: groups
+                .get(CATALOG)
+                .is_some_and(|it| it.raft.node().leader().is_some()),
+            waited: groups.now() - since,
+        };
+        let is_done = self.is_lost || (!self.is_enabled || self.is_usable()) && watcher(&outlook);
+        if !is_done {
+            self.watchers.push((watcher, since));
+        }
+    }
+
+    pub(crate) fn run_watchers(&mut self, groups: &Groups) {
+        for (watcher, since) in mem::take(&mut self.watchers) {
+            self.watch(watcher, since, groups);
+        }
+    }
+
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        let (group, error) = (CATALOG.0, self.error.clone()?);
+        Some(Problem::GroupFailed { group, error })
+    }
+
+    /// Returns the size of the records in a snapshot of the catalog, in bytes.
+    pub(crate) fn size_bytes(&self) -> usize {
+        encode(&self.view.catalog.records).len()
+    }
+
+    /// Asserts that no author waits for a command that has ended, and that each group has at most one replica on a host.
+    pub(crate) fn check_invariants(&self) {
+        assert!(
+            self.authors.len() <= self.proposals.len(),
+            "an author never decides again"
+        );
+        for (id, record) in self.view.catalog.groups() {
+            let hosts = BTreeSet::from_iter(hosts_of(&record.replicas));
+            assert!(
+                hosts.len() == record.replicas.len(),
+                "group {id} has two replicas on one host"
+            );
+            let mut needed = record.voters.iter().chain(record.target());
+            assert!(
+                needed.all(|it| record.replicas.contains(it)),
+                "group {id} lets a voter be destroyed"
+            );
+        }
+    }
+}
+
+impl PlacedGroups for CatalogCopy {
+    fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
+        self.view.needs(name, remaining)
+    }
+
+    fn replicas_of(&self, name: &str, members: &Members) -> usize {
+        let catalog = &self.view.catalog;
+        let hosts = members.known.iter().filter(|it| it.1.name == name);
+        let stored: isize = hosts.map(|(id, _)| catalog.loads.of(id.0).stored).sum();
+        let adoptions = catalog
+            .moving
+            .iter()
+            .filter(|id| catalog.records[id].is_adopting);
+        planted!(PlacedUndrained => return adoptions.count());
+        stored.unsigned_abs().max(adoptions.count())
+    }
+
+    fn is_ready_for(&self, change: &NamesChange, members: &Members) -> bool {
+        let Head {
+            roster, profiles, ..
+        } = &self.view.catalog.head;
+        let is_known = |name| {
+            roster
+                .names
+                .iter()
+                .any(|it| it.1 == name && profiles.contains_key(it.0))
+        };
+        let is_drained = |name: &String| self.replicas_of(name, members) == 0;
+        !self.is_enabled
+            || self.is_lost
+            || change.add.iter().all(is_known) && change.remove.iter().all(is_drained)
+    }
+}

@@ -1,0 +1,370 @@
+//! The reconciler makes the placed replicas on this host match the catalog. Only it creates and destroys them.
+//!
+//! ```text
+//! marking -> closed -> opening -> running -> closing -> closed -> condemning -> clearing -> forgetting
+//! ```
+//!
+//! A *mark* in the log names the *incarnation* of a group on this host. It is written first and removed last, so a restart finds all
+//! data, and repeats an interrupted destruction. The next incarnation begins only when the mark is gone.
+//!
+//! The life cycle of groups does the opening, the closing and the clearing. `seeds` prepares the first states, and `duties` completes
+//! the moves and the splits of running replicas.
+
+mod duties;
+mod seeds;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::sync::Arc;
+
+use metrics::gauge;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot::Sender;
+
+use self::seeds::Attempt;
+use super::GroupInfo;
+use super::catalog::GroupChange;
+use super::copy::CatalogCopy;
+use super::kinds::{Kind, Kinds};
+use super::machine::{decode, encode};
+use super::record::Record;
+use crate::api::problem::Problem;
+use crate::group::{Groups, LifeCycle, RunningGroup};
+use crate::machine::Backup;
+use crate::membership::{CATALOG, ClusterChange, RESERVED};
+use crate::node::tuning::{ELECTION_TICKS, MAX_REOPEN_TICKS};
+use crate::storage::log::GroupId;
+use crate::storage::{PLACED, Storage, Written, write_to_recover};
+
+/// The parts that the reconciler directs.
+pub(crate) struct Local<'a> {
+    pub(crate) catalog: &'a mut CatalogCopy,
+    pub(crate) groups: &'a mut Groups,
+    pub(crate) life_cycle: &'a mut LifeCycle,
+    pub(crate) storage: &'a mut Storage,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Mark {
+    pub(super) replica: u64,
+    name: String,
+    kind: String,
+}
+
+impl Mark {
+    pub(super) fn info(&self, id: GroupId) -> GroupInfo {
+        GroupInfo {
+            id: id.0,
+            name: self.name.clone(),
+            replica: self.replica,
+        }
+    }
+}
+
+enum Stage {
+    Marking,
+    Closed,
+    Opening(Box<Attempt>),
+    Running,
+    Closing,
+    Condemning,
+    Condemned,
+    Clearing,
+    Forgetting,
+}
+
+struct Incarnation {
+    mark: Mark,
+    stage: Stage,
+    /// Whether the state machine has data that belongs to no log.
+    has_leftovers: bool,
+    /// The tick from which the time limit of a split counts.
+    frozen_since: Option<u64>,
+}
+
+/// Why a replica does not work, since which tick, and the tick of the next attempt.
+struct Failure {
+    error: Option<String>,
+    since: u64,
+    retry_at: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Reconciler {
+    pub(crate) kinds: Kinds,
+    incarnations: BTreeMap<GroupId, Incarnation>,
+    failures: BTreeMap<GroupId, Failure>,
+    /// The groups that have to be reviewed in this round, and at the next tick.
+    pub(crate) due: BTreeSet<GroupId>,
+    waiting: BTreeSet<GroupId>,
+    /// The backups from which groups will begin, by their tickets.
+    backups: BTreeMap<u64, (Backup, Sender<String>)>,
+    /// The commands for the first group.
+    pub(crate) requests: Vec<ClusterChange>,
+}
+
+impl Reconciler {
+    /// Finds the marks in the log after a start.
+    pub(crate) fn resume(&mut self, life_cycle: &mut LifeCycle, storage: &Storage) {
+        for id in storage.logged_groups() {
+            if let Some(mark) = storage.log(id).value(PLACED).and_then(|it| decode(&it)) {
+                self.add(id, mark, Stage::Closed, life_cycle);
+                self.due.insert(id);
+            }
+        }
+    }
+
+    fn add(&mut self, id: GroupId, mark: Mark, stage: Stage, life_cycle: &mut LifeCycle) {
+        life_cycle.set_placed(id, true);
+        self.incarnations.insert(
+            id,
+            Incarnation {
+                mark,
+                stage,
+                has_leftovers: false,
+                frozen_since: None,
+            },
+        );
+    }
+
+    fn enter(&mut self, id: GroupId, stage: Stage) {
+        if let Some(incarnation) = self.incarnations.get_mut(&id) {
+            incarnation.stage = stage;
+        }
+    }
+
+    pub(super) fn mark_of(&self, id: GroupId) -> Option<&Mark> {
+        self.incarnations.get(&id).map(|it| &it.mark)
+    }
+
+    pub(super) fn kind_of(&self, mark: &Mark) -> Option<Arc<Kind>> {
+        self.kinds.0.get(&mark.kind).cloned()
+    }
+
+    /// Returns the running replica of a group. For the catalog, returns all placed ones.
+    pub(super) fn running<'a>(
+        &'a self,
+        of: GroupId,
+        groups: &'a Groups,
+    ) -> impl Iterator<Item = (&'a Mark, &'a RunningGroup)> {
+        let ids = match of {
+            CATALOG => GroupId(0)..=GroupId(u64::MAX),
+            _ => of..=of,
+        };
+        self.incarnations
+            .range(ids)
+            .filter_map(|(&id, it)| Some((&it.mark, groups.get(id)?)))
+    }
+
+    /// Records that a replica does not work. Without an error, it runs and reports its problem itself.
+    pub(crate) fn fail(&mut self, id: GroupId, error: Option<String>, now: u64) {
+        if self.incarnations.contains_key(&id) {
+            let since = self.failures.get(&id).map_or(now, |it| it.since);
+            let retry_at = now + (now - since).clamp(2, MAX_REOPEN_TICKS);
+            self.failures.insert(
+                id,
+                Failure {
+                    error,
+                    since,
+                    retry_at,
+                },
+            );
+            self.waiting.insert(id);
+        }
+    }
+
+    fn may_retry(&self, id: GroupId, now: u64) -> bool {
+        self.failures.get(&id).is_none_or(|it| now >= it.retry_at)
+    }
+
+    pub(crate) fn tick(&mut self, groups: &Groups) {
+        if groups.now() % ELECTION_TICKS == 0 {
+            for group in groups.awake().filter(|it| it.is_broken()) {
+                self.fail(group.id(), None, groups.now());
+            }
+            gauge!("almadia_placed_replicas").set(self.incarnations.len() as f64);
+        }
+        self.due.append(&mut self.waiting);
+    }
+
+    /// Takes the next step with each replica that is due.
+    pub(crate) fn review(&mut self, local: &mut Local<'_>) {
+        if local.catalog.is_usable() {
+            for id in mem::take(&mut self.due) {
+                if self.review_one(id, local) {
+                    self.waiting.insert(id);
+                }
+            }
+        }
+    }
+
+    /// Returns whether the next tick has to review the group again.
+    fn review_one(&mut self, id: GroupId, local: &mut Local<'_>) -> bool {
+        let record = local.catalog.view.catalog.records.get(&id.0).cloned();
+        let (record, now) = (record.as_deref(), local.groups.now());
+        let assigned = record.and_then(|it| Some((it.replica_on(local.storage.me())?, it)));
+        let Some(Incarnation { mark, stage, .. }) = self.incarnations.get(&id) else {
+            let adopted = record.filter(|_| !RESERVED.contains(&id.0));
+            let waits = adopted.and_then(|it| self.take_over(id, it, local));
+            return waits.unwrap_or_else(|| {
+                assigned.is_some_and(|(replica, it)| self.mark(id, replica, it, local))
+            });
+        };
+        let own = mark.replica;
+        match (
+            stage,
+            record.filter(|it| it.is_adopting || it.replicas.contains(&own)),
+        ) {
+            (Stage::Marking | Stage::Condemning | Stage::Clearing | Stage::Forgetting, _) => {
+                return false;
+            }
+            (Stage::Opening(_), _) => self.poll_opening(id, local),
+            (Stage::Running, Some(record)) if local.groups.contains(id) => {
+                return self.do_duties(id, record, local)
+                    | self.report_health(id, own, record, local);
+            }
+            (Stage::Running, _) => {
+                local.life_cycle.close_at_once(id, local.groups);
+                self.enter(id, Stage::Closing);
+            }
+            (Stage::Closing | Stage::Closed, _) if local.life_cycle.is_using(id, local.groups) => {}
+            (Stage::Closing, _) => self.enter(id, Stage::Closed),
+            (Stage::Closed, Some(record)) => {
+                self.report_health(id, own, record, local);
+                if self.may_retry(id, now) {
+                    self.open(id, record, local);
+                }
+            }
+            (Stage::Closed, None) => match assigned
+                .filter(|(new, it)| it.recovered_from == Some(own) && it.founders == [*new])
+            {
+                Some((new, record)) => {
+                    if !self.mark(id, new, record, local) {
+                        write_to_recover(&mut local.storage.batch, id, true);
+                    }
+                }
+                None => {
+                    self.failures.remove(&id);
+                    self.enter(id, Stage::Condemning);
+                    local
+                        .catalog
+                        .store_acted(Written::Incarnation(id), local.storage);
+                }
+            },
+            (Stage::Condemned, _) if self.may_retry(id, now) => {
+                let (group, kind) = (mark.info(id), self.kind_of(mark));
+                let remove = move || kind.map_or(Ok(()), |it| (it.remove)(&group));
+                local.life_cycle.remove_files(id, Some(Box::new(remove)));
+                self.enter(id, Stage::Clearing);
+            }
+            (Stage::Condemned, _) => {}
+        }
+        true
+    }
+
+    /// Turns the replica of a group on all hosts into a placed one. Returns `None` if there is none, or else whether to try again.
+    fn take_over(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) -> Option<bool> {
+        if local.life_cycle.is_deleted(id) {
+            if !record.is_deleted() {
+                local.catalog.propose_for(id, GroupChange::Delete);
+            }
+            return Some(!record.is_deleted());
+        }
+        if !local.life_cycle.is_adopted(id) {
+            // Afterwards, no call can open the group again on a host that has destroyed its replica.
+            self.requests.push(ClusterChange::Adopt(id.0));
+        } else if local.life_cycle.is_using(id, local.groups) {
+            local.life_cycle.close_at_once(id, local.groups);
+        } else {
+            local.life_cycle.listed().contains(&id.0).then_some(())?;
+            self.mark(id, local.storage.me(), record, local);
+        }
+        Some(true)
+    }
+
+    /// Begins an incarnation. Returns whether this has to wait, because the remaining space is reserved for votes.
+    fn mark(&mut self, id: GroupId, replica: u64, record: &Record, local: &mut Local<'_>) -> bool {
+        if !local.storage.is_disk_full() {
+            let (name, kind) = (record.about.name.clone(), record.about.kind.clone());
+            let mark = Mark {
+                replica,
+                name,
+                kind,
+            };
+            local.storage.batch.put(id, PLACED, &encode(&mark));
+            local
+                .catalog
+                .store_acted(Written::Incarnation(id), local.storage);
+            self.add(id, mark, Stage::Marking, local.life_cycle);
+        }
+        local.storage.is_disk_full()
+    }
+
+    /// Continues after a step of a replica has become durable.
+    pub(crate) fn written(
+        &mut self,
+        id: GroupId,
+        life_cycle: &mut LifeCycle,
+        storage: &mut Storage,
+    ) {
+        match self.incarnations.get(&id).map(|it| &it.stage) {
+            Some(Stage::Marking) => self.enter(id, Stage::Closed),
+            Some(Stage::Condemning) => self.enter(id, Stage::Condemned),
+            Some(Stage::Forgetting) => {
+                self.incarnations.remove(&id);
+                life_cycle.set_placed(id, false);
+                storage.was_cut(false);
+            }
+            Some(_) | None => {}
+        }
+        self.due.insert(id);
+    }
+
+    pub(crate) fn cleared(
+        &mut self,
+        id: GroupId,
+        result: Result<(), String>,
+        now: u64,
+        storage: &mut Storage,
+    ) {
+        if let Err(error) = result {
+            self.fail(
+                id,
+                Some(format!("its data cannot be removed: {error}")),
+                now,
+            );
+            return self.enter(id, Stage::Condemned);
+        }
+        tracing::info!(group = %id, "this host has destroyed its replica");
+        self.failures.remove(&id);
+        self.enter(id, Stage::Forgetting);
+        storage.report(Written::Incarnation(id)).remove(id);
+    }
+
+    pub(crate) fn problems(&self, life_cycle: &LifeCycle) -> impl Iterator<Item = Problem> {
+        let failures = self
+            .failures
+            .iter()
+            .filter(|it| !life_cycle.has_ended(*it.0));
+        failures.filter_map(|(id, it)| {
+            Some(Problem::ReplicaFailed {
+                group: id.0,
+                error: it.error.clone()?,
+            })
+        })
+    }
+
+    /// Asserts that only marked replicas run, and that no replica loses its data while it runs.
+    pub(crate) fn check_invariants(&self, groups: &Groups) {
+        for group in groups.all().filter(|it| it.raft.is_placed()) {
+            let (id, replica) = (group.id(), group.raft.node().id().get());
+            let is_open = self.incarnations.get(&id).is_some_and(|it| {
+                it.mark.replica == replica && matches!(it.stage, Stage::Opening(_) | Stage::Running)
+            });
+            assert!(
+                is_open,
+                "replica {replica} of group {id} runs outside of its incarnation"
+            );
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! How a placed replica is opened, and from where a new one gets its first state.
+
+use std::io::Read;
+use std::sync::Arc;
+
+use almadia::{ConfState, NodeId};
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self, Receiver, Sender};
+
+use super::{Incarnation, Local, Reconciler, Stage};
+use crate::api::error::OpenError;
+use crate::api::error::replica::ReplicaError;
+use crate::group::{OpenRequest, Opened};
+use crate::jobs::reply;
+use crate::machine::{Backup, Beginning, Create, PlacedBeginning};
+use crate::membership::SplitStage;
+use crate::placement::GroupInfo;
+use crate::placement::catalog::GroupChange;
+use crate::placement::error::PlacementError;
+use crate::placement::record::{Record, Seed};
+use crate::storage::log::GroupId;
+
+pub(super) struct Attempt {
+    result: Receiver<Result<Opened, OpenError>>,
+    /// The group whose state is being copied.
+    parent: Option<GroupId>,
+    /// The caller whose backup is being restored.
+    restorer: Option<Sender<String>>,
+}
+
+/// Describes an error without the advice for a whole host, because the cluster replaces a single replica by itself.
+fn cause(error: &OpenError) -> String {
+    if let OpenError::State(ReplicaError::Disk(error) | ReplicaError::Io(error))
+    | OpenError::Directory { error, .. } = error
+    {
+        error.to_string()
+    } else if let OpenError::State(ReplicaError::OtherDirectory(_)) = error {
+        "the data of its state machine is missing, or does not fit its log".to_owned()
+    } else {
+        error.to_string()
+    }
+}
+
+impl Reconciler {
+    /// Keeps a backup for the group that the catalog creates with this ticket. `restorer` receives the reason if it cannot be restored.
+    pub(crate) fn keep_backup(&mut self, ticket: u64, backup: Backup, restorer: Sender<String>) {
+        self.backups.retain(|_, it| !it.1.is_closed());
+        self.backups.insert(ticket, (backup, restorer));
+    }
+
+    /// Begins to open a replica, unless it has to wait for its first state.
+    pub(super) fn open(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
+        let Incarnation {
+            mark,
+            has_leftovers,
+            ..
+        } = &self.incarnations[&id];
+        let (group, has_leftovers) = (mark.info(id), *has_leftovers);
+        let Some(kind) = self.kind_of(mark) else {
+            let error = PlacementError::UnknownKind(mark.kind.clone());
+            return self.fail(id, Some(error.to_string()), local.groups.now());
+        };
+        let (caller, result) = oneshot::channel();
+        let mut attempt = Box::new(Attempt {
+            result,
+            parent: None,
+            restorer: None,
+        });
+        let is_founder = record.founders.contains(&group.replica) && !local.storage.has_entries(id);
+        let seed = record.seed.as_deref().filter(|_| is_founder);
+        let Some(copy) = seed.map_or(Some(None), |it| {
+            self.first_state(id, it, &mut attempt, local)
+        }) else {
+            return;
+        };
+        let ((replica, open), own) = ((kind.instance)(group.clone()), group.replica);
+        let leftovers = GroupInfo {
+            replica: 0,
+            ..group
+        };
+        let create: Create = match has_leftovers {
+            true => Box::new(move || (kind.remove)(&leftovers).and_then(|()| open())),
+            false => open,
+        };
+        let beginning = Beginning::Placed(Box::new(PlacedBeginning {
+            replica: own,
+            founders: ConfState::of_voters(record.founders.iter().copied().filter_map(NodeId::new)),
+            create,
+            copy,
+            is_child: attempt.parent.is_some(),
+            campaigns: record.leader == local.storage.me(),
+        }));
+        self.enter(id, Stage::Opening(attempt));
+        let request = OpenRequest {
+            group: id,
+            replica,
+            beginning,
+            caller,
+        };
+        local.life_cycle.open(request, local.groups, local.storage);
+    }
+
+    /// Returns `None` if the replica must not start now. Without a copy, it gets its state from the leader.
+    fn first_state(
+        &mut self,
+        id: GroupId,
+        seed: &Seed,
+        attempt: &mut Attempt,
+        local: &mut Local<'_>,
+    ) -> Option<Option<Backup>> {
+        match *seed {
+            Seed::Backup(ticket) => {
+                let Some((backup, restorer)) = self.backups.remove(&ticket) else {
+                    // The backup has failed, or this host has restarted.
+                    local.catalog.propose_for(id, GroupChange::Delete);
+                    return None;
+                };
+                attempt.restorer = Some(restorer);
+                Some(Some(backup))
+            }
+            // A majority has the first state, so no replica without it can be elected.
+            Seed::Split(None, _) => Some(None),
+            Seed::Split(Some(parent), _) => {
+                let parent = local.groups.get(GroupId(parent))?;
+                let stage = parent.raft.split().filter(|it| it.child == id.0)?.stage;
+                if stage != SplitStage::Frozen {
+                    return (stage == SplitStage::Done).then_some(None);
+                }
+                let (parent, replica) = (parent.id(), Arc::clone(&parent.applier.replica));
+                attempt.parent = Some(parent);
+                local.groups.pin(parent);
+                Some(Some(Box::new(move || {
+                    let (_, content) = replica.copy().map_err(|it| OpenError::State(it.into()))?;
+                    Ok(content as Box<dyn Read>)
+                })))
+            }
+        }
+    }
+
+    pub(super) fn poll_opening(&mut self, id: GroupId, local: &mut Local<'_>) {
+        let Some(Incarnation {
+            stage,
+            has_leftovers,
+            ..
+        }) = self.incarnations.get_mut(&id)
+        else {
+            return;
+        };
+        let Stage::Opening(attempt) = stage else {
+            return;
+        };
+        let error = match attempt.result.try_recv() {
+            Err(TryRecvError::Empty) => return,
+            opened => opened.unwrap_or(Err(OpenError::Stopped)).err(),
+        };
+        let (parent, restorer) = (attempt.parent, attempt.restorer.take());
+        *stage = error.as_ref().map_or(Stage::Running, |_| Stage::Closed);
+        // The data names this cluster and this group. It is from a lost directory, or from an interrupted copy.
+        let is_other = matches!(
+            error,
+            Some(OpenError::State(ReplicaError::OtherDirectory(_)))
+        );
+        *has_leftovers = is_other && !local.storage.has_entries(id);
+        if let Some(error) = error.filter(|_| !*has_leftovers) {
+            restorer.into_iter().for_each(|it| reply(it, cause(&error)));
+            self.fail(id, Some(cause(&error)), local.groups.now());
+        }
+        parent.into_iter().for_each(|it| local.groups.unpin(it));
+    }
+}

@@ -1,0 +1,192 @@
+//! The router passes the calls of this host to the leaders of placed groups. `route` keeps the calls to one group.
+
+pub(crate) mod route;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia::NodeId;
+use bytes::Bytes;
+
+use self::route::Route;
+use super::copy::CatalogCopy;
+use super::record::Record;
+use super::relay::{Outbox, Question, Relay};
+use super::request::{Asker, Writer};
+use crate::api::error::WriteError;
+use crate::api::problem::Problem;
+use crate::machine::Origin;
+use crate::membership::{ROUTE, host_of, replica_id};
+use crate::node::tuning::{CALL_WAITING_TICKS, ROUTE_IDLE_TICKS};
+use crate::storage::log::GroupId;
+
+pub(crate) struct Router {
+    origin: Origin,
+    routes: BTreeMap<GroupId, Route>,
+    /// The routes that may have messages.
+    touched: BTreeSet<GroupId>,
+    /// The number of calls since the start.
+    calls: u64,
+}
+
+impl Router {
+    pub(crate) const fn new(me: u64, start: u32) -> Self {
+        Self {
+            origin: Origin {
+                replica: replica_id(me, ROUTE),
+                start,
+            },
+            routes: BTreeMap::new(),
+            touched: BTreeSet::new(),
+            calls: 0,
+        }
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
+    fn route(&mut self, id: GroupId, catalog: &CatalogCopy, now: u64) -> &mut Route {
+        self.calls += 1;
+        self.touched.insert(id);
+        self.routes.entry(id).or_insert_with(|| {
+            let record = catalog
+                .record(id)
+                .filter(|it| catalog.view.is_running(it.leader));
+            let leader = record.and_then(|it| it.replica_on(it.leader));
+            planted!(PlacedNumbers => return Route::new(self.origin, 0, leader, now));
+            Route::new(self.origin, self.calls, leader, now)
+        })
+    }
+
+    pub(crate) fn write(
+        &mut self,
+        id: GroupId,
+        command: Bytes,
+        caller: Writer,
+        catalog: &CatalogCopy,
+        now: u64,
+    ) {
+        self.route(id, catalog, now).write(command, caller);
+    }
+
+    pub(crate) fn ask(
+        &mut self,
+        id: GroupId,
+        question: Question,
+        caller: Asker,
+        catalog: &CatalogCopy,
+        now: u64,
+    ) {
+        let number = self.calls;
+        self.route(id, catalog, now).ask(number, question, caller);
+    }
+
+    pub(crate) fn record_changed(&mut self, id: GroupId) {
+        self.touched
+            .extend(self.routes.contains_key(&id).then_some(id));
+    }
+
+    pub(crate) fn send(
+        &mut self,
+        catalog: &CatalogCopy,
+        message_bytes: u64,
+        now: u64,
+        outbox: &mut Outbox,
+    ) {
+        while let Some(id) = self.touched.pop_first() {
+            let Some(record) = catalog.record(id) else {
+                self.routes.remove(&id).into_iter().for_each(Route::deleted);
+                continue;
+            };
+            if let Some(route) = self.routes.get_mut(&id) {
+                let messages = route.messages(&record.replicas, message_bytes, now);
+                outbox.extend(
+                    messages
+                        .into_iter()
+                        .map(|(to, relay)| (host_of(to), id, relay)),
+                );
+            }
+        }
+    }
+
+    pub(crate) fn receive(&mut self, id: GroupId, relay: Relay, now: u64) {
+        let (Some(route), start) = (self.routes.get_mut(&id), self.origin.start) else {
+            return;
+        };
+        match relay {
+            Relay::Leads(replica) => route.follow(replica, now),
+            Relay::Dropped(replica) => drop(route.leader.take_if(|it| *it == replica)),
+            // An earlier process of this host has used the same numbers.
+            Relay::Results(results) => {
+                for ((_, number), result) in results.into_iter().filter(|it| it.0.0 == start) {
+                    route.finish(number, Ok(result));
+                }
+            }
+            Relay::Answer(ticket, answer) if ticket.0 == start => route.answer(ticket.1, answer),
+            Relay::Answer(..) | Relay::Calls(..) | Relay::Survey(_) | Relay::Sightings(..) => {}
+        }
+        self.touched.extend((!route.is_empty()).then_some(id));
+    }
+
+    /// Looks for the leaders again that are on this host, because frames from it or to it may be lost.
+    pub(crate) fn doubt(&mut self, host: NodeId) {
+        for (&id, route) in &mut self.routes {
+            let doubted = route.leader.take_if(|it| host_of(*it) == host.get());
+            self.touched.extend(doubted.map(|_| id));
+        }
+    }
+
+    /// `is_full` returns whether the disk of a host is full.
+    pub(crate) fn tick(&mut self, catalog: &CatalogCopy, is_full: impl Fn(u64) -> bool, now: u64) {
+        let lacks_space = |it: &Record| {
+            let with_space = it.voters.iter().filter(|&&it| !is_full(host_of(it)));
+            with_space.count() <= it.voters.len() / 2
+        };
+        self.routes.retain(|&id, route| {
+            route.tick(now);
+            if route.waited(now) > CALL_WAITING_TICKS && catalog.record(id).is_some_and(lacks_space)
+            {
+                route.fail_writes(WriteError::DiskHasFilled);
+            }
+            self.touched.extend((!route.is_empty()).then_some(id));
+            !catalog.is_lost() && (!route.is_empty() || now - route.used < ROUTE_IDLE_TICKS)
+        });
+    }
+
+    pub(crate) fn problems(
+        &self,
+        catalog: &CatalogCopy,
+        now: u64,
+    ) -> impl Iterator<Item = Problem> {
+        let waiting = self
+            .routes
+            .iter()
+            .filter(move |it| it.1.waited(now) > CALL_WAITING_TICKS);
+        waiting.filter_map(|(&id, _)| {
+            let (record, view) = (catalog.record(id)?, &catalog.view);
+            let (working, absent): (Vec<u64>, _) = record
+                .voters
+                .iter()
+                .partition(|&&it| view.works(record, it));
+            let awaited = if absent.is_empty() { working } else { absent };
+            let members = awaited
+                .into_iter()
+                .map(|it| view.name(host_of(it)))
+                .collect();
+            Some(Problem::CallsWait {
+                group: id.0,
+                members,
+            })
+        })
+    }
+
+    /// Asserts that a later route to the same group cannot use the number of a write again.
+    pub(crate) fn check_invariants(&self) {
+        assert!(
+            self.routes
+                .values()
+                .all(|it| it.next_number() <= self.calls + 1),
+            "the number of a write can be used twice"
+        );
+    }
+}

@@ -1,0 +1,257 @@
+//! The server answers the calls that reach a placed replica from the router of any host, including its own.
+//!
+//! Only the leader serves them. It keeps nothing that matters: whenever it drops calls, it informs their hosts, which send them again.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::mem;
+use std::sync::Arc;
+
+use almadia::Term;
+use bytes::Bytes;
+use litemap::LiteMap;
+use parking_lot::Mutex;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self, Receiver};
+
+use super::kinds::Kind;
+use super::reconciler::Reconciler;
+use super::relay::{Outbox, Outgoing, Question, Relay, Ticket};
+use crate::api::error::{MAX_WRITE_BYTES, ReadError};
+use crate::group::{Groups, RunningGroup};
+use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::machine::{AnyReplica, Applied};
+use crate::membership::{host_of, is_route};
+use crate::node::tuning::{ELECTION_TICKS, GUEST_TICKS};
+use crate::storage::log::GroupId;
+use crate::transport::in_parts;
+
+/// A larger result does not fit into a frame, and counts as lost.
+const MAX_RESULT_BYTES: usize = 3 * MAX_WRITE_BYTES;
+
+/// Questions of a host that wait for a read.
+struct Waiting {
+    read: Receiver<Result<(), ReadError>>,
+    from: u64,
+    questions: Vec<(Ticket, Question)>,
+    kind: Arc<Kind>,
+}
+
+/// A copy of the state that a backup fetches piece by piece.
+#[derive(Default)]
+struct Fetch {
+    reader: Option<Box<dyn Read + Send>>,
+    /// The last piece and its number, because the question can be repeated.
+    last: Option<(u64, Bytes)>,
+}
+
+/// The callers of one replica.
+#[derive(Default)]
+struct Guests {
+    replica: u64,
+    /// The term in which the hosts take this replica for the leader.
+    term: Option<Term>,
+    /// The hosts that have called, and the copies, each with the tick of its last use.
+    hosts: LiteMap<u64, u64>,
+    copies: BTreeMap<u64, (Arc<Mutex<Fetch>>, u64)>,
+    waiting: Vec<Waiting>,
+}
+
+#[derive(Default)]
+pub(crate) struct Server {
+    guests: BTreeMap<GroupId, Guests>,
+    pub(crate) jobs: Jobs<Outgoing>,
+}
+
+impl Fetch {
+    fn piece(&mut self, replica: &dyn AnyReplica, number: u64, size: u64) -> io::Result<Bytes> {
+        match &self.last {
+            Some((last, piece)) if *last == number => return Ok(piece.clone()),
+            Some((last, _)) if last + 1 == number => {}
+            None if number == 0 => self.reader = Some(replica.copy()?.1),
+            Some(_) | None => return Ok(Bytes::new()),
+        }
+        let (Some(mut reader), mut piece) = (self.reader.take(), Vec::new()) else {
+            return Ok(Bytes::new());
+        };
+        let is_last = (reader.by_ref().take(size).read_to_end(&mut piece)? as u64) < size;
+        piece.push(is_last.into());
+        self.reader = (!is_last).then_some(reader);
+        Ok(self.last.insert((number, piece.into())).1.clone())
+    }
+}
+
+fn leading_term(id: GroupId, groups: &Groups) -> Option<Term> {
+    let leader = groups.get(id).filter(|it| it.is_leader())?;
+    Some(leader.raft.node().current_term())
+}
+
+/// Sends the results of routed writes to their hosts, if this replica leads.
+pub(crate) fn send_results(id: GroupId, writes: &[Applied], groups: &Groups, outbox: &mut Outbox) {
+    let runs = writes.chunk_by(|first, second| first.id.origin == second.id.origin);
+    for run in
+        runs.filter(|it| is_route(it[0].id.origin.replica) && leading_term(id, groups).is_some())
+    {
+        let results = run.iter().map(|Applied { id, result }| {
+            let result = result.clone().filter(|it| it.len() <= MAX_RESULT_BYTES);
+            ((id.origin.start, id.number), result)
+        });
+        let (to, max_bytes) = (
+            host_of(run[0].id.origin.replica),
+            groups.settings.max_message_bytes(),
+        );
+        for part in in_parts(results, max_bytes, |it| it.1.as_ref().map_or(0, Bytes::len)) {
+            outbox.push_back((to, id, Relay::Results(part)));
+        }
+    }
+}
+
+impl Server {
+    /// Serves [`Relay::Calls`] of the host `from` for a replica of a group.
+    pub(crate) fn serve(
+        &mut self,
+        (from, id, replica): (u64, GroupId, u64),
+        (commands, questions): (Vec<Bytes>, Vec<(Ticket, Question)>),
+        reconciler: &Reconciler,
+        groups: &mut Groups,
+        outbox: &mut Outbox,
+    ) -> Option<()> {
+        let mark = reconciler.mark_of(id).filter(|it| it.replica == replica);
+        let term = mark.and_then(|_| leading_term(id, groups));
+        if mark.is_some() {
+            let guests = self.guests.entry(id).or_insert_with(|| Guests {
+                term,
+                ..Guests::default()
+            });
+            guests.replica = replica;
+            guests.hosts.insert(from, groups.now());
+        }
+        if commands.is_empty() && questions.is_empty() {
+            outbox.extend(term.map(|_| (from, id, Relay::Leads(replica))));
+            return None;
+        }
+        if term.is_none() {
+            outbox.push_back((from, id, Relay::Dropped(replica)));
+            return None;
+        }
+        let group = groups.touch_target(Some(groups.get(id)?.key()))?;
+        if !commands.is_empty() {
+            group.raft.forward(commands);
+        }
+        if !questions.is_empty() {
+            let ((reader, read), kind) = (oneshot::channel(), reconciler.kind_of(mark?)?);
+            let needs_majority = questions
+                .iter()
+                .any(|it| matches!(it.1, Question::Confirmed(_)));
+            group.read(needs_majority, reader);
+            self.guests.get_mut(&id)?.waiting.push(Waiting {
+                read,
+                from,
+                questions,
+                kind,
+            });
+        }
+        Some(())
+    }
+
+    /// Reacts to the output of a group.
+    pub(crate) fn attend(
+        &mut self,
+        id: GroupId,
+        has_reads: bool,
+        groups: &Groups,
+        outbox: &mut Outbox,
+    ) {
+        match self.guests.get(&id) {
+            Some(guests) if guests.term != leading_term(id, groups) => {
+                self.dismiss(id, groups, outbox)
+            }
+            Some(_) if has_reads => self.answer(id, groups),
+            Some(_) | None => {}
+        }
+    }
+
+    /// Makes the calling hosts send their calls again, because the leader or a split has changed, or the replica has ended.
+    pub(crate) fn dismiss(&mut self, id: GroupId, groups: &Groups, outbox: &mut Outbox) {
+        if let Some(guests) = self.guests.get_mut(&id) {
+            guests.term = leading_term(id, groups);
+            guests.waiting.clear();
+            guests.copies.retain(|_, _| guests.term.is_some());
+            for &host in guests.hosts.keys() {
+                outbox.push_back((host, id, Relay::Dropped(guests.replica)));
+                outbox.extend(
+                    guests
+                        .term
+                        .map(|_| (host, id, Relay::Leads(guests.replica))),
+                );
+            }
+        }
+    }
+
+    /// Answers the questions whose reads were granted.
+    fn answer(&mut self, id: GroupId, groups: &Groups) {
+        let Some((group, guests)) = groups.get(id).zip(self.guests.get_mut(&id)) else {
+            return;
+        };
+        // The parent may still abort the split, and the copy would then be outdated.
+        let is_unborn = group.raft.frozen().is_some_and(|it| it.child == id.0);
+        for mut waiting in mem::take(&mut guests.waiting) {
+            match waiting.read.try_recv() {
+                Err(TryRecvError::Empty) => guests.waiting.push(waiting),
+                Ok(Ok(())) if !is_unborn => {
+                    self.jobs.push(guests.answer_job(waiting, group, groups))
+                }
+                Ok(_) | Err(TryRecvError::Closed) => {}
+            }
+        }
+    }
+
+    pub(crate) fn tick(&mut self, now: u64) {
+        if now % ELECTION_TICKS == 0 {
+            self.guests.retain(|_, guests| {
+                guests.hosts.retain(|_, used| now - *used < GUEST_TICKS);
+                guests
+                    .copies
+                    .retain(|_, (_, used)| now - *used < GUEST_TICKS);
+                !guests.hosts.is_empty()
+            });
+        }
+    }
+}
+
+impl Guests {
+    fn answer_job(
+        &mut self,
+        waiting: Waiting,
+        group: &RunningGroup,
+        groups: &Groups,
+    ) -> TypedJob<Outgoing> {
+        for (_, question) in &waiting.questions {
+            if let Question::Piece(copy, _) = question {
+                self.copies.entry(*copy).or_default().1 = groups.now();
+            }
+        }
+        let (id, replica) = (group.id(), Arc::clone(&group.applier.replica));
+        let (copies, own, size) = (
+            self.copies.clone(),
+            self.replica,
+            groups.settings.max_message_bytes(),
+        );
+        // The state machine is dropped in the same queue, and so only afterwards.
+        TypedJob::new(Queue::Apply(id.0), move |worker| {
+            for (ticket, question) in waiting.questions {
+                let answer = match question {
+                    Question::Query(it) | Question::Confirmed(it) => {
+                        waiting.kind.answer(&*replica, &it)
+                    }
+                    Question::Piece(copy, number) => {
+                        let piece = copies[&copy].0.lock().piece(&*replica, number, size);
+                        Some(piece.map_err(|it| it.to_string()))
+                    }
+                };
+                let relay = answer.map_or(Relay::Dropped(own), |it| Relay::Answer(ticket, it));
+                (worker.report)((waiting.from, id, relay));
+            }
+        })
+    }
+}

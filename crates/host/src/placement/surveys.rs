@@ -1,0 +1,198 @@
+//! What only the replicas know: which of them lead, how far their learners are, and where their logs end. Asking wakes no group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use almadia::NodeId;
+use tokio::sync::oneshot::Sender;
+
+use super::copy::CatalogCopy;
+use super::reconciler::{Mark, Reconciler};
+use super::relay::{Outbox, Outgoing, Relay, Ticket};
+use super::report::PlacementReport;
+use super::request::{LocalParts, PlacedReplica};
+use super::view::Sighting;
+use crate::group::{Groups, RunningGroup};
+use crate::jobs::{Jobs, TypedJob, reply};
+use crate::membership::{CATALOG, Liveness};
+use crate::node::tuning::SURVEY_TICKS;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::{GroupId, GroupLog};
+use crate::storage::{Reach, Storage};
+use crate::transport::Transport;
+
+struct Survey {
+    awaited: BTreeSet<u64>,
+    sightings: Vec<Sighting>,
+    since: u64,
+    caller: Sender<Vec<Sighting>>,
+}
+
+pub(crate) struct Surveys {
+    /// The ticket of the last survey.
+    last: Ticket,
+    running: BTreeMap<Ticket, Survey>,
+    pub(crate) jobs: Jobs<Outgoing>,
+}
+
+fn sighting(group: &RunningGroup, hosts: &Liveness, transport: &Transport) -> Sighting {
+    let (node, members) = (group.raft.node(), group.raft.node().membership());
+    let percent = |&learner: &NodeId| {
+        let transfer = transport
+            .transfers()
+            .find(|it| (it.group, it.replica) == (group.id().0, learner.get()));
+        let stored = node.progress(learner).map_or(0, |it| it.match_index().0);
+        let (done, all) = transfer.map_or((stored, node.last_log().index.0), |it| {
+            (it.done_bytes, it.size_bytes)
+        });
+        (
+            learner.get(),
+            (100.0 * done as f64 / all.max(1) as f64) as u8,
+        )
+    };
+    Sighting {
+        group: group.id().0,
+        replica: node.id().get(),
+        term: node.current_term().0,
+        has_leader: node
+            .leader()
+            .is_some_and(|it| group.is_leader() || !hosts.is_lost(it)),
+        voters: [members.incoming(), members.outgoing()]
+            .map(|it| it.iter().map(|it| it.get()).collect()),
+        learners: members.learners().iter().map(percent).collect(),
+        size_bytes: None,
+        reach: None,
+    }
+}
+
+impl Surveys {
+    pub(crate) fn new(start: u32) -> Self {
+        Self {
+            last: (start, 0),
+            running: BTreeMap::new(),
+            jobs: Jobs::new(),
+        }
+    }
+
+    pub(crate) fn begin(
+        &mut self,
+        id: GroupId,
+        caller: Sender<Vec<Sighting>>,
+        catalog: &CatalogCopy,
+        now: u64,
+        outbox: &mut Outbox,
+    ) {
+        self.last.1 += 1;
+        let members = catalog.view.catalog.head.roster.names.keys().copied();
+        let awaited: BTreeSet<u64> = members.filter(|&it| catalog.view.is_running(it)).collect();
+        outbox.extend(
+            awaited
+                .iter()
+                .map(|&host| (host, id, Relay::Survey(self.last))),
+        );
+        self.running.insert(
+            self.last,
+            Survey {
+                awaited,
+                sightings: Vec::new(),
+                since: now,
+                caller,
+            },
+        );
+    }
+
+    pub(crate) fn receive(&mut self, from: u64, ticket: Ticket, sightings: Vec<Sighting>) {
+        if let Some(mut survey) = self.running.remove(&ticket) {
+            survey.awaited.remove(&from);
+            survey.sightings.extend(sightings);
+            match survey.awaited.is_empty() {
+                true => reply(survey.caller, survey.sightings),
+                false => drop(self.running.insert(ticket, survey)),
+            }
+        }
+    }
+
+    pub(crate) fn tick(&mut self, now: u64) {
+        while let Some(late) = self
+            .running
+            .first_entry()
+            .filter(|it| now - it.get().since > SURVEY_TICKS)
+        {
+            let survey = late.remove();
+            reply(survey.caller, survey.sightings);
+        }
+    }
+
+    /// Answers the survey of the host `from` about the group whose log this is.
+    pub(crate) fn answer(
+        &mut self,
+        (from, ticket, log): (u64, Ticket, GroupLog<AnyFiles>),
+        reconciler: &Reconciler,
+        groups: &Groups,
+        hosts: &Liveness,
+        transport: &Transport,
+    ) {
+        let (of, mut replicas) = (log.id(), Vec::new());
+        for (mark, group) in reconciler
+            .running(of, groups)
+            .filter(|it| of != CATALOG || it.1.is_leader())
+        {
+            let (kind, replica) = (reconciler.kind_of(mark), Arc::clone(&group.applier.replica));
+            replicas.push((sighting(group, hosts, transport), kind, replica));
+        }
+        self.jobs.push(TypedJob::background(move || {
+            let sightings = replicas.into_iter().map(|(mut sighting, kind, replica)| {
+                match of {
+                    CATALOG => sighting.size_bytes = kind.and_then(|it| it.size_bytes(&*replica)),
+                    _ => sighting.reach = Reach::of(&log).ok(),
+                }
+                sighting
+            });
+            Some((from, of, Relay::Sightings(ticket, sightings.collect())))
+        }));
+    }
+
+    pub(crate) fn report(
+        &mut self,
+        sightings: Vec<Sighting>,
+        is_current: bool,
+        caller: Sender<PlacementReport>,
+        catalog: &CatalogCopy,
+    ) {
+        let view = catalog.view.for_job();
+        self.jobs.push(TypedJob::background(move || {
+            reply(caller, view.report(sightings, is_current));
+            None
+        }));
+    }
+}
+
+/// Returns the placed replicas that run on this host.
+pub(crate) fn local_replicas(reconciler: &Reconciler, groups: &Groups) -> Vec<LocalParts> {
+    let describe = |(mark, it): (&Mark, &RunningGroup)| {
+        let (replica, status) = (Arc::clone(&it.applier.replica), Arc::clone(&it.status));
+        (mark.info(it.id()), it.is_leader(), replica, status)
+    };
+    reconciler.running(CATALOG, groups).map(describe).collect()
+}
+
+/// Describes the running replica of a placed group for the simulator, or those of all groups.
+pub(crate) fn placed_replicas<'a>(
+    of: Option<u64>,
+    reconciler: &'a Reconciler,
+    groups: &'a Groups,
+    storage: &'a Storage,
+) -> impl Iterator<Item = PlacedReplica> {
+    reconciler
+        .running(of.map_or(CATALOG, GroupId), groups)
+        .map(|(mark, group)| PlacedReplica {
+            group: group.id().0,
+            replica: mark.replica,
+            host: storage.me(),
+            is_leader: group.is_leader(),
+            members: group.raft.node().membership().to_conf_state(),
+            handed: group.handed.0,
+            hard_state: storage.log(group.id()).hard_state(),
+            last_index: storage.log(group.id()).last_index().0,
+        })
+}
