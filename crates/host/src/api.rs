@@ -21,6 +21,7 @@ mod service;
 pub(crate) mod settings;
 pub(crate) mod status;
 mod stopwatch;
+mod timeout;
 mod waiting;
 mod writing;
 

@@ -28,3 +28,4 @@ pub(crate) use self::life_cycle::{LifeCycle, LifeDone, LifeEvent, OpenRequest, O
 pub(crate) use self::proposals::Proposals;
 pub(crate) use self::raft::Group;
 pub(crate) use self::running::RunningGroup;
+pub(crate) use self::writes::Writes;

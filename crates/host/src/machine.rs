@@ -22,7 +22,9 @@ pub(crate) mod state;
 use std::io::{self, Read};
 
 pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport, Saved};
-pub(crate) use self::callers::{Caller, Callers, Delivery, QUEUE_BYTES, WRITE_BYTES, Waiter};
+pub(crate) use self::callers::{
+    Caller, Callers, Delivery, QUEUE_BYTES, WRITE_BYTES, Waiter, answer,
+};
 pub(crate) use self::command::{Decoded, LogCommand, is_routed, is_thaw, is_write};
 use almadia::LogIndex;
 

@@ -1,11 +1,15 @@
-//! Which hosts and replicas belong to a cluster and to its groups.
+//! Which hosts and replicas belong to a cluster and to its groups. All other parts use these types, and they use no other part.
+//!
+//! * `identity`, `key` and `placed` define the ids of clusters, hosts, groups and replicas.
+//! * `members` and `roles` are the wanted members. `placed` contains the target of a placed group.
+//! * `steps` leads a group to either of them. A group on all hosts is a group whose goal is "all members".
+//! * `liveness`, `features` and `starts` are what a host knows about the other hosts.
 
 pub(crate) mod features;
 pub(crate) mod identity;
 mod key;
 pub(crate) mod liveness;
 pub(crate) mod members;
-mod moves;
 mod placed;
 mod roles;
 pub(crate) mod starts;
@@ -16,11 +20,10 @@ pub(crate) use self::identity::{ClusterId, Greeting, Identity, Member, Plan, Rep
 pub(crate) use self::key::{CallTarget, FIRST_GROUP, ReplicaKey};
 pub(crate) use self::liveness::{ALIVE_TICKS, Liveness};
 pub(crate) use self::members::{Members, NamesChange};
-pub(crate) use self::moves::Mover;
 pub(crate) use self::placed::{
     CATALOG, Directed, Directive, RESERVED, ROUTE, Split, SplitStage, Target, host_node, host_of,
     is_route, known_host, replica_id,
 };
 pub(crate) use self::roles::{ClusterChange, NO_ROLES, RoleChange, Roles, Wanted};
 pub(crate) use self::starts::{Start, Starts, Verdict};
-pub(crate) use self::steps::{Step, View, naming};
+pub(crate) use self::steps::{Goal, Mover, Step, naming};

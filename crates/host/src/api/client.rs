@@ -7,7 +7,8 @@ use std::time::Duration;
 use tokio::sync::oneshot::{Receiver, Sender};
 
 use super::Host;
-use super::waiting::{race, within};
+use super::timeout::within;
+use super::waiting::race;
 use crate::node::event::Request;
 use crate::node::tuning::ELECTION_TICKS;
 use crate::placement::{Order, Orderer, Outlook, PlacementError, PlacementRequest, Record};

@@ -4,20 +4,20 @@ use std::fmt;
 use std::io::{self, Read};
 use std::marker::PhantomData;
 use std::path::Path;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use metrics::{counter, histogram};
+use tokio::sync::Semaphore;
 
 use super::backup;
 use super::client::{Client, Outcome};
-use super::error::{CallError, MAX_WRITE_BYTES, WriteError};
+use super::error::{CallError, WriteError};
 use super::stopwatch::Stopwatch;
-use super::waiting::within;
-use super::writing::measured;
-use crate::machine::Machine;
+use super::writing::WritePath;
+use crate::machine::{Machine, QUEUE_BYTES};
+use crate::node::event::Destination;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, encode_limited,
 };
@@ -32,6 +32,7 @@ pub struct Placed<M> {
     client: Client,
     id: GroupId,
     name: Arc<str>,
+    writes: WritePath,
     machine: PhantomData<fn() -> M>,
 }
 
@@ -40,6 +41,7 @@ impl<M> Clone for Placed<M> {
         Self {
             client: self.client.clone(),
             name: Arc::clone(&self.name),
+            writes: self.writes.clone(),
             ..*self
         }
     }
@@ -60,6 +62,10 @@ impl<M: Machine + Placeable> Placed<M> {
             client: client.clone(),
             id: GroupId(id),
             name: name.into(),
+            writes: WritePath {
+                to: Destination::Placed(GroupId(id)),
+                room: Arc::new(Semaphore::new(QUEUE_BYTES)),
+            },
             machine: PhantomData,
         }
     }
@@ -87,8 +93,8 @@ impl<M: Machine + Placeable> Placed<M> {
 
     /// Applies a command on all replicas, and returns its result.
     ///
-    /// The call waits while the group has no leader. The command is applied only once, even if hosts fail or the group moves or splits
-    /// meanwhile. If you drop the future, the command may still be applied.
+    /// The call waits while the group has no leader, or while too many writes of this handle and its clones are unfinished. The command
+    /// is applied only once, even if hosts fail or the group moves or splits meanwhile. If you drop the future, the command may still be applied.
     ///
     /// # Errors
     ///
@@ -100,21 +106,8 @@ impl<M: Machine + Placeable> Placed<M> {
     }
 
     async fn write_bytes(&self, command: Bytes) -> Result<M::Output, WriteError> {
-        let write = async {
-            if command.len() > MAX_WRITE_BYTES {
-                return Err(WriteError::TooLarge(command.len()));
-            }
-            self.client
-                .send(|caller| PlacementRequest::Write(self.id, command, caller))
-                .await
-                .unwrap_or(Err(WriteError::Stopped))
-        };
-        measured::<M>(within(
-            self.client.timeout,
-            pin!(write),
-            WriteError::TimedOut,
-        ))
-        .await
+        let host = (&*self.client.host, self.client.timeout);
+        self.writes.write::<M>(host, command, true).await
     }
 
     /// Returns the [answer](Placeable::answer) of the state machine. Its state contains every command whose write had returned on any host

@@ -18,11 +18,12 @@ use super::error::{ReadError, WriteError};
 use super::status::published::{GroupStatus, Leader};
 use super::status::{State, Status, Verification};
 use super::stopwatch::Stopwatch;
+use super::writing::WritePath;
 use super::{Host, backup};
 use crate::machine::{AnyReplica, Machine, QUEUE_BYTES, SharedReplica};
 use crate::membership::CallTarget;
 use crate::node::Engine;
-use crate::node::event::Request;
+use crate::node::event::{Destination, Request};
 use crate::node::launch::Started;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::{block_on, with_large_stack};
@@ -32,8 +33,7 @@ use crate::runtime::{block_on, with_large_stack};
 pub struct Replicated<M> {
     pub(super) host: Arc<Host>,
     pub(super) target: CallTarget,
-    /// The memory that is left for unfinished writes of this group, in bytes.
-    pub(super) room: Arc<Semaphore>,
+    writes: WritePath,
     status: Arc<Mutex<GroupStatus>>,
     pub(super) replica: Arc<SharedReplica<M>>,
     pub(super) timeout: Option<Duration>,
@@ -44,7 +44,7 @@ impl<M> Clone for Replicated<M> {
         Self {
             host: Arc::clone(&self.host),
             target: self.target,
-            room: Arc::clone(&self.room),
+            writes: self.writes.clone(),
             status: Arc::clone(&self.status),
             replica: Arc::clone(&self.replica),
             timeout: self.timeout,
@@ -71,7 +71,10 @@ impl<M: Machine> Replicated<M> {
         Self {
             host,
             target,
-            room,
+            writes: WritePath {
+                to: Destination::Local(target),
+                room,
+            },
             status,
             replica,
             timeout: None,
@@ -115,6 +118,15 @@ impl<M: Machine> Replicated<M> {
     pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
         self.write_bytes(command.into(), true).await
+    }
+
+    pub(super) fn write_bytes(
+        &self,
+        command: Bytes,
+        may_wait: bool,
+    ) -> impl Future<Output = Result<M::Output, WriteError>> {
+        self.writes
+            .write::<M>((&self.host, self.timeout), command, may_wait)
     }
 
     /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if too many other writes are unfinished. Otherwise, the call

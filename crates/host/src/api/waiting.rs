@@ -1,15 +1,14 @@
-//! The calls that wait for a condition, and the time limit of calls.
+//! The calls that wait for a condition.
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
-
-use futures_timer::Delay;
 
 use super::error::ReadError;
 use super::replicated::Replicated;
 use super::status::{State, Status};
+use super::timeout::within;
 use crate::machine::Machine;
 
 /// Returns the result of the future that ends first.
@@ -20,24 +19,6 @@ pub(super) async fn race<T>(first: impl Future<Output = T>, second: impl Future<
         ready @ Poll::Ready(_) => ready,
     })
     .await
-}
-
-/// Ends a call with the error `late` after this time.
-pub(super) fn within<T, E: Clone + Unpin, F: Future<Output = Result<T, E>> + Unpin>(
-    timeout: Option<Duration>,
-    mut call: F,
-    late: E,
-) -> impl Future<Output = Result<T, E>> + Unpin {
-    // The timer adds this to the current time.
-    let mut limit = timeout.map(|it| Delay::new(it.min(Duration::from_secs(u32::MAX.into()))));
-    poll_fn(
-        move |context| match (Pin::new(&mut call).poll(context), &mut limit) {
-            (Poll::Pending, Some(limit)) => {
-                Pin::new(limit).poll(context).map(|()| Err(late.clone()))
-            }
-            (polled, _) => polled,
-        },
-    )
 }
 
 /// Returns whether a group has ended for good on this host.

@@ -6,19 +6,19 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use metrics::{counter, histogram};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::Receiver;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Host;
 use super::error::{MAX_WRITE_BYTES, WriteError};
-use super::replicated::Replicated;
 use super::stopwatch::Stopwatch;
+use super::timeout::within;
 use crate::machine::{Caller, Delivery, Machine, Output, WRITE_BYTES};
-use crate::membership::CallTarget;
-use crate::node::event::Request;
+use crate::node::event::{Destination, Request};
 
 type Written = Result<Option<Bytes>, WriteError>;
 
@@ -29,12 +29,12 @@ enum Stage<'a> {
 }
 
 impl Stage<'_> {
-    fn send(host: &Host, target: CallTarget, command: Bytes, permit: OwnedSemaphorePermit) -> Self {
+    fn send(host: &Host, to: Destination, command: Bytes, permit: OwnedSemaphorePermit) -> Self {
         let caller = |result| Caller {
             result,
             _permit: permit,
         };
-        Self::Sent(host.ask(|result| Request::Write(target, command, caller(result))))
+        Self::Sent(host.ask(|result| Request::Write(to, command, caller(result))))
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Written> {
@@ -52,18 +52,25 @@ impl Stage<'_> {
     }
 }
 
-impl<M: Machine> Replicated<M> {
-    fn begin_write(&self, command: Bytes, may_wait: bool) -> Stage<'_> {
+/// The way on which the writes of a handle reach their group.
+#[derive(Clone)]
+pub(super) struct WritePath {
+    pub(super) to: Destination,
+    /// The memory that is left for unfinished writes, in bytes.
+    pub(super) room: Arc<Semaphore>,
+}
+
+impl WritePath {
+    fn begin<'a>(&'a self, host: &'a Host, command: Bytes, may_wait: bool) -> Stage<'a> {
         if command.len() > MAX_WRITE_BYTES {
             return Stage::Refused(WriteError::TooLarge(command.len()));
         }
-        let (host, target, room) = (&*self.host, self.target, &self.room);
         let bytes = (WRITE_BYTES + command.len()) as u32;
-        match Arc::clone(room).try_acquire_many_owned(bytes) {
-            Ok(permit) => Stage::send(host, target, command, permit),
+        match Arc::clone(&self.room).try_acquire_many_owned(bytes) {
+            Ok(permit) => Stage::send(host, self.to, command, permit),
             Err(_) if may_wait => Stage::WaitsForMemory(Box::pin(async move {
-                match Arc::clone(room).acquire_many_owned(bytes).await {
-                    Ok(permit) => Stage::send(host, target, command, permit),
+                match Arc::clone(&self.room).acquire_many_owned(bytes).await {
+                    Ok(permit) => Stage::send(host, self.to, command, permit),
                     Err(_) => Stage::Refused(WriteError::Stopped),
                 }
             })),
@@ -71,34 +78,33 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    /// Begins a write at once. `may_wait` says whether it waits for memory.
-    pub(super) fn write_bytes(
-        &self,
+    /// Begins a write at once, and records its metrics. `may_wait` says whether it waits for memory.
+    pub(super) fn write<'a, M: Machine>(
+        &'a self,
+        (host, timeout): (&'a Host, Option<Duration>),
         command: Bytes,
         may_wait: bool,
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
-        let mut stage = self.begin_write(command, may_wait);
-        measured::<M>(self.in_time(poll_fn(move |it| stage.poll(it)), WriteError::TimedOut))
+        let mut stage = self.begin(host, command, may_wait);
+        let mut write = within(
+            timeout,
+            poll_fn(move |it| stage.poll(it)),
+            WriteError::TimedOut,
+        );
+        let stopwatch = Stopwatch::start(histogram!("almadia_write_seconds"));
+        poll_fn(move |context| {
+            let written = ready!(Pin::new(&mut write).poll(context));
+            let output = |it: Option<Bytes>| it.as_ref().and_then(M::Output::from_bytes);
+            let result = written.and_then(|it| output(it).ok_or(WriteError::ResultLost));
+            // Constant labels need no allocation.
+            stopwatch.stop(match &result {
+                Ok(_) => counter!("almadia_writes", "outcome" => "ok"),
+                Err(error) if error.may_be_applied() => {
+                    counter!("almadia_writes", "outcome" => "unknown")
+                }
+                Err(_) => counter!("almadia_writes", "outcome" => "refused"),
+            });
+            Poll::Ready(result)
+        })
     }
-}
-
-/// Decodes the result of a write, and records its metrics.
-pub(super) fn measured<M: Machine>(
-    mut write: impl Future<Output = Written> + Unpin,
-) -> impl Future<Output = Result<M::Output, WriteError>> {
-    let stopwatch = Stopwatch::start(histogram!("almadia_write_seconds"));
-    poll_fn(move |context| {
-        let written = ready!(Pin::new(&mut write).poll(context));
-        let output = |it: Option<Bytes>| it.as_ref().and_then(M::Output::from_bytes);
-        let result = written.and_then(|it| output(it).ok_or(WriteError::ResultLost));
-        // Constant labels need no allocation.
-        stopwatch.stop(match &result {
-            Ok(_) => counter!("almadia_writes", "outcome" => "ok"),
-            Err(error) if error.may_be_applied() => {
-                counter!("almadia_writes", "outcome" => "unknown")
-            }
-            Err(_) => counter!("almadia_writes", "outcome" => "refused"),
-        });
-        Poll::Ready(result)
-    })
 }

@@ -66,7 +66,7 @@ impl Peers {
     }
 
     /// Returns whether this node has been the leader for long enough to know which members are running.
-    pub(crate) fn are_known(&self) -> bool {
+    pub(super) fn are_known(&self) -> bool {
         self.commits.len() > CAUGHT_UP_TICKS
     }
 
@@ -84,7 +84,7 @@ impl Peers {
 
     /// Returns whether a replica that has all entries up to `match_index` has caught up. It may lack only entries that were
     /// committed within the last few ticks.
-    pub(crate) fn has_caught_up(&self, match_index: LogIndex) -> bool {
+    pub(super) fn has_caught_up(&self, match_index: LogIndex) -> bool {
         self.are_known()
             && self
                 .commits

@@ -139,7 +139,7 @@ impl<F: Files> Group<F> {
         let applied = node.last_applied();
         Ok(Self {
             node,
-            writes: Writes::new(origin),
+            writes: Writes::new(origin, 0),
             chunk: BytesMut::new(),
             reads: Reads::default(),
             now: 0,
@@ -526,7 +526,7 @@ impl<F: Files> Group<F> {
         let now = self.now;
         let finished = writes
             .into_iter()
-            .filter(|write| self.writes.finish(write.id, now));
+            .filter(|write| self.writes.finish(write.id, now).is_some());
         Ok(finished
             .map(|write| (write.id.number, write.result))
             .collect())

@@ -1,9 +1,10 @@
-//! The unfinished requests of the callers on one host: writes, changes of the members, and the creation of groups.
+//! The unfinished writes of one host to one group. A local replica and the router of placed groups both use this.
 //!
-//! Gives each request its number, and decides when a request is sent again. This code accesses neither the Raft node nor the
-//! callers.
+//! Gives each write its number, and decides when it is sent again. A group applies each number only once. This code accesses neither
+//! the Raft node nor the callers.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -13,13 +14,13 @@ use crate::small::grow_queue;
 
 /// Writes that have no result yet.
 #[derive(Debug)]
-pub(crate) struct Writes {
+pub(crate) struct Writes<T = Bytes> {
     origin: Origin,
     /// The number of the oldest unfinished write.
     oldest: u64,
-    /// The encoded commands of the writes from number `oldest` on, in order. When a write gets its result, `None` replaces its
-    /// command. For example, if `oldest` is 5 and only write 6 has a result, the second element is `None`.
-    commands: VecDeque<Option<Bytes>>,
+    /// The writes from number `oldest` on, in order. When a write gets its result, `None` replaces it. For example, if `oldest` is 5
+    /// and only write 6 has a result, the second element is `None`.
+    commands: VecDeque<Option<T>>,
     /// The number of the first write that was not sent to the current leader yet.
     next: u64,
     /// All requests before this number that are no writes were sent, even if earlier writes have to wait.
@@ -30,64 +31,62 @@ pub(crate) struct Writes {
     patience: u64,
 }
 
-impl Writes {
-    pub(crate) const fn new(origin: Origin) -> Self {
+impl<T> Writes<T> {
+    /// `first` must be higher than the numbers of all earlier writes with this origin.
+    pub(crate) const fn new(origin: Origin, first: u64) -> Self {
         Self {
             origin,
-            oldest: 0,
+            oldest: first,
             commands: VecDeque::new(),
-            next: 0,
+            next: first,
             overtaken: 0,
             since: 0,
             patience: FIRST_PATIENCE,
         }
     }
 
-    /// Adds a request, and returns its number. Returns `None` if too many requests are unfinished.
-    ///
-    /// `encode` creates the command. Its arguments are the id of this request, and the number of the oldest unfinished request.
-    pub(crate) fn add(
-        &mut self,
-        encode: impl FnOnce(RequestId, u64) -> Bytes,
-        now: u64,
-    ) -> Option<u64> {
-        if self.commands.len() as u64 >= MAX_UNFINISHED {
-            return None;
+    /// Returns the numbers from that of the oldest unfinished write to that of the newest one.
+    pub(crate) fn numbers(&self) -> Range<u64> {
+        self.oldest..self.oldest + self.commands.len() as u64
+    }
+
+    pub(crate) const fn id(&self, number: u64) -> RequestId {
+        RequestId {
+            origin: self.origin,
+            number,
         }
+    }
+
+    pub(crate) fn get(&self, number: u64) -> Option<&T> {
+        self.commands
+            .get(number.checked_sub(self.oldest)? as usize)?
+            .as_ref()
+    }
+
+    pub(crate) const fn was_sent(&self, number: u64) -> bool {
+        number < self.next
+    }
+
+    pub(crate) fn push(&mut self, write: T, now: u64) {
         if self.commands.is_empty() {
             self.since = now;
         }
-        let number = self.oldest + self.commands.len() as u64;
-        let id = RequestId {
-            origin: self.origin,
-            number,
-        };
-        let mut oldest = self.oldest;
-        planted!(OldestWrite => oldest = number);
-        let command = encode(id, oldest);
-        grow_queue(&mut self.commands).push_back(Some(command));
-        Some(number)
+        grow_queue(&mut self.commands).push_back(Some(write));
     }
 
-    /// Records that a write has a result. Returns whether the write belongs to this host and had no result before.
-    pub(crate) fn finish(&mut self, id: RequestId, now: u64) -> bool {
-        let position = match id.number.checked_sub(self.oldest) {
-            Some(position) if id.origin == self.origin => position as usize,
-            Some(_) | None => return false,
-        };
-        let command = self.commands.get_mut(position).and_then(Option::take);
+    /// Records that a write has a result. Returns the write if it belongs to this host and had no result before.
+    pub(crate) fn finish(&mut self, id: RequestId, now: u64) -> Option<T> {
+        let position = id
+            .number
+            .checked_sub(self.oldest)
+            .filter(|_| id.origin == self.origin)?;
+        let command = self.commands.get_mut(position as usize)?.take();
         while self.commands.front().is_some_and(Option::is_none) {
             self.commands.pop_front();
-            self.oldest += 1;
-            self.since = now;
-            self.patience = FIRST_PATIENCE;
+            (self.oldest, self.since, self.patience) = (self.oldest + 1, now, FIRST_PATIENCE);
         }
         self.next = self.next.max(self.oldest);
-        command.is_some()
-    }
-
-    pub(crate) fn shrink_to_fit(&mut self) {
-        self.commands.shrink_to_fit();
+        command
     }
 
     /// Returns whether all writes have their results.
@@ -95,42 +94,80 @@ impl Writes {
         self.commands.is_empty()
     }
 
-    /// Makes the next call of [`send`](Self::send) send all unfinished writes again, because there is a new leader. The waiting
-    /// time for an answer begins again.
-    pub(crate) const fn begin_again(&mut self, now: u64) {
-        self.next = self.oldest;
-        self.overtaken = 0;
-        self.since = now;
-        self.patience = FIRST_PATIENCE;
-    }
-
-    /// Drops all writes, because no caller waits for them any more.
-    pub(crate) fn give_up(&mut self) {
-        self.oldest += self.commands.len() as u64;
-        self.commands.clear();
+    /// Makes the next call of [`send`](Self::send) send all unfinished writes again.
+    pub(crate) const fn rewind(&mut self) {
         self.next = self.oldest;
     }
 
-    /// Checks how long the oldest write has waited. If this is too long, the next call of [`send`](Self::send) sends all
-    /// unfinished writes again.
-    pub(crate) fn tick(&mut self, now: u64) {
-        if !self.commands.is_empty() && now - self.since >= self.patience {
-            self.since = now;
-            self.patience = (self.patience * 2).min(MAX_PATIENCE);
-            self.next = self.oldest;
-        }
+    /// Returns whether the leader has left calls unanswered for too long. It then gets twice the time, up to `max` ticks.
+    pub(crate) fn is_overdue(&mut self, waited: u64, max: u64) -> bool {
+        let is_overdue = waited >= self.patience;
+        self.patience = max.min(self.patience << u8::from(is_overdue));
+        is_overdue
     }
 
-    /// Passes to the function `send` each command that was not sent to the current leader yet, in order.
+    /// Passes to the function `send` each write that was not sent to the current leader yet, in order. A group keeps the results of
+    /// only [`MAX_UNFINISHED`] writes, so later ones wait.
     ///
-    /// Stops if `send` returns false. The next call then continues with the same command.
-    pub(crate) fn send(&mut self, mut send: impl FnMut(&Bytes) -> bool) {
+    /// Stops if `send` returns false. The next call then continues with the same write.
+    pub(crate) fn send(&mut self, mut send: impl FnMut(RequestId, &T) -> bool) {
         let first = (self.next - self.oldest) as usize;
-        for command in self.commands.range(first..) {
-            if command.as_ref().is_some_and(|command| !send(command)) {
+        for command in self
+            .commands
+            .range(first..)
+            .take(MAX_UNFINISHED as usize - first)
+        {
+            if command
+                .as_ref()
+                .is_some_and(|it| !send(self.id(self.next), it))
+            {
                 return;
             }
             self.next += 1;
+        }
+    }
+}
+
+impl Writes {
+    /// Adds a request, and returns its number. Returns `None` if too many requests are unfinished.
+    ///
+    /// `encode` creates the command. Its arguments are the id of this request, and the number of the oldest unfinished request.
+    pub(super) fn add(
+        &mut self,
+        encode: impl FnOnce(RequestId, u64) -> Bytes,
+        now: u64,
+    ) -> Option<u64> {
+        let Range {
+            start: mut oldest,
+            end,
+        } = Some(self.numbers()).filter(|it| it.end - it.start < MAX_UNFINISHED)?;
+        planted!(OldestWrite => oldest = end);
+        self.push(encode(self.id(end), oldest), now);
+        Some(end)
+    }
+
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.commands.shrink_to_fit();
+    }
+
+    /// Sends all unfinished writes again, because there is a new leader. The waiting time for an answer begins again.
+    pub(super) const fn begin_again(&mut self, now: u64) {
+        self.rewind();
+        (self.overtaken, self.since, self.patience) = (0, now, FIRST_PATIENCE);
+    }
+
+    /// Drops all writes, because no caller waits for them any more.
+    pub(super) fn give_up(&mut self) {
+        self.oldest = self.numbers().end;
+        self.commands.clear();
+        self.rewind();
+    }
+
+    /// Sends all unfinished writes again if the oldest one has waited for too long.
+    pub(super) fn tick(&mut self, now: u64) {
+        if !self.is_empty() && self.is_overdue(now - self.since, MAX_PATIENCE) {
+            self.since = now;
+            self.rewind();
         }
     }
 
@@ -138,14 +175,11 @@ impl Writes {
     /// [`send`](Self::send) may repeat them later, which has no effect.
     pub(super) fn overtake(&mut self, mut send: impl FnMut(&Bytes) -> bool) {
         self.overtaken = self.overtaken.max(self.next);
-        let first = (self.overtaken - self.oldest) as usize;
-        for command in self.commands.range(first..) {
-            if command
-                .as_ref()
-                .is_some_and(|it| !is_write(it) && !send(it))
-            {
-                return;
-            }
+        while self.overtaken < self.numbers().end
+            && self
+                .get(self.overtaken)
+                .is_none_or(|it| is_write(it) || send(it))
+        {
             self.overtaken += 1;
         }
     }
@@ -176,7 +210,7 @@ mod tests {
 
     fn sent(writes: &mut Writes) -> Vec<u64> {
         let mut numbers = Vec::new();
-        writes.send(|command| {
+        writes.send(|_, command| {
             numbers.push(LogCommand::decode(command.clone()).unwrap().id.number);
             true
         });
@@ -185,23 +219,23 @@ mod tests {
 
     #[test]
     fn unfinished_writes_are_sent_again() {
-        let mut writes = Writes::new(ORIGIN);
+        let mut writes = Writes::new(ORIGIN, 0);
         for number in 0..4 {
             assert_eq!(writes.add(write, 0), Some(number));
         }
         assert_eq!(sent(&mut writes), [0, 1, 2, 3]);
         assert!(sent(&mut writes).is_empty());
-        assert!(writes.finish(id(1), 0));
-        assert!(!writes.finish(id(1), 0), "it has its result");
+        assert!(writes.finish(id(1), 0).is_some());
+        assert!(writes.finish(id(1), 0).is_none(), "it has its result");
         writes.begin_again(0);
         assert_eq!(sent(&mut writes), [0, 2, 3]);
-        assert!(writes.finish(id(0), 0));
+        assert!(writes.finish(id(0), 0).is_some());
         assert_eq!(writes.oldest, 2);
     }
 
     #[test]
     fn a_write_that_was_lost_is_sent_again() {
-        let mut writes = Writes::new(ORIGIN);
+        let mut writes = Writes::new(ORIGIN, 0);
         writes.add(write, 100);
         assert_eq!(sent(&mut writes), [0]);
         let times: Vec<u64> = (100..1000)
@@ -215,7 +249,7 @@ mod tests {
 
     #[test]
     fn too_many_writes_must_wait() {
-        let mut writes = Writes::new(ORIGIN);
+        let mut writes = Writes::new(ORIGIN, 0);
         for _ in 0..MAX_UNFINISHED {
             writes.add(write, 0).unwrap();
         }

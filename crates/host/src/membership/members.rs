@@ -12,10 +12,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia::{ConfState, MembershipChange, NodeId};
+use almadia::{ConfState, Membership, MembershipChange, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::identity::{Member, Plan, ReplicaId};
+use super::steps::Goal;
 
 /// The members that a group should have, and the names of its replicas. This data is the same on all replicas of the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,7 +114,62 @@ impl Members {
             && are(&members.learners, learners.iter().collect())
     }
 
-    pub(super) fn name(&self, id: NodeId) -> Option<&String> {
+    /// Returns the goal of a group on all hosts. `candidates` have recently asked to become members. A replica that `is_silent` can be
+    /// replaced. Returns `None` until this host has applied the change that names each replica.
+    pub(crate) fn goal(
+        &self,
+        learners: &BTreeSet<String>,
+        now: &Membership,
+        candidates: &BTreeMap<ReplicaId, Member>,
+        is_silent: &dyn Fn(NodeId) -> bool,
+    ) -> Option<Goal> {
+        let named = |ids: &[NodeId]| -> Option<Vec<_>> {
+            ids.iter().map(|&id| Some((id, self.name(id)?))).collect()
+        };
+        let (voting, following) = (named(now.incoming())?, named(now.learners())?);
+        let mut goal = Goal {
+            is_requested: true,
+            ..Goal::default()
+        };
+        for name in &self.wanted {
+            let [old, new] = [&voting, &following]
+                .map(|all| Vec::from_iter(all.iter().filter(|it| it.1 == name).map(|it| it.0)));
+            let candidate =
+                candidates
+                    .iter()
+                    .filter(|it| it.1.name == *name)
+                    .find_map(|(id, member)| {
+                        Some((NodeId::new(id.0).filter(|&it| !now.contains(it))?, member))
+                    });
+            goal.names
+                .extend(candidate.map(|(id, member)| (id, member.clone())));
+            let candidate = candidate.map(|it| it.0);
+            if learners.contains(name) {
+                // A lost learner leaves before its successor comes. A demotion can also come in the middle of a replacement.
+                let has_successor = candidate.is_some() || old.len() + new.len() > 1;
+                let lost = new.iter().find(|&&it| has_successor && is_silent(it));
+                goal.learners
+                    .extend(old.iter().chain(&new).filter(|&it| Some(it) != lost));
+                goal.learners
+                    .extend(candidate.filter(|_| old.is_empty() && new.is_empty()));
+                continue;
+            }
+            let successor = new.into_iter().find(|&it| !is_silent(it)).or(candidate);
+            match successor.filter(|_| old.iter().all(|&it| is_silent(it))) {
+                Some(new) => {
+                    goal.voters.push(new);
+                    goal.successors.extend(old.into_iter().map(|it| (it, new)));
+                }
+                None => {
+                    goal.lacks_voter |= old.is_empty();
+                    goal.voters.extend(old);
+                }
+            }
+        }
+        Some(goal)
+    }
+
+    fn name(&self, id: NodeId) -> Option<&String> {
         self.known.get(&ReplicaId(id.get())).map(|it| &it.name)
     }
 }

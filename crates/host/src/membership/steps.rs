@@ -1,11 +1,12 @@
-//! The steps with which the leader of a group on all hosts reaches the wanted members.
+//! The steps with which a leader changes the replicas of its group. They are the same for all groups, and only the [`Goal`] differs.
+//!
+//! A new replica first follows as a learner. When it has the log, one joint change gives it the vote of an old replica.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use almadia::{ConfState, MemberChange, MembershipChange, NodeId};
+use almadia::{MemberChange, Membership, MembershipChange, NodeId};
 
 use super::identity::{Member, ReplicaId};
-use super::members::Members;
 
 /// The next step of a leader on the way to the wanted members.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,181 +18,117 @@ pub enum Step {
     Transfer(NodeId),
 }
 
-/// The information from which a leader chooses the next step.
-pub(crate) struct View<'a> {
+/// The replicas that a group should have.
+#[derive(Default)]
+pub(crate) struct Goal {
+    pub(crate) voters: Vec<NodeId>,
+    /// The replicas that only follow.
+    pub(crate) learners: Vec<NodeId>,
+    /// The replica that should lead afterwards, or 0.
+    pub(crate) leader: u64,
+    /// Whether a wanted member has no replica yet. A voter then leaves only in exchange for a new one.
+    pub(crate) lacks_voter: bool,
+    /// Whether an operator has named the leaving voters. A planner may take a running replica for lost, and a lost one for running.
+    pub(crate) is_requested: bool,
+    /// The voters that leave in exchange for a certain new one, because both belong to the same member.
+    pub(crate) successors: BTreeMap<NodeId, NodeId>,
+    /// The hosts of new replicas, which the group has to record.
+    pub(crate) names: BTreeMap<NodeId, Member>,
+}
+
+/// What a leader knows about the replicas.
+pub(crate) struct Mover<'a> {
     pub(crate) leader: NodeId,
-    pub(crate) members: &'a Members,
-    /// The wanted members that do not vote.
-    pub(crate) learners: &'a BTreeSet<String>,
-    pub(crate) now: &'a ConfState,
-    /// The replicas that have recently asked to become members.
-    pub(crate) candidates: &'a BTreeMap<ReplicaId, Member>,
-    /// Whether a replica has sent nothing for so long that it can be replaced.
-    pub(crate) is_silent: &'a dyn Fn(NodeId) -> bool,
-    /// Whether a message from a replica has arrived very recently, so that the replica is probably running.
-    pub(crate) is_there: &'a dyn Fn(NodeId) -> bool,
+    pub(crate) members: &'a Membership,
+    /// Whether the group can count on a replica.
+    pub(crate) works: &'a dyn Fn(NodeId) -> bool,
     /// Whether a replica has the whole log, except for the latest entries.
-    pub(crate) has_caught_up: &'a dyn Fn(NodeId) -> bool,
+    pub(crate) has_log: &'a dyn Fn(NodeId) -> bool,
     /// Whether a replica would keep the leadership, instead of passing it on.
     pub(crate) can_lead: &'a dyn Fn(NodeId) -> bool,
 }
 
-impl View<'_> {
-    /// Returns the next step on the way to the wanted members. Returns `None` if there is nothing to do, or if the leader has to
-    /// wait.
-    pub(crate) fn next_step(&self) -> Option<Step> {
-        let ConfState {
-            voters, learners, ..
-        } = self.now;
-        let are_known = voters
-            .iter()
-            .chain(learners)
-            .all(|&it| self.members.name(it).is_some());
-        if !self.now.voters_outgoing.is_empty() || !are_known {
-            // The last change is not complete yet, or not applied here yet.
+impl Mover<'_> {
+    /// Returns `None` if there is nothing to do, or if the leader has to wait.
+    pub(crate) fn next_step(&self, goal: &Goal) -> Option<Step> {
+        let learners = || self.members.learners().iter().copied();
+        let add = |new: &[NodeId]| {
+            let &id = new.iter().find(|&&it| !self.members.contains(it))?;
+            let named = goal
+                .names
+                .get(&id)
+                .and_then(|it| naming(MemberChange::AddLearner, id, it));
+            Some(named.unwrap_or_else(|| change([MemberChange::AddLearner(id)])))
+        };
+        if self.members.is_joint() {
             return None;
         }
-        if let Some(&learner) = learners.iter().find(|&&it| !self.only_follows(it)) {
-            return self.promote(learner);
-        }
-        self.admit()
-            .or_else(|| self.dismiss())
-            .or_else(|| self.admit_learner())
-    }
-
-    /// Returns the voters with this name.
-    fn voters_named(&self, name: Option<&String>) -> impl Iterator<Item = NodeId> {
-        let voters = self.now.voters.iter().copied();
-        voters.filter(move |&it| self.members.name(it) == name)
-    }
-
-    /// Returns whether a member has to vote.
-    fn is_wanted(&self, name: Option<&String>) -> bool {
-        name.is_some_and(|name| self.members.wanted.contains(name) && !self.learners.contains(name))
-    }
-
-    fn only_follows(&self, id: NodeId) -> bool {
-        self.members
-            .name(id)
-            .is_some_and(|it| self.learners.contains(it))
-    }
-
-    /// Returns the change that takes the vote from a replica.
-    fn retirement(&self, id: NodeId) -> MemberChange {
-        match self.only_follows(id) {
-            true => MemberChange::AddLearner(id),
-            false => MemberChange::Remove(id),
-        }
-    }
-
-    /// Returns the change that adds a member that does not vote. If it has lost its directory, its old replica is removed first.
-    fn admit_learner(&self) -> Option<Step> {
-        let replicas = || self.now.voters.iter().chain(&self.now.learners).copied();
-        let named = |name| replicas().filter(move |&it| self.members.name(it) == name);
-        let is_lost = |id| self.now.learners.contains(&id) && (self.is_silent)(id);
-        // A demotion can come in the middle of a replacement.
         if let Some(old) =
-            replicas().find(|&it| is_lost(it) && named(self.members.name(it)).count() > 1)
+            learners().find(|it| !goal.voters.contains(it) && !goal.learners.contains(it))
         {
-            return change([MemberChange::Remove(old)]);
+            return Some(change([MemberChange::Remove(old)]));
         }
-        let mut candidates = self
-            .candidates
-            .iter()
-            .filter(|it| self.learners.contains(&it.1.name));
-        candidates.find_map(|(id, member)| match named(Some(&member.name)).next() {
-            None => naming(MemberChange::AddLearner, NodeId::new(id.0)?, member),
-            Some(old) if old.get() != id.0 && is_lost(old) => change([MemberChange::Remove(old)]),
-            Some(_) => None,
+        let mut new = learners().filter(|it| goal.voters.contains(it)).peekable();
+        add(&goal.voters).or_else(|| match new.peek() {
+            Some(_) => Some(self.promote(new.find(|&it| self.is_ready(it))?, goal)),
+            None => self.dismiss(goal).or_else(|| add(&goal.learners)),
         })
     }
 
-    /// Returns the change that makes a learner a voter, as soon as the learner has the log. If the learner replaces a voter, the
-    /// same change removes that voter.
-    ///
-    /// If the learner is no longer needed or no longer answers, returns the change that removes the learner.
-    fn promote(&self, learner: NodeId) -> Option<Step> {
-        let name = self.members.name(learner);
-        let mut rivals = self.voters_named(name);
-        let is_needed = self.is_wanted(name) && rivals.all(|it| (self.is_silent)(it));
-        if !is_needed || (self.is_silent)(learner) {
-            return change([MemberChange::Remove(learner)]);
-        }
-        if !(self.has_caught_up)(learner) {
-            return None;
-        }
-        let unwanted = self.unwanted();
-        let leaving = self.voters_named(name).next().or(unwanted);
-        match leaving {
+    fn is_ready(&self, id: NodeId) -> bool {
+        (self.works)(id) && (self.has_log)(id)
+    }
+
+    /// Returns the voter that leaves next. One that does not work comes first, because the others could otherwise lose their majority.
+    fn leaving(&self, goal: &Goal, new: Option<NodeId>) -> Option<NodeId> {
+        let voters = self.members.incoming().iter().copied();
+        let successor = |id| goal.successors.get(&id).copied();
+        let unwanted = voters.filter(|&it| {
+            !goal.voters.contains(&it) && successor(it).is_none_or(|it| Some(it) == new)
+        });
+        unwanted.min_by_key(|&it| (successor(it).is_none(), (self.works)(it), it == self.leader))
+    }
+
+    fn promote(&self, learner: NodeId, goal: &Goal) -> Step {
+        let promotion = MemberChange::AddVoter(learner);
+        match self.leaving(goal, Some(learner)) {
             // If no other voter can lead, the learner has to become a voter first.
-            Some(leaving) if leaving == self.leader => self
-                .transfer(leaving)
-                .or_else(|| change([MemberChange::AddVoter(learner)])),
-            Some(leaving) => change([MemberChange::AddVoter(learner), self.retirement(leaving)]),
-            None => change([MemberChange::AddVoter(learner)]),
+            Some(old) if old == self.leader => self.transfer(goal).unwrap_or(change([promotion])),
+            Some(old) => change([promotion, retirement(old, goal)]),
+            None => change([promotion]),
         }
     }
 
-    /// Returns the change that adds a replica as a learner, if a replica has asked for this and its name is wanted.
-    ///
-    /// If a voter already has the same name, that voter must have been silent for so long that it can be replaced.
-    fn admit(&self) -> Option<Step> {
-        let voters = &self.now.voters;
-        let mut candidates = self.candidates.iter();
-        let (&id, member) = candidates.find(|(id, member)| {
-            let is_new = voters.iter().all(|it| it.get() != id.0);
-            let name = Some(&member.name);
-            let mut rivals = self.voters_named(name);
-            is_new && self.is_wanted(name) && rivals.all(|it| (self.is_silent)(it))
-        })?;
-        naming(MemberChange::AddLearner, NodeId::new(id.0)?, member)
-    }
-
-    /// Returns the step that removes a voter if its name is no longer wanted.
-    ///
-    /// Returns `None` if a wanted member is not a voter yet. Also returns `None` if a wanted member does not answer, and the
-    /// smaller group would tolerate fewer further failures.
-    fn dismiss(&self) -> Option<Step> {
-        let leaving = self.unwanted()?;
-        let wanted = || {
-            self.members
-                .wanted
-                .difference(self.learners)
-                .map(|name| self.voters_named(Some(name)))
-        };
-        let are_voters = wanted().all(|mut voters| voters.next().is_some());
-        let are_there = wanted().all(|mut voters| voters.any(self.is_there));
+    /// Takes the vote from a replica without a successor. Waits if the smaller group would tolerate fewer further failures.
+    fn dismiss(&self, goal: &Goal) -> Option<Step> {
+        let (old, voters) = (self.leaving(goal, None)?, self.members.incoming());
         // With an even number of voters, one voter fewer also makes the majority smaller.
-        let keeps_tolerance = !(self.is_there)(leaving) || self.now.voters.len() % 2 == 0;
-        let others = self.now.voters.iter().filter(|&&it| it != leaving);
-        let running = others.filter(|&&it| (self.is_there)(it)).count();
-        let keeps_majority = running > (self.now.voters.len() - 1) / 2;
-        let is_safe = are_there || keeps_tolerance && keeps_majority;
-        if !are_voters || !is_safe || self.members.wanted.is_empty() {
-            return None;
+        let keeps_tolerance = !(self.works)(old) || goal.is_requested && voters.len() % 2 == 0;
+        let working = voters.iter().filter(|&&it| it != old && (self.works)(it));
+        let keeps_majority = working.count() > (voters.len() - 1) / 2;
+        let is_safe =
+            goal.voters.iter().all(|&it| (self.works)(it)) || keeps_tolerance && keeps_majority;
+        match old == self.leader {
+            _ if !is_safe || goal.lacks_voter || goal.voters.is_empty() => None,
+            true => self.transfer(goal),
+            false => Some(change([retirement(old, goal)])),
         }
-        if leaving == self.leader {
-            return self.transfer(leaving);
-        }
-        change([self.retirement(leaving)])
     }
 
-    /// Returns a voter whose name is no longer wanted. Prefers a voter that does not answer. Otherwise, the remaining voters could
-    /// lose their majority.
-    fn unwanted(&self) -> Option<NodeId> {
-        let voters = self.now.voters.iter().copied();
-        let unwanted = voters.filter(|&it| !self.is_wanted(self.members.name(it)));
-        unwanted.min_by_key(|&it| (self.is_there)(it))
+    fn transfer(&self, goal: &Goal) -> Option<Step> {
+        let voters = self.members.incoming().iter().copied();
+        let ready = voters.filter(|&it| goal.voters.contains(&it) && self.is_ready(it));
+        ready
+            .min_by_key(|&it| (!(self.can_lead)(it), it.get() != goal.leader))
+            .map(Step::Transfer)
     }
+}
 
-    fn transfer(&self, leaving: NodeId) -> Option<Step> {
-        let voters = self.now.voters.iter().copied();
-        let ready =
-            voters.filter(|&it| it != leaving && (self.is_there)(it) && (self.has_caught_up)(it));
-        // Two unwanted voters would pass the leadership back and forth.
-        let next =
-            ready.min_by_key(|&it| (!self.is_wanted(self.members.name(it)), !(self.can_lead)(it)));
-        next.map(Step::Transfer)
+/// Returns the change that takes the vote from a replica.
+fn retirement(id: NodeId, goal: &Goal) -> MemberChange {
+    match goal.learners.contains(&id) {
+        true => MemberChange::AddLearner(id),
+        false => MemberChange::Remove(id),
     }
 }
 
@@ -207,46 +144,92 @@ pub(crate) fn naming(
     Some(Step::Change(change))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "all callers return an option")]
-pub(crate) fn change<const N: usize>(changes: [MemberChange; N]) -> Option<Step> {
-    Some(Step::Change(MembershipChange::of(changes)))
+fn change<const N: usize>(changes: [MemberChange; N]) -> Step {
+    Step::Change(MembershipChange::of(changes))
 }
 
 #[cfg(test)]
 mod tests {
+    use almadia::ConfState;
+
     use super::*;
+
+    fn nodes(ids: &[u64]) -> Vec<NodeId> {
+        ids.iter().map(|&it| NodeId::new(it).unwrap()).collect()
+    }
+
+    /// Node 1 leads, and only the `stopped` nodes do not work.
+    fn step(voters: &[u64], learners: &[u64], stopped: &[u64], goal: &Goal) -> Option<Step> {
+        let members = ConfState {
+            learners: nodes(learners),
+            ..ConfState::of_voters(nodes(voters))
+        };
+        let mover = Mover {
+            leader: nodes(&[1])[0],
+            members: &Membership::try_from(&members).unwrap(),
+            works: &|id| !stopped.contains(&id.get()),
+            has_log: &|_| true,
+            can_lead: &|_| true,
+        };
+        mover.next_step(goal)
+    }
+
+    fn goal(voters: &[u64], is_requested: bool) -> Goal {
+        Goal {
+            voters: nodes(voters),
+            is_requested,
+            ..Goal::default()
+        }
+    }
+
+    fn removal(id: u64) -> Option<Step> {
+        Some(change([MemberChange::Remove(nodes(&[id])[0])]))
+    }
 
     /// If the running member left first, the remaining one would have no majority together with the stopped one.
     #[test]
     fn stopped_members_leave_before_running_ones() {
-        let known = [(1, "a"), (2, "b"), (3, "c")].map(|(id, name)| {
-            let member = Member {
-                name: name.to_owned(),
-                address: String::new(),
-            };
-            (ReplicaId(id), member)
-        });
-        let members = Members {
-            wanted: ["a".to_owned()].into(),
-            known: known.into(),
+        assert_eq!(step(&[1, 2, 3], &[], &[3], &goal(&[1], true)), removal(3));
+        assert_eq!(step(&[1, 2], &[], &[3], &goal(&[1], true)), removal(2));
+    }
+
+    #[test]
+    fn only_an_operator_removes_a_running_voter_beside_a_stopped_one() {
+        let step = |is_requested| step(&[1, 2, 3, 4], &[], &[3], &goal(&[1, 2, 3], is_requested));
+        assert_eq!((step(true), step(false)), (removal(4), None));
+    }
+
+    #[test]
+    fn a_new_replica_gets_the_vote_of_its_own_predecessor() {
+        let [two, three, four, five] = nodes(&[2, 3, 4, 5])[..] else {
+            unreachable!()
         };
-        let node = |id| NodeId::new(id).expect("it is not zero");
-        for (voters, leaves) in [(&[1, 2, 3][..], 3), (&[1, 2], 2)] {
-            let view = View {
-                leader: node(1),
-                members: &members,
-                learners: &BTreeSet::new(),
-                now: &ConfState::of_voters(voters.iter().copied().map(node)),
-                candidates: &BTreeMap::new(),
-                is_silent: &|id| id == node(3),
-                is_there: &|id| id != node(3),
-                has_caught_up: &|id| id != node(3),
-                can_lead: &|_| true,
-            };
-            assert_eq!(
-                view.next_step(),
-                change([MemberChange::Remove(node(leaves))])
-            );
-        }
+        let goal = Goal {
+            successors: [(two, four), (three, five)].into(),
+            ..goal(&[1, 4, 5], true)
+        };
+        assert_eq!(
+            step(&[1, 2, 3], &[4], &[2, 3], &goal),
+            Some(change([MemberChange::AddLearner(five)]))
+        );
+        assert_eq!(
+            step(&[1, 2, 3], &[4, 5], &[2, 3, 4], &goal),
+            Some(change([
+                MemberChange::AddVoter(five),
+                MemberChange::Remove(three)
+            ]))
+        );
+    }
+
+    #[test]
+    fn a_leader_that_has_to_leave_passes_its_leadership_first() {
+        let goal = Goal {
+            leader: 3,
+            ..goal(&[2, 3], false)
+        };
+        assert_eq!(
+            step(&[1, 2, 3], &[], &[], &goal),
+            Some(Step::Transfer(nodes(&[3])[0]))
+        );
     }
 }

@@ -3,7 +3,8 @@
 use tokio::sync::oneshot::Sender;
 
 use super::Engine;
-use super::event::Request;
+use super::event::{Destination, Request};
+use super::placement::PlacementParts;
 use crate::api::error::WriteError;
 use crate::jobs::reply;
 use crate::membership::{FIRST_GROUP, Features};
@@ -29,7 +30,13 @@ impl Engine {
             ..
         } = self;
         match request {
-            Request::Write(target, command, caller) => {
+            Request::Write(Destination::Placed(id), command, caller) => {
+                let PlacementParts {
+                    router, catalog, ..
+                } = &mut self.placement;
+                router.write(id, command, caller, catalog, groups.now());
+            }
+            Request::Write(Destination::Local(target), command, caller) => {
                 self.linger.write_arrived();
                 if let Some(group) = groups.touch_target(target) {
                     group.write(command, caller);

@@ -115,8 +115,17 @@ pub(super) enum Outcome {
 /// A request of a handle. If the engine drops the sender of a request, the host or the group has stopped.
 pub struct Call(pub(crate) Request);
 
+/// The group that receives a write.
+#[derive(Clone, Copy)]
+pub(crate) enum Destination {
+    /// A group on all hosts, through the replica on this one.
+    Local(CallTarget),
+    /// A placed group, through the router.
+    Placed(GroupId),
+}
+
 pub(crate) enum Request {
-    Write(CallTarget, Bytes, Caller),
+    Write(Destination, Bytes, Caller),
     /// Answer when the state is recent enough for a linearizable read. If the flag is true, a majority must confirm the read.
     Read(CallTarget, bool, Sender<Result<(), ReadError>>),
     /// Transfer leadership to the member with this name.

@@ -128,9 +128,6 @@ impl Engine {
             }
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
-            PlacementRequest::Write(id, command, caller) => {
-                router.write(id, command, caller, catalog, now)
-            }
             PlacementRequest::Ask(id, question, caller) => {
                 router.ask(id, question, caller, catalog, now)
             }

@@ -14,30 +14,30 @@ pub(crate) const HAND_OVER_TICKS: u64 = 2 * ELECTION_TICKS;
 // The engine
 
 /// Callers are expected for this time after their results.
-pub(crate) const LINGER_WINDOW: Duration = Duration::from_micros(200);
+pub(super) const LINGER_WINDOW: Duration = Duration::from_micros(200);
 
 /// The shortest possible sleep. Linux adds about 50 microseconds.
-pub(crate) const LINGER_PAUSE: Duration = Duration::from_micros(1);
+pub(super) const LINGER_PAUSE: Duration = Duration::from_micros(1);
 
 /// An engine that polls during a pause ends it after this time without an event.
-pub(crate) const LINGER_GAP: Duration = Duration::from_micros(80);
+pub(super) const LINGER_GAP: Duration = Duration::from_micros(80);
 
 /// A wait is brief if it is shorter than this.
-pub(crate) const BRIEF_WAIT: Duration = Duration::from_micros(500);
+pub(super) const BRIEF_WAIT: Duration = Duration::from_micros(500);
 
 /// A brief wait adds one to the credit, and a long one takes one for each [`BRIEF_WAIT`]. So a burst of events starts no polling.
-pub(crate) const NEEDED_CREDIT: u8 = 8;
-pub(crate) const MAX_CREDIT: u8 = 2 * NEEDED_CREDIT;
+pub(super) const NEEDED_CREDIT: u8 = 8;
+pub(super) const MAX_CREDIT: u8 = 2 * NEEDED_CREDIT;
 
 /// If polling ends this much too late, another thread has had the processor. A sleeping engine would have got it back sooner.
-pub(crate) const POLLING_LATE: Duration = Duration::from_millis(1);
+pub(super) const POLLING_LATE: Duration = Duration::from_millis(1);
 
 /// After such a delay, polling has a break. The breaks grow while each one is followed by another delay within this time.
-pub(crate) const POLLING_PROBATION: Duration = Duration::from_millis(10);
-pub(crate) const MAX_POLLING_BREAK: Duration = Duration::from_millis(250);
+pub(super) const POLLING_PROBATION: Duration = Duration::from_millis(10);
+pub(super) const MAX_POLLING_BREAK: Duration = Duration::from_millis(250);
 
 /// The number of ticks between two updates of the details of the status, and of the metrics.
-pub(crate) const DETAILS_TICKS: u64 = 10;
+pub(super) const DETAILS_TICKS: u64 = 10;
 
 // The log
 
@@ -342,8 +342,8 @@ pub(crate) const ROUTE_IDLE_TICKS: u64 = 2 * ELECTION_TICKS;
 /// Calls that have waited for this number of ticks are a problem.
 pub(crate) const CALL_WAITING_TICKS: u64 = 2 * ELECTION_TICKS;
 
-/// The first and the longest time for which a leader may leave calls unanswered, in ticks.
-pub(crate) const ROUTE_PATIENCE: (u64, u64) = (50, 400);
+/// The longest time for which a leader may leave routed calls unanswered, in ticks.
+pub(crate) const MAX_ROUTE_PATIENCE: u64 = 400;
 
 /// The longest pause between two searches for the leader, in ticks. A replica also reports by itself when it is elected.
 pub(crate) const MAX_SEARCH_PAUSE: u64 = ELECTION_TICKS;

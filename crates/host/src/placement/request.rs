@@ -12,7 +12,7 @@ use super::relay::Question;
 use super::report::PlacementReport;
 use super::view::{ClusterView, Sighting};
 use super::{GroupInfo, PlacementError};
-use crate::api::error::{ReadError, WriteError};
+use crate::api::error::ReadError;
 use crate::api::status::published::GroupStatus;
 use crate::machine::{AnyReplica, Backup};
 use crate::storage::log::GroupId;
@@ -55,7 +55,7 @@ pub(crate) enum PlacementRequest {
     Locals(Sender<Vec<LocalParts>>),
     /// Returns a number that no other call receives.
     Number(Sender<u64>),
-    Write(GroupId, Bytes, Writer),
+
     Ask(GroupId, Question, Asker),
 }
 
@@ -74,8 +74,6 @@ pub struct PlacedReplica {
     pub hard_state: almadia::HardState,
     pub last_index: u64,
 }
-
-pub(crate) type Writer = Sender<Result<Option<Bytes>, WriteError>>;
 
 /// Receives `None` if the group is deleted.
 pub(crate) type Asker = Sender<Option<Result<Bytes, String>>>;

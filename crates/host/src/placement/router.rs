@@ -1,6 +1,6 @@
 //! The router passes the calls of this host to the leaders of placed groups. `route` keeps the calls to one group.
 
-pub(crate) mod route;
+mod route;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,11 @@ use self::route::Route;
 use super::copy::CatalogCopy;
 use super::record::Record;
 use super::relay::{Outbox, Question, Relay};
-use super::request::{Asker, Writer};
+use super::request::Asker;
 use crate::api::error::WriteError;
 use crate::api::problem::Problem;
-use crate::machine::Origin;
+use crate::group::Writes;
+use crate::machine::{Caller, Origin};
 use crate::membership::{ROUTE, host_of, replica_id};
 use crate::node::tuning::{CALL_WAITING_TICKS, ROUTE_IDLE_TICKS};
 use crate::storage::log::GroupId;
@@ -53,8 +54,8 @@ impl Router {
                 .record(id)
                 .filter(|it| catalog.view.is_running(it.leader));
             let leader = record.and_then(|it| it.replica_on(it.leader));
-            planted!(PlacedNumbers => return Route::new(self.origin, 0, leader, now));
-            Route::new(self.origin, self.calls, leader, now)
+            let first = self.calls * u64::from(!planted!(PlacedNumbers));
+            Route::new(Writes::new(self.origin, first), leader, now)
         })
     }
 
@@ -62,11 +63,13 @@ impl Router {
         &mut self,
         id: GroupId,
         command: Bytes,
-        caller: Writer,
+        caller: Caller,
         catalog: &CatalogCopy,
         now: u64,
     ) {
-        self.route(id, catalog, now).write(command, caller);
+        self.route(id, catalog, now)
+            .writes
+            .push((command, caller), now);
     }
 
     pub(crate) fn ask(
@@ -99,12 +102,8 @@ impl Router {
                 continue;
             };
             if let Some(route) = self.routes.get_mut(&id) {
-                let messages = route.messages(&record.replicas, message_bytes, now);
-                outbox.extend(
-                    messages
-                        .into_iter()
-                        .map(|(to, relay)| (host_of(to), id, relay)),
-                );
+                let send = |to, relay| outbox.push_back((host_of(to), id, relay));
+                route.send(&record.replicas, message_bytes, now, send);
             }
         }
     }
@@ -118,9 +117,8 @@ impl Router {
             Relay::Dropped(replica) => drop(route.leader.take_if(|it| *it == replica)),
             // An earlier process of this host has used the same numbers.
             Relay::Results(results) => {
-                for ((_, number), result) in results.into_iter().filter(|it| it.0.0 == start) {
-                    route.finish(number, Ok(result));
-                }
+                let own = results.into_iter().filter(|it| it.0.0 == start);
+                route.finish(own.map(|((_, number), result)| (number, result)));
             }
             Relay::Answer(ticket, answer) if ticket.0 == start => route.answer(ticket.1, answer),
             Relay::Answer(..) | Relay::Calls(..) | Relay::Survey(_) | Relay::Sightings(..) => {}
@@ -185,7 +183,7 @@ impl Router {
         assert!(
             self.routes
                 .values()
-                .all(|it| it.next_number() <= self.calls + 1),
+                .all(|it| it.writes.numbers().end <= self.calls + 1),
             "the number of a write can be used twice"
         );
     }

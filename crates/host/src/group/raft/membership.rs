@@ -1,14 +1,14 @@
 //! The members of a group on one host.
 //!
-//! Collects the information from which `members.rs` chooses the next change, and proposes this change.
+//! Collects the information from which `membership` chooses the next change, and proposes this change.
 
 use std::sync::Arc;
 
-use almadia::{MemberChange, NodeId, RoleKind};
+use almadia::{MemberChange, NodeId, Progress, RoleKind};
 
 use super::Group;
 use crate::membership::{
-    Member, Members, NO_ROLES, ReplicaId, Roles, Step, View, Wanted, known_host, naming,
+    Goal, Member, Members, Mover, NO_ROLES, ReplicaId, Roles, Step, Wanted, known_host, naming,
 };
 use crate::node::tuning::MOMENT;
 use crate::storage::log::Files;
@@ -143,47 +143,49 @@ impl<F: Files> Group<F> {
         if self.node.has_pending_conf_change() || !self.peers.are_known() {
             return;
         }
-        if self.is_placed() {
-            let step = self.next_placed_step();
-            return self.take_step(step);
-        }
         let candidates = self.peers.candidates(self.now);
-        let has_caught_up = |peer| {
-            let progress = self.node.progress(peer);
-            progress.is_some_and(|it| self.peers.has_caught_up(it.match_index()))
-        };
-        let leader = self.node.id();
-        let view = View {
-            leader,
-            members: &self.members,
-            learners: &self.roles().learners,
-            now: &replicas,
-            candidates: &candidates,
-            is_silent: &|peer| {
-                peer != leader && self.peers.is_silent(peer, self.now, self.replace_after)
-            },
-            is_there: &|peer| peer == leader || self.peers.is_there(peer, self.now, MOMENT),
-            has_caught_up: &has_caught_up,
-            can_lead: &|peer| self.can_lead(peer),
-        };
-        let renamed = self.renamed.as_deref();
-        let step = match renamed.filter(|it| self.name(leader).as_ref() != Some(&it.name)) {
-            Some(member) if self.members.wanted.contains(&member.name) => {
-                naming(MemberChange::AddVoter, leader, member)
+        let (me, renamed) = (self.node.id(), self.renamed.as_deref());
+        let step = match renamed.filter(|it| self.name(me).as_ref() != Some(&it.name)) {
+            Some(new) if self.members.wanted.contains(&new.name) => {
+                naming(MemberChange::AddVoter, me, new)
             }
             Some(_) => None,
-            None => view.next_step(),
+            None if self.is_placed() => self.next_placed_step(),
+            None => {
+                let is_silent =
+                    |id| id != me && self.peers.is_silent(id, self.now, self.replace_after);
+                let members = self.node.membership();
+                let goal =
+                    self.members
+                        .goal(&self.roles().learners, members, &candidates, &is_silent);
+                goal.and_then(|it| self.step_towards(&it, 0))
+            }
         };
-        self.take_step(step);
-    }
-
-    fn take_step(&mut self, step: Option<Step>) {
         match step {
             // If this is refused, the next tick tries it again.
             Some(Step::Change(change)) => drop(self.node.propose_conf_change("", change)),
             Some(Step::Transfer(to)) => drop(self.node.transfer_leader(to)),
             None => {}
         }
+    }
+
+    /// Returns the next step towards a goal. A new voter needs at least the entries up to the index `needed`.
+    pub(super) fn step_towards(&self, goal: &Goal, needed: u64) -> Option<Step> {
+        let leader = self.node.id();
+        let has_log = |id| {
+            let stored = self.node.progress(id).map(Progress::match_index);
+            stored.is_some_and(|it| it.0 >= needed && self.peers.has_caught_up(it))
+        };
+        // The planner can replace a replica that answers but does not work. An operator has asked for exactly these members.
+        let is_fit = |id| goal.is_requested || self.can_lead(id) && has_log(id);
+        let mover = Mover {
+            leader,
+            members: self.node.membership(),
+            works: &|id| id == leader || self.peers.is_there(id, self.now, MOMENT) && is_fit(id),
+            has_log: &has_log,
+            can_lead: &|id| self.can_lead(id),
+        };
+        mover.next_step(goal)
     }
 
     /// Makes this replica record a new name for itself as soon as it leads, and as soon as the name is wanted. Until then, it

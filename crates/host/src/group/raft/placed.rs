@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::Group;
 use crate::machine::LogCommand;
-use crate::membership::{Directed, Directive, Liveness, Mover, Split, Step, Target, host_node};
-use crate::node::tuning::{MOMENT, TRANSFER_TICKS};
+use crate::membership::{Directed, Directive, Goal, Liveness, Split, Step, Target, host_node};
+use crate::node::tuning::TRANSFER_TICKS;
 use crate::storage::log::Files;
 
 #[derive(Debug, Default)]
@@ -178,24 +178,17 @@ impl<F: Files> Group<F> {
             .as_ref()
             .filter(|it| !self.has_only(&it.0))
         {
-            let leader = self.node.id();
-            let has_log = |peer| {
-                let stored = self.node.progress(peer).map(almadia::Progress::match_index);
-                stored.is_some_and(|it| it.0 >= *index && self.peers.has_caught_up(it))
+            let goal = Goal {
+                voters: target
+                    .voters
+                    .iter()
+                    .copied()
+                    .filter_map(NodeId::new)
+                    .collect(),
+                leader: placed.leader,
+                ..Goal::default()
             };
-            let mover = Mover {
-                leader,
-                members: self.node.membership(),
-                target: &target.voters,
-                successor: placed.leader,
-                is_complete: &|it| {
-                    it == leader
-                        || self.peers.is_there(it, self.now, MOMENT)
-                            && self.can_lead(it)
-                            && has_log(it)
-                },
-            };
-            return mover.next_step();
+            return self.step_towards(&goal, *index);
         }
         let is_due = self.now >= placed.next_transfer;
         let successor = self.wanted_leader()?;

@@ -230,7 +230,7 @@ impl<F: Files> Group<F> {
 
     fn append_own(&mut self, room: &mut u64) {
         let node = &mut self.node;
-        self.writes.send(|command| {
+        self.writes.send(|_, command| {
             let is_appended = *room > 0 && self.stamping.append(node, command);
             if is_appended {
                 *room = room.saturating_sub(command.len() as u64);
@@ -279,7 +279,7 @@ impl<F: Files> Group<F> {
             return;
         }
         let mut commands = Vec::new();
-        self.writes.send(|command| {
+        self.writes.send(|_, command| {
             let has_room = *room > 0;
             *room = room.saturating_sub(command.len() as u64);
             commands.extend(has_room.then(|| command.clone()));
