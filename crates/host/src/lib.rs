@@ -19,6 +19,8 @@ mod runtime;
 mod service;
 mod small;
 mod storage;
+#[cfg(test)]
+mod testing;
 mod transport;
 
 #[doc(no_inline)]

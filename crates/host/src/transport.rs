@@ -22,6 +22,8 @@ pub(crate) mod net;
 mod receiving;
 mod sending;
 mod survey;
+#[cfg(test)]
+mod tests;
 pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

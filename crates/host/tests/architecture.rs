@@ -21,6 +21,7 @@ const OUTSIDE_WORLD: [&str; 13] = [
     ".elapsed()",
 ];
 const MAX_RUNTIME_LINES: usize = 1800;
+const MAX_ENGINE_LINES: usize = 2500;
 
 /// The layers of the crate. Each one uses only those before it. A module belongs to the longest name that fits.
 const LAYERS: [&str; 27] = [
@@ -53,14 +54,14 @@ const LAYERS: [&str; 27] = [
     "host_engine",
 ];
 
-/// Returns the text of each source file, by the path of its module.
+/// Returns the text of each source file that is not only for tests, by the path of its module.
 fn sources() -> BTreeMap<String, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let (mut paths, mut sources) = (vec![root.clone()], BTreeMap::new());
     while let Some(path) = paths.pop() {
         if path.is_dir() {
             paths.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()));
-        } else {
+        } else if !path.ends_with("tests.rs") && !path.ends_with("testing.rs") {
             let module = path.strip_prefix(&root).unwrap().with_extension("");
             let module = module.to_str().unwrap().replace('/', "::");
             sources.insert(module, fs::read_to_string(path).unwrap());
@@ -97,10 +98,24 @@ fn only_the_runtime_and_the_handles_name_the_outside_world() {
 }
 
 #[test]
-fn the_runtime_is_small() {
-    let runtime = sources().into_iter().filter(|it| is_in(&it.0, "runtime"));
-    let lines: usize = runtime.map(|it| it.1.lines().count()).sum();
-    assert!((100..=MAX_RUNTIME_LINES).contains(&lines), "{lines}");
+fn the_runtime_and_the_engine_are_small() {
+    for (folder, max) in [("runtime", MAX_RUNTIME_LINES), ("node", MAX_ENGINE_LINES)] {
+        let files = sources().into_iter().filter(|it| is_in(&it.0, folder));
+        let lines: usize = files.map(|it| it.1.lines().count()).sum();
+        assert!((100..=max).contains(&lines), "{folder} has {lines} lines");
+    }
+}
+
+/// With private fields, only the modules of `node` can reach the parts.
+#[test]
+fn the_state_of_the_engine_is_private() {
+    let engine = sources().remove("node").unwrap();
+    let (_, fields) = engine.split_once("pub struct Engine {").unwrap();
+    let (fields, _) = fields.split_once("\n}").unwrap();
+    assert_eq!(
+        code(fields).find(|it| it.trim_start().starts_with("pub")),
+        None
+    );
 }
 
 /// Returns the modules whose items a module names with `crate::` or `super::`.

@@ -12,6 +12,8 @@
 
 mod room;
 mod saves;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

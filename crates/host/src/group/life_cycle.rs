@@ -12,6 +12,8 @@
 
 mod attempts;
 mod removal;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;

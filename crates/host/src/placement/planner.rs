@@ -3,6 +3,9 @@
 //! It repairs, drains, spreads over zones, and balances replicas and then leaders, in this order. Each of the last three steps improves its
 //! own measure without harming an earlier one. So the planner comes to rest.
 
+#[cfg(test)]
+mod tests;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 

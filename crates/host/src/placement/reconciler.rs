@@ -12,6 +12,8 @@
 
 mod duties;
 mod seeds;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

@@ -1,0 +1,118 @@
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tempfile::TempDir;
+
+use super::Compaction;
+use crate::log::{GroupId, Need};
+use crate::node::tuning::STUCK_TICKS;
+use crate::testing::{Parts, Probe, run};
+use crate::{Operation, Problem};
+
+const IDS: [GroupId; 2] = [GroupId(2), GroupId(3)];
+
+/// Opens two groups with some applied entries. The first one cannot be saved while `fails` is set.
+fn start(folder: &TempDir, fails: &Arc<AtomicBool>) -> (Parts, Compaction) {
+    let mut parts = Parts::new(folder);
+    let _handles = [
+        parts.open(IDS[0], Probe(Arc::clone(fails))),
+        parts.open(IDS[1], Probe::default()),
+    ];
+    for _ in 0..10 {
+        parts.work();
+        for id in IDS {
+            parts.groups.touch(id).unwrap().raft.write(b"command");
+        }
+    }
+    parts.work();
+    let compaction = Compaction::new(Arc::clone(&parts.groups.settings));
+    (parts, compaction)
+}
+
+/// Reports that the entries of these groups keep the oldest file in the log.
+fn clean(parts: &mut Parts, compaction: &mut Compaction, ids: &[GroupId]) {
+    let need = |&group| Need {
+        group,
+        last: parts.storage.log(group).last_index(),
+        bytes: 100,
+    };
+    let blocking: Vec<Need> = ids.iter().map(need).collect();
+    compaction.cleaned(&blocking, &[], &mut parts.groups, &mut parts.storage);
+}
+
+/// Completes the saves that may begin now, and returns their number.
+fn save(parts: &mut Parts, compaction: &mut Compaction) -> usize {
+    compaction.start_saves(&mut parts.groups);
+    let count = compaction.jobs.len();
+    while !compaction.jobs.is_empty() {
+        compaction.check_invariants(&parts.groups);
+        for done in run(compaction.jobs.drain(..)) {
+            compaction.done(done, &mut parts.groups, &mut parts.storage);
+        }
+    }
+    parts.work();
+    count
+}
+
+fn log_starts(parts: &Parts) -> [u64; 2] {
+    IDS.map(|id| parts.storage.log(id).begins_after().index.0)
+}
+
+#[test]
+fn groups_lose_their_entries_only_after_they_have_saved_one_after_the_other() {
+    let folder = TempDir::new().unwrap();
+    let (mut parts, mut compaction) = start(&folder, &Arc::default());
+    clean(&mut parts, &mut compaction, &IDS);
+    parts.work();
+    assert_eq!(log_starts(&parts), [0, 0]);
+
+    assert_eq!(save(&mut parts, &mut compaction), 1);
+    assert!(matches!(log_starts(&parts), [1.., 0]));
+    assert_eq!(save(&mut parts, &mut compaction), 1);
+    assert!(matches!(log_starts(&parts), [1.., 1..]));
+    assert_eq!(save(&mut parts, &mut compaction), 0);
+}
+
+#[test]
+fn a_failed_save_is_reported_keeps_the_log_and_is_tried_again() {
+    let (folder, fails) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(true)));
+    let (mut parts, mut compaction) = start(&folder, &fails);
+    clean(&mut parts, &mut compaction, &IDS[..1]);
+    save(&mut parts, &mut compaction);
+    let problems = |parts: &Parts| Vec::from_iter(parts.groups.get(IDS[0]).unwrap().problems());
+    assert!(matches!(
+        problems(&parts)[..],
+        [Problem::Machine {
+            operation: Operation::Snapshot,
+            ..
+        }]
+    ));
+    assert_eq!(log_starts(&parts), [0, 0]);
+
+    fails.store(false, Ordering::Relaxed);
+    assert_eq!(save(&mut parts, &mut compaction), 1);
+    assert!(problems(&parts).is_empty() && log_starts(&parts)[0] > 0);
+}
+
+#[test]
+fn the_entries_of_a_closed_group_are_moved_only_if_all_members_know_kept_files() {
+    let folder = TempDir::new().unwrap();
+    let (mut parts, mut compaction) = start(&folder, &Arc::default());
+    parts.life_cycle.close_at_once(IDS[0], &mut parts.groups);
+    clean(&mut parts, &mut compaction, &IDS[..1]);
+    assert!(parts.storage.is_limited);
+    (0..STUCK_TICKS).for_each(|_| parts.tick());
+
+    clean(&mut parts, &mut compaction, &IDS[..1]);
+    assert!(compaction.stuck(STUCK_TICKS, true).is_empty());
+    assert!(
+        !parts.storage.is_limited,
+        "the writes of the other group would wait forever"
+    );
+
+    compaction.may_keep = true;
+    clean(&mut parts, &mut compaction, &IDS[..1]);
+    assert!(compaction.stuck(STUCK_TICKS - 1, true).is_empty());
+    assert_eq!(compaction.stuck(STUCK_TICKS, true), [IDS[0]].into());
+    assert!(parts.storage.is_limited);
+}

@@ -1,0 +1,122 @@
+use std::collections::BTreeSet;
+
+use super::plan;
+use crate::membership::host_of;
+use crate::placement::catalog::{Change, GroupChange, Profile, Roster};
+use crate::placement::record::{Description, hosts_of};
+use crate::placement::view::ClusterView;
+use crate::{MoveReason, Policy};
+
+/// Returns a cluster with one host for each letter, which is its zone. All groups are on the hosts 1 to 3.
+fn cluster(zones: &str, groups: usize) -> ClusterView {
+    let mut view = ClusterView::default();
+    let names = (1..=zones.len() as u64)
+        .map(|it| (it, it.to_string()))
+        .collect();
+    let mut changes = vec![Change::Roster(Roster {
+        version: (1, 1),
+        names,
+        ..Roster::default()
+    })];
+    for (host, zone) in (1..).zip(zones.chars()) {
+        let profile = Profile {
+            zone: zone.to_string(),
+            kinds: ["kind".to_owned()].into(),
+            is_nearly_full: false,
+        };
+        changes.push(Change::Register(host, profile));
+    }
+    for name in 0..groups {
+        let about = Description {
+            name: name.to_string(),
+            kind: "kind".to_owned(),
+            policy: Policy::replicas(3),
+        };
+        changes.push(Change::Create(about, vec![1, 2, 3], None));
+    }
+    changes
+        .into_iter()
+        .for_each(|it| _ = view.catalog.apply(it).unwrap());
+    view
+}
+
+fn lose(view: &mut ClusterView, hosts: &[u64]) {
+    view.health.silent.extend(hosts);
+    view.health.lost.extend(hosts);
+}
+
+/// Carries out all plans, until the planner comes to rest. Returns the reasons of the moves.
+fn settle(view: &mut ClusterView, may_balance: bool) -> Vec<MoveReason> {
+    let mut reasons = Vec::new();
+    for _ in 0..100 {
+        let changes = plan(view.for_job(), 4, may_balance);
+        if changes.is_empty() {
+            return reasons;
+        }
+        for change in changes {
+            let id = view.catalog.apply(change).expect("the plan is valid");
+            let Some(moving) = view.catalog.records[&id].moving.clone() else {
+                continue;
+            };
+            reasons.push(moving.reason);
+            for voter in moving.target.voters {
+                let confirm = GroupChange::Confirm(voter, moving.target.epoch);
+                view.catalog.apply(Change::Group(id, None, confirm));
+            }
+        }
+    }
+    panic!("the planner does not come to rest");
+}
+
+#[test]
+fn replicas_and_leaders_spread_evenly_but_only_when_the_cluster_is_calm() {
+    let mut view = cluster("aaaaaa", 12);
+    assert_eq!(settle(&mut view, false), []);
+    assert_eq!(settle(&mut view, true), [MoveReason::Balance; 18]);
+    for host in 1..=6 {
+        let load = view.catalog.loads.of(host);
+        assert!(
+            load.replicas == 6 && (1..=3).contains(&load.leaders),
+            "{load:?}"
+        );
+    }
+}
+
+#[test]
+fn replicas_spread_over_all_zones() {
+    let mut view = cluster("aabc", 5);
+    assert_eq!(settle(&mut view, false), [MoveReason::Zones; 5]);
+    for (_, record) in view.catalog.groups() {
+        let zones = BTreeSet::from_iter(record.voters.iter().map(|&it| view.zone(host_of(it))));
+        assert_eq!(zones.len(), 3);
+    }
+}
+
+#[test]
+fn a_lost_host_is_replaced_but_a_silent_one_is_not() {
+    let mut view = cluster("abcc", 5);
+    view.health.silent.insert(3);
+    assert_eq!(settle(&mut view, false), []);
+    lose(&mut view, &[3]);
+    assert_eq!(settle(&mut view, false), [MoveReason::Repair; 5]);
+    assert!(
+        view.catalog
+            .groups()
+            .all(|it| !hosts_of(&it.1.replicas).contains(&3))
+    );
+}
+
+#[test]
+fn a_group_without_a_majority_keeps_its_replicas() {
+    let mut view = cluster("aaaaa", 2);
+    lose(&mut view, &[2, 3]);
+    assert_eq!(settle(&mut view, true), []);
+}
+
+#[test]
+fn a_host_takes_part_in_a_limited_number_of_moves() {
+    let mut view = cluster("aaaa", 20);
+    lose(&mut view, &[3]);
+    let is_move = |it: &Change| matches!(it, Change::Group(_, _, GroupChange::Retarget(..)));
+    assert_eq!(plan(view, 4, true).into_iter().filter(is_move).count(), 4);
+}

@@ -1,0 +1,198 @@
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+
+use tempfile::TempDir;
+
+use super::{Local, Reconciler};
+use crate::group::LifeEvent;
+use crate::log::GroupId;
+use crate::placement::catalog::{Change, GroupChange, Roster};
+use crate::placement::copy::CatalogCopy;
+use crate::placement::record::Description;
+use crate::storage::{PLACED, Written};
+use crate::testing::{Parts, Probe};
+use crate::{Policy, Problem};
+
+struct Subject {
+    parts: Parts,
+    catalog: CatalogCopy,
+    reconciler: Reconciler,
+    /// The number of calls that have removed the data of a state machine, and whether they fail.
+    removals: Arc<(AtomicU32, AtomicBool)>,
+}
+
+impl Subject {
+    fn new(folder: &TempDir) -> Self {
+        let (mut parts, mut reconciler) = (Parts::new(folder), Reconciler::default());
+        let (removals, alive) = (Arc::<(AtomicU32, AtomicBool)>::default(), Arc::default());
+        let (counted, own) = (Arc::clone(&removals), Arc::downgrade(&alive));
+        let remove = move |_: &_| {
+            assert_eq!(own.strong_count(), 1, "the state machine is still open");
+            counted.0.fetch_add(1, Relaxed);
+            match counted.1.load(Relaxed) {
+                true => Err(io::Error::other("it is busy")),
+                false => Ok(()),
+            }
+        };
+        reconciler.kinds.add(
+            "kind".to_owned(),
+            move |_| Ok(Probe(Arc::clone(&alive))),
+            Arc::new(remove),
+        );
+        let mut catalog = CatalogCopy::new(&parts.storage);
+        catalog.enable(&mut parts.storage);
+        parts.life_cycle.enable_placement();
+        reconciler.resume(&mut parts.life_cycle, &parts.storage);
+        let request = catalog.next_opening(0).unwrap();
+        parts
+            .life_cycle
+            .open(request, &parts.groups, &mut parts.storage);
+        parts.work();
+        catalog.observe(&parts.groups, &parts.life_cycle);
+        Self {
+            parts,
+            catalog,
+            reconciler,
+            removals,
+        }
+    }
+
+    fn apply(&mut self, change: Change) -> GroupId {
+        let catalog = &mut self.catalog.view.catalog;
+        catalog.head.index += 1;
+        let id = GroupId(catalog.apply(change).unwrap());
+        self.reconciler.due.insert(id);
+        id
+    }
+
+    fn join(&mut self) {
+        let names = [(self.parts.storage.me(), "a".to_owned())].into();
+        self.apply(Change::Roster(Roster {
+            version: (1, 1),
+            names,
+            ..Roster::default()
+        }));
+    }
+
+    fn create(&mut self) -> GroupId {
+        let about = Description {
+            name: "group".to_owned(),
+            kind: "kind".to_owned(),
+            policy: Policy::replicas(1),
+        };
+        self.apply(Change::Create(about, vec![self.parts.storage.me()], None))
+    }
+
+    fn review(&mut self) {
+        let Parts {
+            groups,
+            life_cycle,
+            storage,
+            ..
+        } = &mut self.parts;
+        self.reconciler.review(&mut Local {
+            catalog: &mut self.catalog,
+            groups,
+            life_cycle,
+            storage,
+        });
+    }
+
+    fn run(&mut self, ticks: u64) {
+        for _ in 0..ticks {
+            self.parts.tick();
+            self.reconciler.tick(&self.parts.groups);
+            self.review();
+            self.parts.work();
+            let Parts {
+                groups,
+                life_cycle,
+                storage,
+                events,
+                written,
+                ..
+            } = &mut self.parts;
+            for event in events.drain(..) {
+                if let LifeEvent::FilesRemoved(id, result) = event {
+                    self.reconciler.cleared(id, result, groups.now(), storage);
+                }
+            }
+            for written in written.drain(..) {
+                if let Written::Incarnation(id) = written {
+                    self.reconciler.written(id, life_cycle, storage);
+                }
+            }
+            self.reconciler.check_invariants(groups);
+        }
+    }
+
+    fn is_marked(&self, id: GroupId) -> bool {
+        self.parts.storage.log(id).value(PLACED).is_some()
+    }
+
+    fn removals(&self) -> u32 {
+        self.removals.0.load(Relaxed)
+    }
+}
+
+#[test]
+fn a_replica_is_opened_only_when_its_mark_is_durable() {
+    let folder = TempDir::new().unwrap();
+    let mut subject = Subject::new(&folder);
+    subject.join();
+    let id = subject.create();
+    for _ in 0..3 {
+        subject.reconciler.due.insert(id);
+        subject.review();
+        assert!(
+            !subject.is_marked(id) && !subject.parts.life_cycle.is_using(id, &subject.parts.groups)
+        );
+    }
+    subject.run(3);
+    assert!(subject.is_marked(id) && subject.parts.groups.contains(id));
+}
+
+#[test]
+fn the_mark_of_a_deleted_replica_stays_until_its_data_is_removed() {
+    let folder = TempDir::new().unwrap();
+    let mut subject = Subject::new(&folder);
+    subject.join();
+    let id = subject.create();
+    subject.run(3);
+    subject.removals.1.store(true, Relaxed);
+    subject.apply(Change::Group(id.0, None, GroupChange::Delete));
+    subject.run(20);
+    assert!(subject.removals() > 1 && subject.is_marked(id));
+    let error = "its data cannot be removed: it is busy".to_owned();
+    let problem = Problem::ReplicaFailed { group: id.0, error };
+    assert!(
+        subject
+            .reconciler
+            .problems(&subject.parts.life_cycle)
+            .eq([problem])
+    );
+
+    subject.removals.1.store(false, Relaxed);
+    subject.run(30);
+    assert!(!subject.parts.storage.logged_groups().contains(&id));
+    assert!(subject.reconciler.incarnations.is_empty() && subject.reconciler.failures.is_empty());
+}
+
+#[test]
+fn a_catalog_that_applies_its_old_commands_again_destroys_nothing() {
+    let folder = TempDir::new().unwrap();
+    let mut subject = Subject::new(&folder);
+    subject.join();
+    let id = subject.create();
+    subject.run(3);
+    drop(subject);
+
+    let mut subject = Subject::new(&folder);
+    subject.join();
+    subject.run(10);
+    assert!(subject.removals() == 0 && subject.is_marked(id) && !subject.parts.groups.contains(id));
+    assert_eq!(subject.create(), id);
+    subject.run(3);
+    assert!(subject.parts.groups.contains(id));
+}

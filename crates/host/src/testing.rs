@@ -1,0 +1,211 @@
+//! What the tests of single parts share: the lower parts of a host that forms a cluster with only itself.
+
+use std::cell::RefCell;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use tempfile::TempDir;
+use tokio::sync::oneshot::{self, Receiver};
+
+use crate::api::settings::Settings;
+use crate::api::status::published::Published;
+use crate::cluster::start;
+use crate::group::{Groups, LifeCycle, LifeEvent, OpenRequest, Opened};
+use crate::jobs::{TypedJob, Worker};
+use crate::log::{Directory, GroupId};
+use crate::machine::{Beginning, SharedReplica};
+use crate::membership::Liveness;
+use crate::storage::files::AnyFiles;
+use crate::storage::{Consequence, HostDirectory, Random, Storage, Written};
+use crate::transport::Transport;
+use crate::{Command, OpenError, Placeable, StateMachine};
+
+/// A state machine without a state. While the flag is set, it cannot be saved. The count of the flag shows whether it was dropped.
+#[derive(Default)]
+pub(crate) struct Probe(pub(crate) Arc<AtomicBool>);
+
+impl StateMachine for Probe {
+    type Output = u64;
+
+    fn apply(&mut self, command: &Command<'_>) -> u64 {
+        command.index.0
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        match self.0.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("no snapshot")),
+            false => Ok(Box::new(io::empty())),
+        }
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Placeable for Probe {
+    type Question = ();
+    type Answer = ();
+
+    fn answer(&self, (): ()) {}
+}
+
+/// Runs jobs on this thread, and returns their results.
+pub(crate) fn run<R>(jobs: impl IntoIterator<Item = TypedJob<R>>) -> Vec<R> {
+    let results = RefCell::new(Vec::new());
+    for job in jobs {
+        (job.work)(Worker {
+            now: &Instant::now,
+            report: &|it| results.borrow_mut().push(it),
+        });
+    }
+    results.into_inner()
+}
+
+/// Opens the directory of a host that forms a cluster with only itself.
+pub(crate) fn directory(folder: &TempDir, seed: u64) -> (Settings, HostDirectory) {
+    let settings = Settings {
+        seed,
+        max_log_bytes: 1 << 20,
+        ..Settings::new(folder.path().into())
+    };
+    let files = AnyFiles::new(Directory::open(folder.path()).unwrap());
+    let directory = start::open(&settings, files).unwrap();
+    (settings, directory)
+}
+
+pub(crate) struct Parts {
+    pub(crate) storage: Storage,
+    pub(crate) transport: Transport,
+    pub(crate) groups: Groups,
+    pub(crate) life_cycle: LifeCycle,
+    random: Random,
+    /// What the parts have left for higher ones.
+    pub(crate) events: Vec<LifeEvent>,
+    pub(crate) written: Vec<Written>,
+}
+
+impl Parts {
+    pub(crate) fn new(folder: &TempDir) -> Self {
+        let ((settings, directory), now) = (directory(folder, 1), Instant::now());
+        let transport = Transport::new(&settings, &directory);
+        let storage = Storage::new(directory.log, directory.snapshots, directory.about, 1 << 20);
+        let published = Arc::new(Published::new(storage.me(), settings.key_limits, now));
+        let (settings, first) = (
+            Arc::new(settings),
+            Arc::new(SharedReplica::new(Probe::default())),
+        );
+        let mut life_cycle = LifeCycle::new(Arc::clone(&settings), published, first, &storage);
+        life_cycle.begin();
+        Self {
+            storage,
+            transport,
+            groups: Groups::new(settings, now),
+            life_cycle,
+            random: directory.random,
+            events: Vec::new(),
+            written: Vec::new(),
+        }
+    }
+
+    pub(crate) fn open(
+        &mut self,
+        group: GroupId,
+        machine: Probe,
+    ) -> Receiver<Result<Opened, OpenError>> {
+        let ((caller, result), replica) =
+            (oneshot::channel(), Arc::new(SharedReplica::new(machine)));
+        let request = OpenRequest {
+            group,
+            replica,
+            beginning: Beginning::Empty,
+            caller,
+        };
+        self.life_cycle
+            .open(request, &self.groups, &mut self.storage);
+        result
+    }
+
+    /// Advances the clocks of the groups and of their life cycle.
+    pub(crate) fn tick(&mut self) {
+        let (
+            hosts,
+            Self {
+                groups,
+                storage,
+                transport,
+                ..
+            },
+        ) = (&Liveness::default(), &mut *self);
+        for id in groups.begin_tick(true, false, transport) {
+            if let Some(ticked) = groups.tick(id, (1, true), hosts, storage, transport) {
+                groups.end_tick(id, &ticked, hosts);
+                groups.touch(id);
+            }
+        }
+        self.life_cycle
+            .tick(self.groups.now(), &self.storage, &self.transport);
+    }
+
+    /// Lets the parts work, and runs their jobs, until nothing is left. Each new group has only this host as its voter.
+    pub(crate) fn work(&mut self) {
+        while self.step() {
+            self.groups.check_invariants();
+            self.storage.check_invariants();
+        }
+        self.life_cycle.check_invariants(&self.groups);
+    }
+
+    fn step(&mut self) -> bool {
+        let Self {
+            groups,
+            storage,
+            transport,
+            life_cycle,
+            ..
+        } = self;
+        life_cycle.settle(groups, storage);
+        while let Some(event) = life_cycle.events.pop_front() {
+            let LifeEvent::NeedsVoters(id) = event else {
+                self.events.push(event);
+                continue;
+            };
+            life_cycle.created(id, Some(storage.me().to_le_bytes().to_vec().into()), groups);
+        }
+        life_cycle.start_openings(groups.instant, storage, &mut self.random);
+        groups.begin_turns();
+        while let Some(id) = groups.next_touched() {
+            groups.work(id, u64::MAX, &Liveness::default(), storage, transport);
+        }
+        let (applied, lived) = (run(groups.jobs.drain(..)), run(life_cycle.jobs.drain(..)));
+        let reports = run(storage.jobs(Default::default));
+        let has_worked = applied.len() + lived.len() + reports.len() > 0;
+        applied
+            .into_iter()
+            .for_each(|it| drop(groups.done(it, storage, transport)));
+        lived
+            .into_iter()
+            .for_each(|it| life_cycle.done(it, groups, storage));
+        for (report, took) in reports {
+            if let Consequence::Written(all) = self.storage.finished(report, took) {
+                all.into_iter().for_each(|it| self.note(it));
+            }
+        }
+        has_worked
+    }
+
+    fn note(&mut self, written: Written) {
+        match written {
+            Written::Ready(key, number) => self.groups.written(key, number),
+            Written::Start(id, start) => {
+                self.life_cycle
+                    .find_voters(id, start, &self.groups, &self.storage)
+            }
+            Written::Removal(id) => self.life_cycle.remove_files(id, None),
+            Written::Compaction(..) | Written::Incarnation(_) => self.written.push(written),
+            Written::Identity | Written::Nothing => {}
+        }
+    }
+}

@@ -1,0 +1,177 @@
+use almadia::NodeId;
+use bytes::Bytes;
+use tempfile::TempDir;
+
+use super::net::{ConnectionId, NetEffect, NetEvent};
+use super::wire::{Frame, Sign};
+use super::{Report, Transport};
+use crate::log::GroupId;
+use crate::membership::{ClusterId, Features, Member, Members};
+use crate::node::tuning::MAX_TRANSPORT_TICK;
+use crate::testing::directory;
+
+/// Two transports, and the connections between them.
+struct Pair {
+    ends: [Transport; 2],
+    ids: [NodeId; 2],
+    /// The id of each connection at both ends.
+    connections: Vec<[ConnectionId; 2]>,
+    accepted: u64,
+    reports: [Vec<Report>; 2],
+    _folders: [TempDir; 2],
+}
+
+impl Pair {
+    fn new(clusters: [u64; 2], features: [Features; 2]) -> Self {
+        let (folders, mut members) = (
+            [(); 2].map(|()| TempDir::new().unwrap()),
+            Members::default(),
+        );
+        let mut ends = [0, 1].map(|at| {
+            let (mut settings, mut directory) = directory(&folders[at], at as u64);
+            let (cluster, address) = (ClusterId(clusters[at]), format!("127.0.0.1:{}", at + 1));
+            directory.about.identity.plan.as_mut().unwrap().cluster = cluster;
+            (settings.advertised, settings.features) = (Some(address.clone()), features[at]);
+            members.known.insert(
+                directory.about.identity.replica,
+                Member {
+                    name: at.to_string(),
+                    address,
+                },
+            );
+            let mut transport = Transport::new(&settings, &directory);
+            transport.cluster = Some(cluster);
+            transport
+        });
+        ends.iter_mut().for_each(|it| it.learn(&members));
+        Self {
+            ids: ends
+                .each_ref()
+                .map(|it| NodeId::new(it.identity().replica.0).unwrap()),
+            ends,
+            connections: Vec::new(),
+            accepted: 0,
+            reports: Default::default(),
+            _folders: folders,
+        }
+    }
+
+    fn carry_out(&mut self, at: usize, effect: NetEffect) {
+        let other = |id| {
+            self.connections
+                .iter()
+                .find(|it| it[at] == id)
+                .map(|it| it[1 - at])
+        };
+        match effect {
+            NetEffect::Resolve(name) => {
+                let addresses = Ok(vec![name.parse().unwrap()]);
+                self.ends[at].handle(NetEvent::Resolved(name, addresses));
+            }
+            NetEffect::Connect(id, ..) => {
+                self.accepted += 1;
+                let mut ids = [ConnectionId::accepted(self.accepted); 2];
+                self.ends[1 - at].handle(NetEvent::Accepted(ids[0]));
+                ids[at] = id;
+                self.connections.push(ids);
+            }
+            NetEffect::Send(id, bytes, number) => {
+                if let Some(to) = other(id) {
+                    self.ends[1 - at].handle(NetEvent::Received(to, bytes[..].into()));
+                    number
+                        .into_iter()
+                        .for_each(|it| self.ends[at].handle(NetEvent::Sent(id, it)));
+                }
+            }
+            NetEffect::Close(id) => {
+                if let Some(to) = other(id) {
+                    self.ends[1 - at].handle(NetEvent::Closed(to, None));
+                }
+            }
+            NetEffect::Read(..) | NetEffect::ReloadCertificates => {}
+        }
+    }
+
+    fn run(&mut self, ticks: usize) {
+        for at in [0, 1].repeat(ticks) {
+            self.ends[at].tick(MAX_TRANSPORT_TICK, &|_| true);
+            while let Some(report) = self.ends[at].next_report(&|_| true) {
+                self.reports[at].push(report);
+            }
+            for effect in Vec::from_iter(self.ends[at].effects()) {
+                self.carry_out(at, effect);
+            }
+            self.ends[at].check_invariants();
+        }
+    }
+
+    /// Sends frames from the first end, and returns those that arrive.
+    fn send(&mut self, frames: &[Frame]) -> Vec<Frame> {
+        frames
+            .iter()
+            .for_each(|it| self.ends[0].send(self.ids[1], it.clone()));
+        self.run(8);
+        let mut arrived = Vec::new();
+        for report in self.reports[1].drain(..) {
+            if let Report::Frame(from, frame) = report {
+                assert_eq!(from, self.ids[0]);
+                arrived.extend(Some(frame).filter(|it| *it != Frame::Ping));
+            }
+        }
+        arrived
+    }
+}
+
+fn commands() -> Vec<Frame> {
+    let frame = |it: usize| Frame::Commands(GroupId(2), vec![Bytes::from(vec![7; 3000 * it])]);
+    (1..5).map(frame).collect()
+}
+
+#[test]
+fn frames_arrive_once_and_in_their_order() {
+    let mut pair = Pair::new([1, 1], [Features::ALL; 2]);
+    assert_eq!(pair.send(&commands()), commands());
+    assert_eq!(pair.send(&[]), []);
+}
+
+#[test]
+fn a_host_of_another_cluster_gets_no_frames() {
+    let mut pair = Pair::new([1, 2], [Features::ALL; 2]);
+    assert_eq!(pair.send(&commands()), []);
+    assert!(pair.ends[0].problems().count() > 0);
+}
+
+#[test]
+fn a_host_gets_only_the_frames_that_it_knows() {
+    let sign = [Frame::Sign(GroupId(2), Sign::Awake)];
+    for (features, expected) in [(Features::ALL, &sign[..]), (Features::NONE, &[])] {
+        let mut pair = Pair::new([1, 1], [Features::ALL, features]);
+        pair.ends[1].send(pair.ids[0], Frame::Removed(GroupId(3)));
+        assert_eq!(pair.send(&commands()), commands());
+        assert_eq!(pair.send(&sign), expected);
+    }
+}
+
+#[test]
+fn a_lost_connection_is_reported_changes_the_epoch_and_is_replaced() {
+    let mut pair = Pair::new([1, 1], [Features::ALL; 2]);
+    pair.send(&commands());
+    let (peer, epoch) = (pair.ids[1], pair.ends[0].epoch(pair.ids[1]));
+    for ids in pair.connections.drain(..) {
+        (0..2).for_each(|at| pair.ends[at].handle(NetEvent::Closed(ids[at], None)));
+    }
+    pair.run(4);
+    assert!(
+        pair.reports[0]
+            .iter()
+            .any(|it| matches!(it, Report::Unreachable(id) if *id == peer))
+    );
+    assert_ne!(pair.ends[0].epoch(peer), epoch);
+
+    assert_eq!(pair.send(&commands()), commands());
+    assert!(
+        pair.reports[0]
+            .iter()
+            .any(|it| matches!(it, Report::Reachable(id) if *id == peer))
+    );
+}
