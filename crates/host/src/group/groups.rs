@@ -266,9 +266,12 @@ impl Groups {
             self.awake().count() == self.timetable.awake.len(),
             "a group that has ended gets ticks"
         );
+        // All groups then wake up at the next tick.
+        let has_new_members = self.timetable.conditions.member_changes != self.member_changes;
         for (id, group) in &self.running {
-            let is_planned = self.timetable.is_planned(group)
-                && (self.touched.contains(id) || group.may_stay_asleep());
+            let is_due = has_new_members || self.touched.contains(id);
+            let is_planned =
+                self.timetable.is_planned(group) && (is_due || group.may_stay_asleep());
             assert!(is_planned, "group {id} lacks the ticks that it needs");
             assert!(
                 group.handed <= group.raft.node().commit_index(),
