@@ -184,7 +184,10 @@ impl LifeCycle {
     /// Takes the changes of the list of groups from the first group.
     pub(crate) fn learn(&mut self, news: GroupNews) {
         for (id, is_earlier) in news.created {
-            self.listed().insert(id);
+            // After a restart, the first group also reports the groups that were adopted later.
+            if !self.placed.contains(&GroupId(id)) {
+                self.listed().insert(id);
+            }
             self.earlier.extend(is_earlier.then_some(GroupId(id)));
         }
         for id in news.deleted.into_iter().map(GroupId) {
