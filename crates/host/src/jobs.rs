@@ -30,8 +30,10 @@ pub(crate) struct TypedJob<R> {
     pub(crate) queue: Queue,
     /// Whether the job will probably end soon.
     pub(crate) is_inline: bool,
-    pub(crate) work: Box<dyn FnOnce(Worker<'_, R>) + Send>,
+    pub(crate) work: Work<R>,
 }
+
+type Work<R> = Box<dyn FnOnce(Worker<'_, R>) + Send>;
 
 impl<R> TypedJob<R> {
     pub(crate) fn new(queue: Queue, work: impl FnOnce(Worker<'_, R>) + Send + 'static) -> Self {
