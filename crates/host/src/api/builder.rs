@@ -294,20 +294,16 @@ impl HostBuilder {
         }
     }
 
-    pub(super) fn with_incomplete_tls(self) -> Self {
-        Self {
-            has_incomplete_tls: true,
-            ..self
-        }
+    pub(super) fn with_incomplete_tls(mut self) -> Self {
+        self.has_incomplete_tls = true;
+        self
     }
 
     /// Allows the host to listen on an address that other machines can reach, even without [`tls`](Self::tls). Then every machine
     /// that can connect can read and change the data. Use this only in a network that you trust.
-    pub fn insecure(self) -> Self {
-        Self {
-            is_insecure: true,
-            ..self
-        }
+    pub fn insecure(mut self) -> Self {
+        self.is_insecure = true;
+        self
     }
 
     /// Starts the host with this state machine. Pass an empty state machine, because the host restores the state from its
@@ -336,10 +332,8 @@ impl HostBuilder {
         let listening = match &self.listener {
             Some(Ok(listener)) => Some(listener.local_addr().map_err(OpenError::Listen)?),
             Some(Err(error)) => {
-                return Err(OpenError::Listen(io::Error::new(
-                    error.kind(),
-                    error.to_string(),
-                )));
+                let copy = io::Error::new(error.kind(), error.to_string());
+                return Err(OpenError::Listen(copy));
             }
             None => None,
         };
@@ -347,23 +341,17 @@ impl HostBuilder {
         if let Some(address) = listening.filter(|it| !it.ip().is_loopback() && !is_safe) {
             return Err(OpenError::Insecure(address));
         }
-        let Settings {
-            election_timeout,
-            replace_after,
-            ..
-        } = self.settings;
-        if !(MIN_TIMEOUT..=MAX_TIMEOUT).contains(&election_timeout)
-            || replace_after < election_timeout
-        {
+        let timeout = self.settings.election_timeout;
+        let is_in_range = (MIN_TIMEOUT..=MAX_TIMEOUT).contains(&timeout);
+        if !is_in_range || self.settings.replace_after < timeout {
             return Err(OpenError::Times);
         }
         Ok(Settings {
             listening,
             has_tls: self.tls.is_some(),
             clock: WallClock(Arc::new(|_| {
-                SystemTime::UNIX_EPOCH
-                    .elapsed()
-                    .map_or(0, |it| it.as_millis() as u64)
+                let elapsed = SystemTime::UNIX_EPOCH.elapsed();
+                elapsed.map_or(0, |it| it.as_millis() as u64)
             })),
             seed: rand::random(),
             ..self.settings.clone()
@@ -389,10 +377,8 @@ impl HostBuilder {
             error,
         };
         let directory = Directory::open(path).map_err(failed)?;
-        let lock = directory
-            .lock()
-            .map_err(failed)?
-            .ok_or_else(|| OpenError::InUse(path.clone()))?;
+        let lock = directory.lock().map_err(failed)?;
+        let lock = lock.ok_or_else(|| OpenError::InUse(path.clone()))?;
         Ok((settings, AnyFiles::new(directory), environment, lock))
     }
 

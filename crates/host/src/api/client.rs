@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot::{Receiver, Sender};
+use tokio::sync::oneshot::Sender;
 
 use super::Host;
 use super::timeout::within;
@@ -33,21 +33,13 @@ impl Client {
         within(self.timeout, pin!(call), PlacementError::TimedOut).await
     }
 
-    pub(super) fn send<T>(
-        &self,
-        request: impl FnOnce(Sender<T>) -> PlacementRequest,
-    ) -> Receiver<T> {
-        self.host
-            .ask(|caller| Request::Place(Box::new(request(caller))))
-    }
-
     pub(super) async fn ask<T>(
         &self,
         request: impl FnOnce(Sender<T>) -> PlacementRequest,
     ) -> Outcome<T> {
-        self.send(request)
-            .await
-            .map_err(|_| PlacementError::Stopped)
+        let request = |caller| Request::Place(Box::new(request(caller)));
+        let answer = self.host.ask(request).await;
+        answer.map_err(|_| PlacementError::Stopped)
     }
 
     /// Waits until `condition` returns a value. It runs in the engine, at once and then at each tick.
@@ -58,9 +50,8 @@ impl Client {
         self.ask(|caller| {
             let mut caller = Some(caller);
             PlacementRequest::Watch(Box::new(move |outlook| {
-                if let Some((found, caller)) =
-                    condition(outlook).and_then(|it| Some((it, caller.take()?)))
-                {
+                let found = condition(outlook);
+                if let Some((found, caller)) = found.and_then(|it| Some((it, caller.take()?))) {
                     drop(caller.send(found));
                 }
                 caller.as_ref().is_none_or(Sender::is_closed)
@@ -71,38 +62,34 @@ impl Client {
 
     /// Waits until the record of a group meets a condition. Returns false if the group is deleted first.
     pub(super) async fn wait_for(&self, id: u64, condition: fn(&Record) -> bool) -> Outcome<bool> {
-        self.watch(move |it| {
-            it.view
-                .catalog
-                .get(id)
-                .map_or(Some(false), |it| condition(it).then_some(true))
+        self.watch(move |it| match it.view.catalog.get(id) {
+            Some(record) => condition(record).then_some(true),
+            None => Some(false),
         })
         .await
     }
 
+    pub(super) async fn is_enabled(&self) -> Outcome<bool> {
+        self.watch(|it| Some(it.is_enabled)).await
+    }
+
     /// Waits until this host has applied all changes of the first group that have returned.
     pub(super) async fn read_first_group(&self) -> Outcome<()> {
-        let read = self
-            .host
-            .ask(|reader| Request::Read(None, true, reader))
-            .await;
-        read.ok()
-            .and_then(Result::ok)
-            .ok_or(PlacementError::Stopped)
+        let read = self.host.ask(|reader| Request::Read(None, true, reader));
+        let read = read.await.ok().and_then(Result::ok);
+        read.ok_or(PlacementError::Stopped)
     }
 
     /// Waits until the copy of the catalog contains all changes that have returned.
     pub(super) async fn read(&self) -> Outcome<()> {
-        if !self.watch(|it| Some(it.is_enabled)).await? {
+        if !self.is_enabled().await? {
             self.read_first_group().await?;
-            self.watch(|it| Some(it.is_enabled))
-                .await?
-                .then_some(())
-                .ok_or(PlacementError::NotEnabled)?;
+            if !self.is_enabled().await? {
+                return Err(PlacementError::NotEnabled);
+            }
         }
-        self.ask(PlacementRequest::Read)
-            .await?
-            .map_err(|_| PlacementError::Stopped)
+        let read = self.ask(PlacementRequest::Read).await?;
+        read.map_err(|_| PlacementError::Stopped)
     }
 
     /// Like [`read`](Self::read), but returns false if the catalog has no leader, or does not answer soon.
@@ -129,10 +116,8 @@ impl Client {
     /// Returns the id of the group that the order has created or changed.
     pub(super) async fn order(&self, order: Order) -> Outcome<u64> {
         loop {
-            if let Some(id) = self
-                .attempt(|caller| PlacementRequest::Order(order.clone(), caller))
-                .await?
-            {
+            let request = |caller| PlacementRequest::Order(order.clone(), caller);
+            if let Some(id) = self.attempt(request).await? {
                 return Ok(id);
             }
         }

@@ -92,19 +92,13 @@ pub struct Config {
 }
 
 fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Error> {
-    let parse = |text: String| {
-        let wrong = |error| {
-            D::Error::custom(format!(
-                "\"{text}\" is not a duration such as \"30s\": {error}"
-            ))
-        };
-        humantime::parse_duration(text.trim()).map_err(wrong)
-    };
     let no_text = |_| D::Error::custom("a duration is a text with a unit, such as \"30s\"");
-    Option::deserialize(from)
-        .map_err(no_text)?
-        .map(parse)
-        .transpose()
+    let Some(text) = Option::<String>::deserialize(from).map_err(no_text)? else {
+        return Ok(None);
+    };
+    let wrong = |error| format!("\"{text}\" is not a duration such as \"30s\": {error}");
+    let duration = humantime::parse_duration(text.trim()).map_err(wrong);
+    duration.map(Some).map_err(D::Error::custom)
 }
 
 /// An empty path often comes from a variable that is not set.
@@ -115,8 +109,8 @@ fn directory<'a, D: Deserializer<'a>>(from: D) -> Result<PathBuf, D::Error> {
     })
 }
 
-/// Calls a method of the builder if the setting has a value.
-trait With: Sized {
+impl HostBuilder {
+    /// Calls a method of the builder if the setting has a value.
     fn with<T>(self, value: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
         match value {
             Some(value) => set(self, value),
@@ -129,27 +123,21 @@ trait With: Sized {
     }
 }
 
-impl With for HostBuilder {}
-
 impl Host {
     /// Returns a builder with these settings. It reports wrong settings when the host is started.
     pub fn from_config(config: Config) -> HostBuilder {
-        let files = [config.tls_certificate, config.tls_key, config.tls_authority];
-        let builder = match files {
+        let builder = Self::builder(config.directory);
+        let builder = match [config.tls_certificate, config.tls_key, config.tls_authority] {
             [Some(certificate), Some(key), Some(authority)] => {
-                Self::builder(config.directory).tls(certificate, key, authority)
+                builder.tls(certificate, key, authority)
             }
-            [None, None, None] => Self::builder(config.directory),
-            _ => Self::builder(config.directory).with_incomplete_tls(),
+            [None, None, None] => builder,
+            _ => builder.with_incomplete_tls(),
         };
         // In the environment, a list is one text with commas.
-        let cluster = config
-            .cluster
-            .iter()
-            .map(|it| it.trim())
-            .filter(|it| !it.is_empty());
+        let cluster = config.cluster.iter().map(|it| it.trim());
         builder
-            .cluster(cluster)
+            .cluster(cluster.filter(|it| !it.is_empty()))
             .with(config.name, HostBuilder::name)
             .with(config.listen, HostBuilder::listen)
             .with(config.advertise, HostBuilder::advertise)

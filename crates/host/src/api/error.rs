@@ -317,18 +317,14 @@ enum Cause {
 }
 
 impl ReadError {
-    pub(super) const STOPPED: Self = Self {
-        cause: Cause::Stopped,
-    };
-    pub(crate) const DISK_FULL: Self = Self {
-        cause: Cause::DiskFull,
-    };
-    pub(crate) const PAUSED: Self = Self {
-        cause: Cause::Paused,
-    };
-    pub(super) const TIMED_OUT: Self = Self {
-        cause: Cause::TimedOut,
-    };
+    pub(super) const STOPPED: Self = Self::new(Cause::Stopped);
+    pub(crate) const DISK_FULL: Self = Self::new(Cause::DiskFull);
+    pub(crate) const PAUSED: Self = Self::new(Cause::Paused);
+    pub(super) const TIMED_OUT: Self = Self::new(Cause::TimedOut);
+
+    const fn new(cause: Cause) -> Self {
+        Self { cause }
+    }
 
     /// Returns whether the read has failed because the disk of this host is full. Reads work again when it has free space.
     #[must_use]

@@ -77,13 +77,8 @@ impl<M: Machine> Replicated<M> {
     pub fn groups(&self) -> Vec<u64> {
         let published = &self.host.published;
         let is_catalog = |id| id == CATALOG.0 && published.has_catalog.load(Ordering::Relaxed);
-        published
-            .groups
-            .lock()
-            .iter()
-            .copied()
-            .filter(|&id| !is_catalog(id))
-            .collect()
+        let groups = published.groups.lock();
+        Vec::from_iter(groups.iter().copied().filter(|&id| !is_catalog(id)))
     }
 
     /// Opens a new group with the data of a [backup](Self::backup). This is possible only while this host is the only member of
@@ -134,13 +129,8 @@ impl<M: Machine> Replicated<M> {
         };
         let mut awaited = Awaited(&self.host, self.host.ask(open));
         let (key, status, room) = (&mut awaited.1).await.unwrap_or(Err(OpenError::Stopped))?;
-        Ok(Replicated::new(
-            Arc::clone(&self.host),
-            Some(key),
-            status,
-            room,
-            replica,
-        ))
+        let host = Arc::clone(&self.host);
+        Ok(Replicated::new(host, Some(key), status, room, replica))
     }
 
     /// Closes a group on this host. Its data stays in the directory, and [`group`](Self::group) opens it again. The other hosts
@@ -154,8 +144,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If the id is that of the first group, or if this host stops.
     pub async fn close_group(&self, id: u64) -> Result<(), WriteError> {
-        let closed = self.host.ask(|caller| Request::Close(GroupId(id), caller));
-        closed.await.unwrap_or(Err(WriteError::Stopped))
+        self.request(|it| Request::Close(GroupId(id), it)).await
     }
 
     /// Deletes a group in the whole cluster, whether it is open or not. Its id cannot be used again.
@@ -168,8 +157,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If there never was such a group, if a member runs a release that cannot delete groups, or if this host stops.
     pub async fn delete_group(&self, id: u64) -> Result<(), WriteError> {
-        let deleted = self.host.ask(|caller| Request::Delete(GroupId(id), caller));
-        deleted.await.unwrap_or(Err(WriteError::Stopped))
+        self.request(|it| Request::Delete(GroupId(id), it)).await
     }
 
     /// Like [`group`](Self::group), but blocks the thread. Use this in programs without `async`.

@@ -62,17 +62,12 @@ impl<M: Machine> Replicated<M> {
         is_learner: bool,
         is_new: bool,
     ) -> Result<(), WriteError> {
-        let changed = self.host.ask(|caller| {
-            Request::ChangeRole(
-                RoleChange {
-                    name,
-                    is_learner,
-                    is_new,
-                },
-                caller,
-            )
-        });
-        changed.await.unwrap_or(Err(WriteError::Stopped))
+        let change = RoleChange {
+            name,
+            is_learner,
+            is_new,
+        };
+        self.request(|it| Request::ChangeRole(change, it)).await
     }
 
     /// Connects to a new host that was started with [`join`](crate::HostBuilder::join) but without an address of the cluster. The
@@ -118,10 +113,7 @@ impl<M: Machine> Replicated<M> {
     }
 
     async fn change_names(&self, change: NamesChange) -> Result<(), WriteError> {
-        let changed = self
-            .host
-            .ask(|caller| Request::ChangeMembers(change, caller));
-        changed.await.unwrap_or(Err(WriteError::Stopped))
+        self.request(|it| Request::ChangeMembers(change, it)).await
     }
 
     /// Transfers leadership of the group to the member with this name. Returns when that member is the leader. If you drop the
@@ -131,10 +123,8 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If no such member votes, or if this host stops or is removed.
     pub async fn transfer_leader(&self, to: impl Into<String>) -> Result<(), WriteError> {
-        let leads = self
-            .host
-            .ask(|caller| Request::Transfer(self.target, to.into(), caller));
-        leads.await.unwrap_or(Err(WriteError::Stopped))
+        let transfer = |caller| Request::Transfer(self.target, to.into(), caller);
+        self.request(transfer).await
     }
 
     /// Transfers leadership of all groups from this host to other hosts. Call this before you drop the last handle, so that

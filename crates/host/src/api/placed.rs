@@ -140,23 +140,16 @@ impl<M: Machine + Placeable> Placed<M> {
         let stopwatch = Stopwatch::start(histogram!("almadia_read_seconds"));
         let question = encode_limited(&question).map_err(PlacementError::Machine)?;
         let answer = self.ask(kind(question)).await;
-        stopwatch.stop(
-            counter!("almadia_reads", "outcome" => if answer.is_ok() { "ok" } else { "failed" }),
-        );
+        let outcome = if answer.is_ok() { "ok" } else { "failed" };
+        stopwatch.stop(counter!("almadia_reads", "outcome" => outcome));
         format::decode(&answer?).map_err(PlacementError::Machine)
     }
 
     async fn ask(&self, question: Question) -> Outcome<Bytes> {
-        let answer = self
-            .client
-            .in_time(
-                self.client
-                    .ask(|caller| PlacementRequest::Ask(self.id, question, caller)),
-            )
-            .await?;
-        answer
-            .ok_or_else(|| PlacementError::NoSuchGroup(self.name().to_owned()))?
-            .map_err(PlacementError::Machine)
+        let request = |caller| PlacementRequest::Ask(self.id, question, caller);
+        let answer = self.client.in_time(self.client.ask(request)).await?;
+        let answer = answer.ok_or_else(|| PlacementError::NoSuchGroup(self.name().to_owned()))?;
+        answer.map_err(PlacementError::Machine)
     }
 
     /// Splits the group. The new group `name` begins with a copy of the state, and has the same kind and policy. Then this group applies the
@@ -187,20 +180,16 @@ impl<M: Machine + Placeable> Placed<M> {
     }
 
     async fn split_bytes(&self, name: &str, commands: [Bytes; 2]) -> Outcome<Self> {
-        let order = Order::Group(
-            self.name().to_owned(),
-            Some(self.id.0),
-            GroupOrder::Split(name.to_owned(), commands),
-        );
-        self.client
-            .in_time(async {
-                let id = self.client.order(order).await?;
-                let exists = self.client.wait_for(id, |it| it.parent().is_none()).await?;
-                exists
-                    .then(|| Self::new(&self.client, id, name))
-                    .ok_or(PlacementError::SplitAborted)
-            })
-            .await
+        let order = GroupOrder::Split(name.to_owned(), commands);
+        let order = Order::Group(self.name().to_owned(), Some(self.id.0), order);
+        let split = async {
+            let id = self.client.order(order).await?;
+            match self.client.wait_for(id, |it| it.parent().is_none()).await? {
+                true => Ok(Self::new(&self.client, id, name)),
+                false => Err(PlacementError::SplitAborted),
+            }
+        };
+        self.client.in_time(split).await
     }
 
     /// Writes the whole state of the group into a file on this host, while the group continues to work. The file contains all commands
@@ -214,7 +203,7 @@ impl<M: Machine + Placeable> Placed<M> {
     /// An existing file with this name then stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), PlacementError> {
         loop {
-            let mut fetch = Fetch::new(self, block_on(self.client.ask(PlacementRequest::Number))?);
+            let mut fetch = block_on(Fetch::begin(self))?;
             let written = backup::write(&mut fetch, path.as_ref());
             if fetch.outcome? {
                 return written.map_err(|error| {
@@ -232,10 +221,7 @@ impl<M: Machine + Placeable> Placed<M> {
     #[doc(hidden)]
     pub async fn backup_content(&self) -> Result<Vec<u8>, PlacementError> {
         loop {
-            let (mut fetch, mut content) = (
-                Fetch::new(self, self.client.ask(PlacementRequest::Number).await?),
-                Vec::new(),
-            );
+            let (mut fetch, mut content) = (Fetch::begin(self).await?, Vec::new());
             while fetch.advance().await? {
                 content.extend_from_slice(&fetch.piece);
                 if fetch.is_last {
@@ -301,23 +287,21 @@ struct Fetch<'a, M> {
 }
 
 impl<'a, M: Machine + Placeable> Fetch<'a, M> {
-    const fn new(group: &'a Placed<M>, copy: u64) -> Self {
-        Self {
+    async fn begin(group: &'a Placed<M>) -> Outcome<Self> {
+        Ok(Self {
             group,
-            copy,
+            copy: group.client.ask(PlacementRequest::Number).await?,
             next: 0,
             piece: Bytes::new(),
             is_last: false,
             outcome: Ok(true),
-        }
+        })
     }
 
     /// Fetches the next piece. Returns false if the copy is lost.
     async fn advance(&mut self) -> Outcome<bool> {
-        self.piece = self
-            .group
-            .ask(Question::Piece(self.copy, self.next))
-            .await?;
+        let question = Question::Piece(self.copy, self.next);
+        self.piece = self.group.ask(question).await?;
         let flag = self.piece.split_off(self.piece.len().saturating_sub(1));
         (self.next, self.is_last) = (self.next + 1, *flag == [1]);
         Ok(!flag.is_empty())

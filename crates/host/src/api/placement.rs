@@ -19,7 +19,7 @@ use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, host_of};
 use crate::placement::{
     Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
-    PlacementRequest, Policy,
+    PlacementRequest, Policy, Record,
 };
 use crate::storage::log::GroupId;
 
@@ -93,23 +93,16 @@ impl LocalReplica {
     /// Returns the current status of this host and of this replica. It names each replica by the id of its host.
     #[must_use]
     pub fn status(&self) -> Status {
-        let (group, host) = (
-            self.status.lock().clone(),
-            self.published.host.lock().clone(),
-        );
-        group
-            .with_host_ids()
-            .complete(&self.published.hosts.lock(), host)
+        let group = self.status.lock().clone().with_host_ids();
+        self.published.complete(group)
     }
 
     /// Like [`Replicated::read_stale`]. Returns `None` if the replica has ended, or if its state machine has another type.
     pub fn read_stale<M: Machine, R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
         let (mut read, mut result) = (Some(read), None);
         self.replica.inspect(&mut |machine| {
-            result = machine
-                .downcast_ref()
-                .zip(read.take())
-                .map(|(machine, read)| read(machine))
+            let machine = machine.downcast_ref();
+            result = machine.and_then(|it| Some(read.take()?(it)));
         });
         result
     }
@@ -141,18 +134,17 @@ impl Placement {
     ///
     /// If a member runs a release without placement, or if a group has an id that placement needs.
     pub async fn enable(&self) -> Result<(), PlacementError> {
-        self.0
-            .in_time(async {
-                if self.0.watch(|it| Some(it.is_enabled)).await? {
-                    return Ok(());
-                }
-                self.0.read_first_group().await?;
-                self.0.ask(PlacementRequest::Enable).await??;
-                self.0
-                    .watch(|it| it.view.has_profiles().then_some(()))
-                    .await
-            })
-            .await
+        let client = &self.0;
+        let enable = async {
+            if client.is_enabled().await? {
+                return Ok(());
+            }
+            client.read_first_group().await?;
+            client.ask(PlacementRequest::Enable).await??;
+            let has_profiles = client.watch(|it| it.view.has_profiles().then_some(()));
+            has_profiles.await
+        };
+        client.in_time(enable).await
     }
 
     fn describe<M: Machine>(&self, kind: &str, name: &str, policy: Policy) -> Outcome<Description> {
@@ -176,11 +168,8 @@ impl Placement {
         policy: Policy,
     ) -> Result<Placed<M>, PlacementError> {
         let order = Order::Create(self.describe::<M>(kind, name, policy)?);
-        Ok(Placed::new(
-            &self.0,
-            self.0.in_time(self.0.order(order)).await?,
-            name,
-        ))
+        let id = self.0.in_time(self.0.order(order)).await?;
+        Ok(Placed::new(&self.0, id, name))
     }
 
     /// Returns the handle of a group. This asks the leader of the catalog if there is one, so keep the handle for further calls.
@@ -192,15 +181,13 @@ impl Placement {
         &self,
         name: &str,
     ) -> Result<Placed<M>, PlacementError> {
-        let (id, kind) = self
-            .0
-            .in_time(async {
-                if !self.0.try_read().await? && self.find(name).await.is_err() {
-                    self.0.read().await?;
-                }
-                self.find(name).await
-            })
-            .await?;
+        let find = async {
+            if !self.0.try_read().await? && self.find(name).await.is_err() {
+                self.0.read().await?;
+            }
+            self.find(name).await
+        };
+        let (id, kind) = self.0.in_time(find).await?;
         // A command for another type would pause or damage the group.
         self.0.host.kinds.check::<M>(&kind)?;
         Ok(Placed::new(&self.0, id, name))
@@ -208,15 +195,11 @@ impl Placement {
 
     async fn find(&self, name: &str) -> Outcome<(u64, String)> {
         let name = name.to_owned();
-        self.0
-            .watch(move |it| {
-                Some(
-                    it.view
-                        .find(&name)
-                        .map(|(id, it)| (id, it.about.kind.clone())),
-                )
-            })
-            .await?
+        let found = self.0.watch(move |it| {
+            let found = it.view.find(&name);
+            Some(found.map(|(id, record)| (id, record.about.kind.clone())))
+        });
+        found.await?
     }
 
     /// Returns the names of all placed groups, in alphabetical order. While the catalog has no leader, the list can lack recent changes.
@@ -231,10 +214,13 @@ impl Placement {
             .await
     }
 
-    async fn change(&self, name: &str, order: GroupOrder) -> Outcome<u64> {
-        self.0
-            .order(Order::Group(name.to_owned(), None, order))
-            .await
+    /// Gives an order within the time limit.
+    async fn order(&self, order: Order) -> Outcome<()> {
+        self.0.in_time(self.0.order(order)).await.map(drop)
+    }
+
+    async fn change(&self, name: &str, order: GroupOrder) -> Outcome<()> {
+        self.order(Order::Group(name.to_owned(), None, order)).await
     }
 
     /// Deletes a group. Its name can be used again at once. Each host ends the calls and removes the data as soon as it learns of this.
@@ -243,10 +229,7 @@ impl Placement {
     ///
     /// If there is no such group, or if it is being split.
     pub async fn delete(&self, name: &str) -> Result<(), PlacementError> {
-        self.0
-            .in_time(self.change(name, GroupOrder::Delete))
-            .await
-            .map(drop)
+        self.change(name, GroupOrder::Delete).await
     }
 
     /// Changes the policy of a group. The planner then adds, removes or moves replicas.
@@ -255,10 +238,7 @@ impl Placement {
     ///
     /// If there is no such group, or if the cluster cannot meet the policy.
     pub async fn set_policy(&self, name: &str, policy: Policy) -> Result<(), PlacementError> {
-        self.0
-            .in_time(self.change(name, GroupOrder::Policy(policy)))
-            .await
-            .map(drop)
+        self.change(name, GroupOrder::Policy(policy)).await
     }
 
     /// Moves the replica of a group from one member to another one, and returns when the move is complete. The planner may move it again,
@@ -273,34 +253,24 @@ impl Placement {
         from: &str,
         to: &str,
     ) -> Result<(), PlacementError> {
-        let members = [from, to].map(str::to_owned);
-        self.0
-            .in_time(async {
-                let id = self
-                    .change(name, GroupOrder::Move(from.to_owned(), to.to_owned()))
-                    .await?;
-                let is_moved = self.0.watch(move |outlook| {
-                    let has = |replicas: &[u64], name: &String| {
-                        replicas
-                            .iter()
-                            .any(|&it| outlook.view.name(host_of(it)) == *name)
-                    };
-                    let is_moved = |replicas: &[u64]| {
-                        !has(replicas, &members[0]) && has(replicas, &members[1])
-                    };
-                    match outlook.view.catalog.get(id) {
-                        Some(record) if record.moving.is_some() && is_moved(record.target()) => {
-                            None
-                        }
-                        record => Some(record.is_some_and(|it| is_moved(&it.voters))),
-                    }
-                });
-                is_moved
-                    .await?
-                    .then_some(())
-                    .ok_or(PlacementError::Superseded)
-            })
-            .await
+        let (from, to) = (from.to_owned(), to.to_owned());
+        let order = GroupOrder::Move(from.clone(), to.clone());
+        let order = Order::Group(name.to_owned(), None, order);
+        let call = async {
+            let id = self.0.order(order).await?;
+            let is_moved = self.0.watch(move |outlook| {
+                let is_on = |replica, name: &String| outlook.view.name(host_of(replica)) == *name;
+                let has = |replicas: &[u64], name| replicas.iter().any(|&it| is_on(it, name));
+                let is_moved = |replicas: &[u64]| !has(replicas, &from) && has(replicas, &to);
+                match outlook.view.catalog.get(id) {
+                    Some(record) if record.moving.is_some() && is_moved(record.target()) => None,
+                    record => Some(record.is_some_and(|it| is_moved(&it.voters))),
+                }
+            });
+            is_moved.await
+        };
+        let is_moved = self.0.in_time(call).await?;
+        is_moved.then_some(()).ok_or(PlacementError::Superseded)
     }
 
     /// Asks the replica on the member `to` to lead its group. Returns when the catalog has this request, so the transfer follows later.
@@ -310,10 +280,7 @@ impl Placement {
     ///
     /// If there is no such group, or if `to` has no running replica of it.
     pub async fn request_leader(&self, name: &str, to: &str) -> Result<(), PlacementError> {
-        self.0
-            .in_time(self.change(name, GroupOrder::Lead(to.to_owned())))
-            .await
-            .map(drop)
+        self.change(name, GroupOrder::Lead(to.to_owned())).await
     }
 
     /// Pauses the planner of the cluster, for example during maintenance. Current moves end, but nothing is repaired, drained or balanced
@@ -323,10 +290,7 @@ impl Placement {
     ///
     /// If placement is not enabled, or this host stops.
     pub async fn pause(&self) -> Result<(), PlacementError> {
-        self.0
-            .in_time(self.0.order(Order::Pause(true)))
-            .await
-            .map(drop)
+        self.order(Order::Pause(true)).await
     }
 
     /// Ends a [`pause`](Self::pause).
@@ -335,10 +299,7 @@ impl Placement {
     ///
     /// If placement is not enabled, or this host stops.
     pub async fn resume(&self) -> Result<(), PlacementError> {
-        self.0
-            .in_time(self.0.order(Order::Pause(false)))
-            .await
-            .map(drop)
+        self.order(Order::Pause(false)).await
     }
 
     /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup) group. This host gets the first replica.
@@ -355,10 +316,8 @@ impl Placement {
         backup: impl AsRef<Path>,
     ) -> Result<Placed<M>, PlacementError> {
         let path = backup.as_ref().to_owned();
-        match self
-            .restore_from(kind, name, policy, || backup::reader(&path))
-            .await
-        {
+        let restored = self.restore_from(kind, name, policy, || backup::reader(&path));
+        match restored.await {
             Err(PlacementError::Backup(it)) => {
                 Err(PlacementError::Backup(format!("{}: {it}", path.display())))
             }
@@ -380,33 +339,22 @@ impl Placement {
         backup: impl Fn() -> Backup,
     ) -> Result<Placed<M>, PlacementError> {
         let about = self.describe::<M>(kind, name, policy)?;
-        self.0
-            .in_time(async {
-                loop {
-                    let ((failure, mut reason), backup) = (oneshot::channel(), backup());
-                    let Some(id) = self
-                        .0
-                        .attempt(|caller| {
-                            PlacementRequest::Restore(about.clone(), backup, failure, caller)
-                        })
-                        .await?
-                    else {
-                        continue;
-                    };
-                    return match self
-                        .0
-                        .wait_for(id, |it| it.seed.is_none() && it.moving.is_none())
-                        .await?
-                    {
-                        true => Ok(Placed::new(&self.0, id, name)),
-                        false => Err(reason.try_recv().map_or_else(
-                            |_| PlacementError::NoSuchGroup(name.to_owned()),
-                            PlacementError::Backup,
-                        )),
-                    };
+        let restore = async {
+            loop {
+                let ((failure, mut reason), backup) = (oneshot::channel(), backup());
+                let request = |it| PlacementRequest::Restore(about.clone(), backup, failure, it);
+                let Some(id) = self.0.attempt(request).await? else {
+                    continue;
+                };
+                let is_complete = |it: &Record| it.seed.is_none() && it.moving.is_none();
+                if self.0.wait_for(id, is_complete).await? {
+                    return Ok(Placed::new(&self.0, id, name));
                 }
-            })
-            .await
+                let deleted = PlacementError::NoSuchGroup(name.to_owned());
+                return Err(reason.try_recv().map_or(deleted, PlacementError::Backup));
+            }
+        };
+        self.0.in_time(restore).await
     }
 
     /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the same data.
@@ -433,28 +381,21 @@ impl Placement {
         if !Arc::ptr_eq(&group.host, &self.0.host) {
             return Err(error("needs a handle of this host"));
         }
-        self.0
-            .in_time(async {
-                loop {
-                    // Afterwards, a majority has the first state of a derived group.
-                    group
-                        .confirm(true)
-                        .await
-                        .map_err(|_| error("is closed, or is placed already"))?;
-                    let Some(id) = self
-                        .0
-                        .attempt(|caller| PlacementRequest::Adopt(about.clone(), key.group, caller))
-                        .await?
-                    else {
-                        continue;
+        let adopt = async {
+            loop {
+                // Afterwards, a majority has the first state of a derived group.
+                let confirmed = group.confirm(true).await;
+                confirmed.map_err(|_| error("is closed, or is placed already"))?;
+                let request = |caller| PlacementRequest::Adopt(about.clone(), key.group, caller);
+                if let Some(id) = self.0.attempt(request).await? {
+                    return match self.0.wait_for(id, |it| !it.is_adopting).await? {
+                        true => Ok(Placed::new(&self.0, id, name)),
+                        false => Err(PlacementError::NoSuchGroup(name.to_owned())),
                     };
-                    let exists = self.0.wait_for(id, |it| !it.is_adopting).await?;
-                    return exists
-                        .then(|| Placed::new(&self.0, id, name))
-                        .ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()));
                 }
-            })
-            .await
+            }
+        };
+        self.0.in_time(adopt).await
     }
 
     /// Lets a group continue that has lost the majority of its replicas. `lost` names the members that are off and will stay off.
@@ -471,31 +412,20 @@ impl Placement {
         lost: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<(), PlacementError> {
         let lost: BTreeSet<String> = lost.into_iter().map(Into::into).collect();
-        self.0
-            .in_time(async {
-                loop {
-                    self.0.read().await?;
-                    let (id, _) = self.find(name).await?;
-                    let sightings = self
-                        .0
-                        .ask(|caller| PlacementRequest::Survey(GroupId(id), caller))
-                        .await?;
-                    let order = Order::Group(
-                        name.to_owned(),
-                        Some(id),
-                        GroupOrder::Recover(lost.clone(), sightings),
-                    );
-                    if self
-                        .0
-                        .attempt(|caller| PlacementRequest::Order(order, caller))
-                        .await?
-                        .is_some()
-                    {
-                        return Ok(());
-                    }
+        let recover = async {
+            loop {
+                self.0.read().await?;
+                let (id, _) = self.find(name).await?;
+                let survey = |caller| PlacementRequest::Survey(GroupId(id), caller);
+                let order = GroupOrder::Recover(lost.clone(), self.0.ask(survey).await?);
+                let order = Order::Group(name.to_owned(), Some(id), order);
+                let request = |caller| PlacementRequest::Order(order, caller);
+                if self.0.attempt(request).await?.is_some() {
+                    return Ok(());
                 }
-            })
-            .await
+            }
+        };
+        self.0.in_time(recover).await
     }
 
     /// Returns where each group lives, which groups lack replicas, and each move with its reason and its progress.
@@ -506,28 +436,21 @@ impl Placement {
     ///
     /// If placement is not enabled, or this host stops.
     pub async fn report(&self) -> Result<PlacementReport, PlacementError> {
-        self.0
-            .in_time(async {
-                let is_current = self.0.try_read().await?;
-                let sightings = self
-                    .0
-                    .ask(|caller| PlacementRequest::Survey(CATALOG, caller))
-                    .await?;
-                self.0
-                    .ask(|caller| PlacementRequest::Report(sightings, is_current, caller))
-                    .await
-            })
-            .await
+        let report = async {
+            let is_current = self.0.try_read().await?;
+            let survey = |caller| PlacementRequest::Survey(CATALOG, caller);
+            let sightings = self.0.ask(survey).await?;
+            let request = |caller| PlacementRequest::Report(sightings, is_current, caller);
+            self.0.ask(request).await
+        };
+        self.0.in_time(report).await
     }
 
     /// Returns the replicas that run on this host. Use them for work that needs no other host, such as finding large groups to split.
     pub async fn local_replicas(&self) -> Vec<LocalReplica> {
-        let all = self
-            .0
-            .ask(PlacementRequest::Locals)
-            .await
-            .unwrap_or_default();
-        all.into_iter()
+        let all = self.0.ask(PlacementRequest::Locals).await;
+        all.unwrap_or_default()
+            .into_iter()
             .map(|(group, is_leader, replica, status)| LocalReplica {
                 status,
                 published: Arc::clone(&self.0.host.published),

@@ -296,12 +296,10 @@ impl fmt::Display for Problem {
             Self::LogFull { groups } if groups.is_empty() => {
                 f.write_str("writes wait until the log is compacted")
             }
-            Self::LogFull { groups } => {
-                write!(
-                    f,
-                    "writes wait until the groups {groups:?} have compacted the log"
-                )
-            }
+            Self::LogFull { groups } => write!(
+                f,
+                "writes wait until the groups {groups:?} have compacted the log"
+            ),
             Self::Machine {
                 group,
                 operation,
@@ -316,12 +314,10 @@ impl fmt::Display for Problem {
                 write!(f, "group {group} cannot {operation}: {error}")
             }
             Self::Timer { group, error } => write!(f, "group {group} has a fault: {error}"),
-            Self::MachineHanging { group } => {
-                write!(
-                    f,
-                    "the state machine of group {group} does not finish its commands or its snapshot"
-                )
-            }
+            Self::MachineHanging { group } => write!(
+                f,
+                "the state machine of group {group} does not finish its commands or its snapshot"
+            ),
             Self::CallsWait { group, members } => write!(
                 f,
                 "the calls of group {group} wait: {} must take part",
@@ -353,32 +349,26 @@ impl fmt::Display for Problem {
                 f,
                 "group {group} needs an upgrade: this program cannot use {reason}"
             ),
-            Self::Diverged { group, first, last } => {
-                write!(
-                    f,
-                    "this replica of group {group} has diverged from a majority between the indexes {first} and {last}"
-                )
-            }
+            Self::Diverged { group, first, last } => write!(
+                f,
+                "this replica of group {group} has diverged from a majority between the indexes {first} and {last}"
+            ),
             Self::MemberDiffers {
                 group,
                 name,
                 first,
                 last,
-            } => {
-                write!(
-                    f,
-                    "in group {group}, {name} has begun to differ from this host between the indexes {first} and {last}"
-                )
-            }
+            } => write!(
+                f,
+                "in group {group}, {name} has begun to differ from this host between the indexes {first} and {last}"
+            ),
             Self::Clock => {
                 f.write_str("the clock of this host differs from those of other members")
             }
-            Self::OtherCluster { address, cluster } => {
-                write!(
-                    f,
-                    "the listed host at {address} belongs to another cluster, {cluster}"
-                )
-            }
+            Self::OtherCluster { address, cluster } => write!(
+                f,
+                "the listed host at {address} belongs to another cluster, {cluster}"
+            ),
         }
     }
 }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use metrics::{counter, histogram};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::sync::oneshot::Sender;
 
 use super::error::{ReadError, WriteError};
 use super::status::published::{GroupStatus, Leader};
@@ -68,13 +69,11 @@ impl<M: Machine> Replicated<M> {
         room: Arc<Semaphore>,
         replica: Arc<SharedReplica<M>>,
     ) -> Self {
+        let to = Destination::Local(target);
         Self {
             host,
             target,
-            writes: WritePath {
-                to: Destination::Local(target),
-                room,
-            },
+            writes: WritePath { to, room },
             status,
             replica,
             timeout: None,
@@ -94,11 +93,8 @@ impl<M: Machine> Replicated<M> {
             kinds: engine.kinds(),
             thread: Mutex::default(),
         };
-        (
-            Self::new(Arc::new(host), None, status, room, replica),
-            engine,
-            mailbox,
-        )
+        let handle = Self::new(Arc::new(host), None, status, room, replica);
+        (handle, engine, mailbox)
     }
 
     /// Applies a command to the state machine on all hosts. Returns the result of the command.
@@ -175,12 +171,19 @@ impl<M: Machine> Replicated<M> {
         self.read_when_ready(true, read).await
     }
 
+    /// Sends a request to the engine at once, and returns the future of its answer.
+    pub(super) fn request<T>(
+        &self,
+        request: impl FnOnce(Sender<Result<T, WriteError>>) -> Request,
+    ) -> impl Future<Output = Result<T, WriteError>> {
+        let answer = self.host.ask(request);
+        async { answer.await.unwrap_or(Err(WriteError::Stopped)) }
+    }
+
     /// Waits until the state contains all writes that have returned.
     pub(super) async fn confirm(&self, needs_majority: bool) -> Result<(), ReadError> {
-        let ready = self
-            .host
-            .ask(|reader| Request::Read(self.target, needs_majority, reader));
-        ready.await.unwrap_or(Err(ReadError::STOPPED))
+        let read = |reader| Request::Read(self.target, needs_majority, reader);
+        self.host.ask(read).await.unwrap_or(Err(ReadError::STOPPED))
     }
 
     /// Returns the error for a state that cannot be read.
@@ -203,10 +206,8 @@ impl<M: Machine> Replicated<M> {
         let stopwatch = Stopwatch::start(histogram!("almadia_read_seconds"));
         let read = async {
             self.confirm(needs_majority).await?;
-            self.replica
-                .read_async(read)
-                .await
-                .ok_or_else(|| self.unreadable())
+            let result = self.replica.read_async(read).await;
+            result.ok_or_else(|| self.unreadable())
         };
         let result = self.in_time(pin!(read), ReadError::TIMED_OUT).await;
         stopwatch.stop(match result {
@@ -271,8 +272,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If this host does not compare replicas, is paused or stops, or if a member runs a release without this call.
     pub async fn verify(&self) -> Result<Verification, WriteError> {
-        let verified = self.host.ask(|caller| Request::Verify(self.target, caller));
-        let verified = async { verified.await.unwrap_or(Err(WriteError::Stopped)) };
+        let verified = self.request(|caller| Request::Verify(self.target, caller));
         self.in_time(pin!(verified), WriteError::TimedOut).await
     }
 
@@ -292,8 +292,7 @@ impl<M: Machine> Replicated<M> {
     /// Returns the current status of this host and of this group.
     #[must_use]
     pub fn status(&self) -> Status {
-        let (group, published) = (self.status.lock().clone(), &self.host.published);
-        let host = published.host.lock().clone();
-        group.complete(&published.hosts.lock(), host)
+        let group = self.status.lock().clone();
+        self.host.published.complete(group)
     }
 }

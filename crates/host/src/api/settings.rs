@@ -192,13 +192,10 @@ impl Settings {
 
     /// Returns the listed addresses that are not known to be those of this host.
     pub(crate) fn others(&self) -> impl Iterator<Item = &String> {
-        let own = [
-            self.advertised.clone(),
-            self.listening.map(|it| it.to_string()),
-        ];
-        self.cluster
-            .iter()
-            .filter(move |&listed| !own.iter().flatten().any(|own| own == listed))
+        let listening = self.listening.map(|it| it.to_string());
+        let own = [self.advertised.clone(), listening];
+        let is_other = move |&listed: &&String| !own.iter().flatten().any(|own| own == listed);
+        self.cluster.iter().filter(is_other)
     }
 
     pub(crate) fn log_options(&self, salt: u64) -> Options {

@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::Poll;
 use std::time::Duration;
 
 use futures_timer::Delay;
@@ -15,12 +14,11 @@ pub(super) fn within<T, E: Clone + Unpin, F: Future<Output = Result<T, E>> + Unp
 ) -> impl Future<Output = Result<T, E>> + Unpin {
     // The timer adds this to the current time.
     let mut limit = timeout.map(|it| Delay::new(it.min(Duration::from_secs(u32::MAX.into()))));
-    poll_fn(
-        move |context| match (Pin::new(&mut call).poll(context), &mut limit) {
-            (Poll::Pending, Some(limit)) => {
-                Pin::new(limit).poll(context).map(|()| Err(late.clone()))
-            }
-            (polled, _) => polled,
-        },
-    )
+    poll_fn(move |context| {
+        let polled = Pin::new(&mut call).poll(context);
+        match limit.as_mut().filter(|_| polled.is_pending()) {
+            Some(limit) => Pin::new(limit).poll(context).map(|()| Err(late.clone())),
+            None => polled,
+        }
+    })
 }

@@ -67,16 +67,10 @@ impl<M: Machine> Replicated<M> {
         let wait = async {
             self.confirm(false).await?;
             loop {
-                let (applied, ticked) = (
-                    self.replica.changed.notified(),
-                    self.host.published.ticked.notified(),
-                );
-                if let Some(found) = self
-                    .replica
-                    .read_async(&mut condition)
-                    .await
-                    .ok_or_else(|| self.unreadable())?
-                {
+                let applied = self.replica.changed.notified();
+                let ticked = self.host.published.ticked.notified();
+                let found = self.replica.read_async(&mut condition).await;
+                if let Some(found) = found.ok_or_else(|| self.unreadable())? {
                     return Ok(found);
                 }
                 if self.status_is(|it| has_ended(&it.state) || matches!(it.state, State::Paused(_)))

@@ -80,10 +80,8 @@ pub enum ReplicaError {
 
 /// Returns whether another attempt to read a snapshot would end with this error too.
 pub(crate) fn is_permanent(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::NotFound | io::ErrorKind::InvalidData
-    )
+    use io::ErrorKind::{InvalidData, NotFound};
+    matches!(error.kind(), NotFound | InvalidData)
 }
 
 /// Returns whether a state machine reports that it does not know the format of a snapshot.

@@ -11,15 +11,9 @@ impl Status {
     /// Returns the name of the member to which a replica belongs, for example that of the [`leader`](Self::leader).
     #[must_use]
     pub fn name_of(&self, replica: u64) -> Option<&str> {
-        let voter = || {
-            self.members
-                .iter()
-                .find(|it| *it.1 == replica)
-                .map(|it| it.0)
-        };
-        voter()
-            .or_else(|| self.replicas.get(&replica).map(|it| &it.name))
-            .map(String::as_str)
+        let voter = self.members.iter().find(|it| *it.1 == replica);
+        let other = || Some(&self.replicas.get(&replica)?.name);
+        voter.map(|it| it.0).or_else(other).map(String::as_str)
     }
 }
 
@@ -59,10 +53,8 @@ impl Serialize for Status {
         out.serialize_field("leader", &self.leader.and_then(|it| self.name_of(it)))?;
         out.serialize_field("members", &Vec::from_iter(self.members.keys()))?;
         out.serialize_field("replicas", &Vec::from_iter(self.replicas.values()))?;
-        out.serialize_field(
-            "problems",
-            &Vec::from_iter(self.problems.iter().map(explain)),
-        )?;
+        let problems = self.problems.iter().map(explain);
+        out.serialize_field("problems", &Vec::from_iter(problems))?;
         out.serialize_field("transfers", &Vec::from_iter(transfers))?;
         macro_rules! fields {
             ($($field:ident)*) => { $(out.serialize_field(stringify!($field), &self.$field)?;)* };
@@ -76,29 +68,20 @@ impl Serialize for Status {
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |replica| self.name_of(replica).filter(|it| !it.is_empty());
-        writeln!(
-            f,
-            "{}: {}",
-            name(self.replica).unwrap_or("this host"),
-            self.state
-        )?;
+        let own = name(self.replica).unwrap_or("this host");
+        writeln!(f, "{own}: {}", self.state)?;
         match (self.leader, &self.no_leader) {
-            (Some(leader), _) => writeln!(
-                f,
-                "leader: {}, in term {}",
-                name(leader).unwrap_or("a host without a name"),
-                self.term
-            ),
+            (Some(leader), _) => {
+                let leader = name(leader).unwrap_or("a host without a name");
+                writeln!(f, "leader: {leader}, in term {}", self.term)
+            }
             (None, reason) => writeln!(f, "no leader: {}", reason.as_deref().unwrap_or_default()),
         }?;
-        write!(
-            f,
-            "entries: {} applied, {} committed",
-            self.last_applied, self.committed
-        )?;
-        self.version
-            .iter()
-            .try_for_each(|version| write!(f, "\nversion: {version}"))?;
+        let (applied, committed) = (self.last_applied, self.committed);
+        write!(f, "entries: {applied} applied, {committed} committed")?;
+        if let Some(version) = self.version {
+            write!(f, "\nversion: {version}")?;
+        }
         let mut replicas = Vec::from_iter(self.replicas.values().filter(|it| !it.name.is_empty()));
         replicas.sort_by_key(|it| &it.name);
         for replica in replicas {
@@ -109,31 +92,20 @@ impl fmt::Display for Status {
             } else {
                 ", catches up"
             };
-            let contact = if replica.is_reachable {
-                ""
-            } else {
-                ", does not answer"
-            };
-            write!(
-                f,
-                "\nmember: {} at {}{role}{contact}",
-                replica.name, replica.address
-            )?;
+            write!(f, "\nmember: {} at {}{role}", replica.name, replica.address)?;
+            if !replica.is_reachable {
+                f.write_str(", does not answer")?;
+            }
         }
         for change in &self.pending_changes {
-            let kind = if change.is_addition {
-                "addition"
-            } else {
-                "removal"
+            let kind = match change.is_addition {
+                true => "addition",
+                false => "removal",
             };
-            write!(
-                f,
-                "\nthe {kind} of {} waits: {}",
-                change.name, change.obstacle
-            )?;
+            let (name, obstacle) = (&change.name, &change.obstacle);
+            write!(f, "\nthe {kind} of {name} waits: {obstacle}")?;
         }
-        self.problems
-            .iter()
-            .try_for_each(|it| write!(f, "\nproblem: {it}. {}", it.remedy()))
+        let mut problems = self.problems.iter();
+        problems.try_for_each(|it| write!(f, "\nproblem: {it}. {}", it.remedy()))
     }
 }

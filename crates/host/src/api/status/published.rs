@@ -162,10 +162,8 @@ impl GroupStatus {
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = u64> {
-        self.replicas
-            .iter()
-            .filter(|it| it.is_voter)
-            .map(|it| it.id)
+        let voters = self.replicas.iter().filter(|it| it.is_voter);
+        voters.map(|it| it.id)
     }
 
     pub(crate) fn complete(self, hosts: &Hosts, host: HostStatus) -> Status {
@@ -234,5 +232,11 @@ impl Published {
             key_limits,
             has_catalog: AtomicBool::new(false),
         }
+    }
+
+    /// Adds the facts about the host to the status of a group.
+    pub(crate) fn complete(&self, group: GroupStatus) -> Status {
+        let host = self.host.lock().clone();
+        group.complete(&self.hosts.lock(), host)
     }
 }
