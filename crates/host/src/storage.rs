@@ -226,9 +226,8 @@ impl Storage {
             return u64::MAX;
         }
         let waiting = self.unwritten_bytes + self.batch.size_bytes() as u64 + self.accepted_bytes;
-        let free = (self.state.max_bytes / 2)
-            .saturating_mul(3)
-            .saturating_sub(self.state.size_bytes);
+        let limit = (self.state.max_bytes / 2).saturating_mul(3);
+        let free = limit.saturating_sub(self.state.size_bytes);
         // Entries can take up to twice their size, because each new file begins with the values of all groups.
         (free / 2).saturating_sub(waiting)
     }
@@ -248,7 +247,7 @@ impl Storage {
         self.accepted_bytes += bytes;
     }
 
-    /// Returns whether this round ends with a write that will probably be brief.
+    /// Returns whether this round ends with a write that is probably short enough for an inline job.
     pub(crate) fn has_inline_write(&self) -> bool {
         !self.reports.is_empty()
             && self.batch.size_bytes() <= INLINE_WRITE_BYTES
@@ -349,10 +348,9 @@ impl Storage {
                 checked.map_or_else(Consequence::Lost, |()| Consequence::Nothing)
             }
         };
-        self.state.is_disk_full |= self
-            .write_failure
-            .as_ref()
-            .is_some_and(|it| it.0.is_disk_full());
+        if let Some((error, _)) = &self.write_failure {
+            self.state.is_disk_full |= error.is_disk_full();
+        }
         consequence
     }
 
@@ -362,11 +360,10 @@ impl Storage {
         for (bytes, reports) in self.unwritten.drain(..count) {
             self.unwritten_bytes -= bytes;
             counter!("almadia_log_bytes").increment(bytes);
-            all = if all.is_empty() {
-                reports
-            } else {
-                all.into_iter().chain(reports).collect()
-            };
+            match all.is_empty() {
+                true => all = reports,
+                false => all.extend(reports),
+            }
         }
         histogram!("almadia_log_write_seconds").record(took);
         self.write_time = took;
@@ -411,18 +408,14 @@ impl Storage {
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
-        let errors = self
-            .write_failure
-            .iter()
-            .map(|it| &it.0)
-            .chain(&self.clean_failure);
+        let write_failure = self.write_failure.iter().map(|it| &it.0);
+        let errors = write_failure.chain(&self.clean_failure);
         let errors = errors.filter(|error| !error.is_disk_full());
         let errors = errors.map(|error| Problem::Log {
             error: error.to_string(),
         });
         let full = self.state.is_disk_full.then_some(Problem::DiskFull);
-        errors
-            .chain(full)
-            .chain(self.is_hanging().then_some(Problem::DiskHanging))
+        let hanging = self.is_hanging().then_some(Problem::DiskHanging);
+        errors.chain(full).chain(hanging)
     }
 }

@@ -7,11 +7,8 @@ use std::{fmt, io};
 
 /// Returns whether this error means that the disk is full, or that the user's disk quota is used up.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
-    let kind = error.kind();
-    matches!(
-        kind,
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    )
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
 }
 
 /// Removes a file. A file that does not exist is no error.

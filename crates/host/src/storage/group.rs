@@ -126,11 +126,8 @@ impl<F: Files> Storage for GroupStorage<F> {
 
     fn entries(&self, request: &EntriesRequest) -> Result<Entries, StorageError> {
         let mut request = *request;
-        if let Some(&(_, end)) = self
-            .ends
-            .iter()
-            .find(|it| request.purpose == Purpose::Send(it.0))
-        {
+        let is_receiver = |it: &&(NodeId, _)| request.purpose == Purpose::Send(it.0);
+        if let Some(&(_, end)) = self.ends.iter().find(is_receiver) {
             if request.first >= end {
                 return Err(StorageError::TemporarilyUnavailable);
             }
@@ -257,11 +254,8 @@ pub(crate) fn read_version<F: Files>(log: &GroupLog<F>) -> Option<u32> {
 
 pub(crate) fn write_diverged(batch: &mut Batch, group: GroupId, span: Option<(u64, u64)>) {
     let indexes = span.into_iter().flat_map(<[u64; 2]>::from);
-    batch.put(
-        group,
-        DIVERGED,
-        &indexes.flat_map(u64::to_le_bytes).collect::<Vec<_>>(),
-    );
+    let bytes = Vec::from_iter(indexes.flat_map(u64::to_le_bytes));
+    batch.put(group, DIVERGED, &bytes);
 }
 
 pub(crate) fn read_diverged<F: Files>(log: &GroupLog<F>) -> Option<(u64, u64)> {

@@ -141,11 +141,8 @@ impl HostDirectory {
 }
 
 fn put(batch: &mut Batch, key: u8, value: &impl Serialize) {
-    batch.put(
-        HOST,
-        key,
-        &serde_json::to_vec(value).expect("all keys are text"),
-    );
+    let json = serde_json::to_vec(value).expect("all keys are text");
+    batch.put(HOST, key, &json);
 }
 
 /// Adds what this host knows about the other hosts to a batch.

@@ -56,8 +56,8 @@ use self::reuse::Reuse;
 use self::segment::{
     FRAME_HEADER_BYTES, HEADER_BYTES, Header, VERSION, VERSION_WITH_KEPT, frame_bytes,
 };
-use super::files::is_disk_full;
 pub use super::files::{File, Files};
+use super::files::{is_disk_full, remove_if_exists};
 pub use crate::runtime::directory::{Directory, sync_name};
 
 pub(crate) use self::cleaning::Cleaning;
@@ -159,16 +159,15 @@ impl LogError {
         Self::Missing { file }
     }
 
+    fn damaged(number: u64, offset: u64) -> Self {
+        let file = name_of(number);
+        Self::Damaged { file, offset }
+    }
+
     /// Returns whether the error means that the disk is full.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
-        match self {
-            Self::Io { error, .. } => is_disk_full(error),
-            Self::Damaged { .. }
-            | Self::Version { .. }
-            | Self::Incomplete { .. }
-            | Self::Missing { .. } => false,
-        }
+        matches!(self, Self::Io { error, .. } if is_disk_full(error))
     }
 }
 
@@ -217,6 +216,18 @@ struct Shared<F> {
 }
 
 impl<F> Shared<F> {
+    fn new(segments: BTreeMap<u64, Arc<F>>) -> Self {
+        Self {
+            groups: RwLock::default(),
+            segments: RwLock::new(segments),
+            last_write: AtomicU64::new(0),
+        }
+    }
+
+    fn file(&self, number: u64) -> Option<Arc<F>> {
+        self.segments.read().get(&number).cloned()
+    }
+
     fn group(&self, id: GroupId) -> Arc<RwLock<GroupIndex>> {
         if let Some(group) = self.groups.read().get(&id) {
             return Arc::clone(group);
@@ -228,9 +239,7 @@ impl<F> Shared<F> {
         let groups = self.groups.read();
         // A reader may exist for a group that was removed, or that has not begun yet.
         let known = groups.iter().filter(|(_, group)| !group.read().is_empty());
-        let mut ids: Vec<GroupId> = known.map(|(&id, _)| id).collect();
-        ids.sort_unstable();
-        ids
+        known.map(|(&id, _)| id).collect()
     }
 
     /// Updates the index in memory with the changes of a batch, which is durable at `place`. Returns `None` if the bytes are not
@@ -325,19 +334,29 @@ impl<F: Files> Log<F> {
 
     /// Checks that all files of the log still exist. Writes to a deleted file succeed, but are lost at the next start.
     pub(super) fn check_files(&self) -> Result<(), LogError> {
-        let logs = self
-            .sizes
-            .range(self.first_number..)
-            .map(|(&number, _)| number);
+        let logs = self.sizes.range(self.first_number..).map(|it| *it.0);
         let is_missing = |&number: &u64| {
             let file = self.files.open(&name_of(number));
             file.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
         };
-        let kept = self
-            .listed_kept(self.first_number)
-            .map(|number| KEPT | number);
+        let kept = self.listed_kept(self.first_number).map(|it| KEPT | it);
         let missing = logs.chain(kept).find(is_missing);
         missing.map_or(Ok(()), |number| Err(LogError::missing(number)))
+    }
+
+    /// Makes a complete file the log file or the kept file with this number, durably.
+    fn give_name(&self, file: &str, number: u64) -> Result<(), LogError> {
+        self.files
+            .rename(file, &name_of(number))
+            .and_then(|()| self.files.sync_names())
+            .map_err(io_error(number))
+    }
+
+    /// Removes a log file or a kept file durably.
+    fn remove_file(&self, number: u64) -> Result<(), LogError> {
+        remove_if_exists(&self.files, &name_of(number))
+            .and_then(|()| self.files.sync_names())
+            .map_err(io_error(number))
     }
 
     /// Writes all changes of a batch and makes them durable.
@@ -433,10 +452,8 @@ impl<F: Files> Log<F> {
         open.end = end;
         open.allocated = allocated;
         self.next_sequence += 1;
-        Ok(Place {
-            segment: header.number,
-            offset: end - frame_bytes(batch.len()) + FRAME_HEADER_BYTES as u64,
-        })
+        let offset = end - frame_bytes(batch.len()) + FRAME_HEADER_BYTES as u64;
+        Ok(Place::new(header.number, offset))
     }
 
     /// Creates the next log file.
@@ -456,10 +473,11 @@ impl<F: Files> Log<F> {
 
     fn create_segment(&mut self, repeated: &[u8]) -> Result<Open<F::File>, LogError> {
         let first_sequence = self.next_sequence;
-        let created = self
-            .take_unused()
-            .map_or_else(|| Ok((self.files.create(NEW)?, 0)), Ok)
-            .map_err(io_error(self.next_number));
+        let created = match self.take_unused() {
+            Some(unused) => Ok(unused),
+            None => self.files.create(NEW).map(|file| (file, 0)),
+        };
+        let created = created.map_err(io_error(self.next_number));
         let created = created.and_then(|(file, bytes)| self.fill_segment(file, bytes, repeated));
         match created {
             Err(error) if error.is_disk_full() && self.has_reserve => {
@@ -479,10 +497,9 @@ impl<F: Files> Log<F> {
         repeated: &[u8],
     ) -> Result<Open<F::File>, LogError> {
         let header = Header {
-            version: if self.kept.is_empty() {
-                VERSION
-            } else {
-                VERSION_WITH_KEPT
+            version: match self.kept.is_empty() {
+                true => VERSION,
+                false => VERSION_WITH_KEPT,
             },
             number: self.next_number,
             first_sequence: self.next_sequence,
@@ -501,13 +518,9 @@ impl<F: Files> Log<F> {
         let values_bytes = first.len() as u64;
         first.extend_from_slice(repeated);
         let place = self.write_frame(&mut open, &first)?;
-        self.files
-            .rename(NEW, &name_of(header.number))
-            .and_then(|()| self.files.sync_names())
-            .map_err(error())?;
-        let mut segments = self.shared.segments.write();
-        segments.insert(header.number, Arc::clone(&open.file));
-        drop(segments);
+        self.give_name(NEW, header.number)?;
+        let file = Arc::clone(&open.file);
+        self.shared.segments.write().insert(header.number, file);
         self.next_number += 1;
         self.sizes.insert(header.number, open.allocated);
         (self.newest_version, self.values_bytes) = (header.version, values_bytes);

@@ -99,9 +99,8 @@ impl Reach {
     /// Returns the log with which a group continues.
     pub(crate) fn latest<T>(logs: &[T], reach: impl Fn(&T) -> &Self) -> Option<&T> {
         let committed = logs.iter().map(|it| reach(it).last_committed()).max()?;
-        logs.iter()
-            .filter(|it| !reach(it).lacks(committed))
-            .max_by_key(|it| reach(it).last())
+        let complete = logs.iter().filter(|it| !reach(it).lacks(committed));
+        complete.max_by_key(|it| reach(it).last())
     }
 
     /// Returns whether the log lacks this committed entry. If so, the log is outdated, even if it contains other entries after

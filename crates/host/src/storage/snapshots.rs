@@ -144,15 +144,14 @@ impl<F: Files> Snapshots<F> {
     /// If there is no such snapshot, or the file cannot be read.
     pub fn read_raw(&self, group: GroupId, id: LogId) -> io::Result<(u64, impl Read + use<F>)> {
         let (content, file) = self.open_file(group, id)?;
+        let size = content + CHECKSUM_BYTES as u64;
         let file = FileReader {
             file,
             offset: 0,
-            size: content + CHECKSUM_BYTES as u64,
+            size,
         };
-        Ok((
-            content,
-            BufReader::with_capacity(content.min(PIECE_BYTES as u64) as usize, file),
-        ))
+        let capacity = content.min(PIECE_BYTES as u64) as usize;
+        Ok((content, BufReader::with_capacity(capacity, file)))
     }
 
     /// Returns the size of the content of a snapshot, and its file. An error contains the name of the file.
@@ -168,11 +167,8 @@ impl<F: Files> Snapshots<F> {
 
     /// Returns the name of any snapshot file in the directory.
     pub(super) fn any_name(&self) -> io::Result<Option<String>> {
-        Ok(self
-            .files
-            .names()?
-            .into_iter()
-            .find(|it| it.ends_with(COMPLETE)))
+        let names = self.files.names()?;
+        Ok(names.into_iter().find(|it| it.ends_with(COMPLETE)))
     }
 
     /// Keeps only the snapshots in this list that have no file.
@@ -217,13 +213,12 @@ impl<F: Files> Snapshots<F> {
         for name in names {
             // Another thread can write a file with this name again.
             self.complete.lock().remove(&name);
-            let removed = self.give_up(&name);
-            if removed
-                .as_ref()
-                .is_err_and(|it| it.kind() != io::ErrorKind::NotFound)
-            {
-                self.complete.lock().insert(name);
-                return removed;
+            match self.give_up(&name) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    self.complete.lock().insert(name);
+                    return Err(error);
+                }
+                Ok(()) | Err(_) => {}
             }
         }
         Ok(())
@@ -373,10 +368,8 @@ fn name_of(group: GroupId, id: LogId) -> String {
 }
 
 pub(crate) fn damaged() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        "the snapshot is damaged: it was changed on the disk or on the network",
-    )
+    let text = "the snapshot is damaged: it was changed on the disk or on the network";
+    io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
 struct FileReader<T> {
@@ -387,10 +380,7 @@ struct FileReader<T> {
 
 impl<T: File> Read for FileReader<T> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let rest = self.size - self.offset;
-        let length = buffer
-            .len()
-            .min(usize::try_from(rest).unwrap_or(usize::MAX));
+        let length = (self.size - self.offset).min(buffer.len() as u64) as usize;
         self.file.read_at(&mut buffer[..length], self.offset)?;
         self.offset += length as u64;
         Ok(length)
@@ -424,12 +414,9 @@ impl<R: Read> Checked<R> {
     }
 
     fn read_checked(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Some(rest) = self.rest else {
+        let Some(rest) = self.rest.filter(|_| !buffer.is_empty()) else {
             return Ok(0);
         };
-        if buffer.is_empty() {
-            return Ok(0);
-        }
         if rest == 0 {
             let mut checksum = [0; CHECKSUM_BYTES];
             self.from.read_exact(&mut checksum)?;
@@ -439,9 +426,7 @@ impl<R: Read> Checked<R> {
             self.rest = None;
             return Ok(0);
         }
-        let length = buffer
-            .len()
-            .min(usize::try_from(rest).unwrap_or(usize::MAX));
+        let length = rest.min(buffer.len() as u64) as usize;
         let read = self.from.read(&mut buffer[..length])?;
         if read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());

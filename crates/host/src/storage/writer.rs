@@ -156,10 +156,9 @@ impl Writer {
             return Some(LogOutcome::Written(count));
         };
         let mut waiting = self.waiting.lock();
-        batches
-            .into_iter()
-            .rev()
-            .for_each(|batch| waiting.push_front(batch));
+        for batch in batches.into_iter().rev() {
+            waiting.push_front(batch);
+        }
         Some(LogOutcome::WriteFailed(error))
     }
 

@@ -8,7 +8,7 @@ use std::io;
 
 use super::kept::Draft;
 use super::{GroupId, KEPT, Log, LogError, NEW, Need, io_error, name_of};
-use crate::storage::files::{Files, remove_if_exists};
+use crate::storage::files::Files;
 
 /// One cleaning of the log. It is interrupted for each kept file, so that the writers need not wait for the copy.
 pub(crate) struct Cleaning<F: Files> {
@@ -54,10 +54,8 @@ impl<F: Files> Log<F> {
     ///
     /// If the disk fails. The log still contains all entries.
     pub fn clean(&mut self) -> Result<Vec<GroupId>, LogError> {
-        let needs = self.clean_to(
-            self.options.max_bytes,
-            &mut Cleaning::new(BTreeSet::new(), 0),
-        )?;
+        let mut cleaning = Cleaning::new(BTreeSet::new(), 0);
+        let needs = self.clean_to(self.options.max_bytes, &mut cleaning)?;
         Ok(needs.into_iter().map(|need| need.group).collect())
     }
 
@@ -91,9 +89,8 @@ impl<F: Files> Log<F> {
             if is_small {
                 break;
             }
-            let (stuck, others): (Vec<Need>, _) = users
-                .iter()
-                .partition(|it| cleaning.stuck.contains(&it.group));
+            let is_stuck = |it: &&Need| cleaning.stuck.contains(&it.group);
+            let (stuck, others): (Vec<Need>, _) = users.iter().partition(is_stuck);
             let bytes = |needs: &[Need]| needs.iter().map(|it| it.bytes).sum::<u64>();
 
             let few_bytes = self.options.segment_bytes / 4;
@@ -153,16 +150,14 @@ impl<F: Files> Log<F> {
         self.tidy_kept()?;
         if !self.kept.contains_key(&number) && self.files.open(&name_of(KEPT | number)).is_ok() {
             // An attempt to keep entries has failed after the file had its name.
-            self.remove_kept_file(number)?;
+            self.remove_file(KEPT | number)?;
         }
         self.first_number = number + 1;
         if self.record_end().is_err() {
             self.end.remove(&self.files).map_err(io_error(number))?;
         }
         self.set_aside(number);
-        remove_if_exists(&self.files, &name_of(number))
-            .and_then(|()| self.files.sync_names())
-            .map_err(io_error(number))?;
+        self.remove_file(number)?;
         self.shared.segments.write().remove(&number);
         self.sizes.remove(&number);
         Ok(())

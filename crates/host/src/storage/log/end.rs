@@ -108,12 +108,12 @@ fn read_slot(file: &impl File, slot: u64) -> io::Result<Option<(u64, Extent)>> {
     if checksum != crc32fast::hash(content).to_le_bytes() {
         return Ok(None);
     }
-    let [count, first_file, last_file, last_write] =
-        [(); 4].map(|()| bytes::Buf::get_u64_le(&mut content));
+    let mut next = || bytes::Buf::get_u64_le(&mut content);
+    let count = next();
     let extent = Extent {
-        first_file,
-        last_file,
-        last_write,
+        first_file: next(),
+        last_file: next(),
+        last_write: next(),
     };
     Ok(Some((count, extent)))
 }

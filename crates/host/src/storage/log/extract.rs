@@ -3,10 +3,8 @@
 //! An extract has an index of its own. So it stays the same while the log is written.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use almadia::{EntriesRequest, LogIndex, Purpose};
-use parking_lot::RwLock;
 
 use super::record::{Batch, RUN_BYTES};
 use super::{GroupId, GroupLog, Log, LogError, Shared};
@@ -29,11 +27,7 @@ impl<F: Files> Log<F> {
         groups: impl IntoIterator<Item = GroupId>,
     ) -> Extract<F> {
         let file = Arc::clone(&self.shared.segments.read()[&from]);
-        let shared = Arc::new(Shared {
-            groups: RwLock::default(),
-            segments: RwLock::new([(from, file)].into()),
-            last_write: AtomicU64::new(0),
-        });
+        let shared = Arc::new(Shared::new([(from, file)].into()));
         for id in groups {
             let index = self.shared.group(id);
             shared.group(id).write().runs = index.read().runs_in(from).copied().collect();
@@ -86,12 +80,8 @@ impl<F: Files> Extract<F> {
                 previous.last = run.last();
             } else {
                 bytes = run.length.into();
-                requests.push(EntriesRequest::new(
-                    run.first,
-                    run.last(),
-                    u64::MAX,
-                    Purpose::Scan,
-                ));
+                let request = EntriesRequest::new(run.first, run.last(), u64::MAX, Purpose::Scan);
+                requests.push(request);
             }
         }
         requests

@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 
 use super::index::{GroupIndex, Run};
 use super::record::decode_entry;
-use super::{Directory, GroupId, LogError, Shared, io_error, name_of};
+use super::{Directory, GroupId, LogError, Shared, io_error};
 use crate::storage::files::{File, Files};
 
 /// A reader for the log of one group. Clones are cheap. The reader sees a change as soon as the change is durable.
@@ -170,10 +170,7 @@ impl<F: Files> GroupLog<F> {
             let mut bytes = read_run(&run, &*file)?;
             let first = run.first.0 - run.skipped;
             for number in 0..run.skipped + run.count {
-                let id = LogId {
-                    term: run.term,
-                    index: LogIndex(first + number),
-                };
+                let id = LogId::new(run.term.0, first + number);
                 let entry = decode_entry(&mut bytes, id).ok_or_else(|| damaged(&run))?;
                 if id.index < next {
                     continue;
@@ -216,8 +213,5 @@ fn read_run(run: &Run, file: &impl File) -> Result<Bytes, LogError> {
 }
 
 fn damaged(run: &Run) -> LogError {
-    LogError::Damaged {
-        file: name_of(run.place.segment),
-        offset: run.place.offset,
-    }
+    LogError::damaged(run.place.segment, run.place.offset)
 }

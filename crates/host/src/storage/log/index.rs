@@ -19,6 +19,12 @@ pub(super) struct Place {
     pub(super) offset: u64,
 }
 
+impl Place {
+    pub(super) const fn new(segment: u64, offset: u64) -> Self {
+        Self { segment, offset }
+    }
+}
+
 /// A run of entries: entries of the same term with consecutive indexes, which were written together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Run {
@@ -86,10 +92,7 @@ impl GroupIndex {
 
     /// Updates the index with one change. `place` is the position of the batch that contains the change.
     pub(super) fn apply(&mut self, record: Record, place: Place) {
-        let at = |offset: usize| Place {
-            offset: place.offset + offset as u64,
-            ..place
-        };
+        let at = |offset: usize| Place::new(place.segment, place.offset + offset as u64);
         match record {
             Record::Entries { run, offset } => {
                 self.truncate(run.first);
@@ -145,9 +148,8 @@ impl GroupIndex {
     }
 
     pub(super) fn runs_in(&self, segment: u64) -> impl Iterator<Item = &Run> {
-        self.runs
-            .iter()
-            .filter(move |run| run.place.segment == segment)
+        let runs = self.runs.iter();
+        runs.filter(move |run| run.place.segment == segment)
     }
 
     /// Returns whether entries in the file `segment` were replaced. `last` was its last entry, and entries are replaced from the end.

@@ -21,8 +21,8 @@ use super::extract::Extract;
 use super::index::Place;
 use super::record::{Batch, Record, read_batch};
 use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION_WITH_KEPT};
-use super::{GroupId, KEPT, Log, LogError, NEW_KEPT, NUMBER_BITS, Need, io_error, name_of};
-use crate::storage::files::{File, Files, remove_if_exists};
+use super::{GroupId, KEPT, Log, LogError, NEW_KEPT, NUMBER_BITS, Need, io_error};
+use crate::storage::files::{File, Files};
 
 /// The group and the key of the value that lists the numbers of the kept files.
 const LIST: (GroupId, u8) = (GroupId(0), 255);
@@ -61,9 +61,8 @@ impl<F: Files> Draft<F> {
         let mut write = |batch: &Batch| {
             let mut frame = Vec::new();
             let framed = header.frame(sequence, &batch.bytes, &mut frame);
-            framed
-                .and_then(|()| file.write_at(&frame, end))
-                .map_err(error())?;
+            framed.map_err(error())?;
+            file.write_at(&frame, end).map_err(error())?;
             if sequence % SYNC_FRAMES == 0 {
                 file.sync().map_err(error())?;
             }
@@ -97,22 +96,13 @@ impl<F: Files> Log<F> {
     /// Completes a kept file.
     pub(super) fn keep(&mut self, mut draft: Draft<F>) -> Result<(), LogError> {
         let (from, number) = (draft.entries.from, draft.header.number);
-        if draft
-            .entries
-            .groups()
-            .any(|(group, last)| self.shared.group(group).read().is_replaced(last, from))
-            && !planted!(CopyOutdated)
-        {
+        let is_replaced = |(group, last)| self.shared.group(group).read().is_replaced(last, from);
+        if draft.entries.groups().any(is_replaced) && !planted!(CopyOutdated) {
             // The index must not refer to these entries again.
             draft = self.draft(from, draft.entries.groups().map(|it| it.0));
         }
         let written = draft.written.take().unwrap_or_else(|| draft.write());
-        let named = written.and_then(|()| {
-            self.files
-                .rename(NEW_KEPT, &name_of(KEPT | number))
-                .and_then(|()| self.files.sync_names())
-                .map_err(io_error(KEPT | number))
-        });
+        let named = written.and_then(|()| self.give_name(NEW_KEPT, KEPT | number));
         if named.is_err() {
             // The incomplete file takes space. The next start also removes it.
             drop(self.files.remove(NEW_KEPT));
@@ -129,10 +119,7 @@ impl<F: Files> Log<F> {
         let mut frames = Frames::new(header, &file).map_err(io_error(id))?;
         let (mut records, mut groups) = (Vec::new(), BTreeMap::new());
         for sequence in 1.. {
-            let damaged = LogError::Damaged {
-                file: name_of(id),
-                offset: frames.end,
-            };
+            let damaged = LogError::damaged(id, frames.end);
             let Found::Frame { batch, offset } = frames.next(sequence).map_err(io_error(id))?
             else {
                 return Err(damaged);
@@ -140,10 +127,7 @@ impl<F: Files> Log<F> {
             if batch.is_empty() {
                 break;
             }
-            let place = Place {
-                segment: id,
-                offset,
-            };
+            let place = Place::new(id, offset);
             read_batch(batch, |group, record| records.push((group, record, place)))
                 .ok_or(damaged)?;
         }
@@ -206,7 +190,7 @@ impl<F: Files> Log<F> {
             self.write(&batch)?;
         }
         for number in unneeded {
-            self.remove_kept_file(number)?;
+            self.remove_file(KEPT | number)?;
             if let Some(kept) = self.kept.remove(&number) {
                 self.shared.segments.write().remove(&kept.id);
             }
@@ -215,12 +199,6 @@ impl<F: Files> Log<F> {
             self.roll()?;
         }
         Ok(())
-    }
-
-    pub(super) fn remove_kept_file(&self, number: u64) -> Result<(), LogError> {
-        remove_if_exists(&self.files, &name_of(KEPT | number))
-            .and_then(|()| self.files.sync_names())
-            .map_err(io_error(KEPT | number))
     }
 
     /// Returns the numbers of the kept files that must exist. `oldest` is the number of the oldest log file. A kept file is not

@@ -5,7 +5,7 @@
 
 use almadia::{Entries, Entry, HardState, LogId, LogIndex, Payload, Term};
 use almadia_proto::{Decode, Encode};
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 
 use super::GroupId;
 
@@ -181,7 +181,7 @@ impl Batch {
         for entry in run {
             encode_entry(entry, &mut self.bytes);
         }
-        let body = self.bytes.get(start..).unwrap_or_default();
+        let body = &self.bytes[start..];
         let header = RunHeader {
             first: first.index,
             term: first.term,
@@ -189,9 +189,7 @@ impl Batch {
             length: length_of(body),
             checksum: crc32fast::hash(body),
         };
-        if let Some(place) = self.bytes.get_mut(at..start) {
-            place.copy_from_slice(&header.to_bytes());
-        }
+        header.write(&mut self.bytes[at..start]);
     }
 }
 
@@ -204,29 +202,21 @@ fn length_of(bytes: &[u8]) -> u32 {
 impl RunHeader {
     const BYTES: usize = 28;
 
-    fn to_bytes(self) -> [u8; Self::BYTES] {
-        let mut bytes = [0; Self::BYTES];
-        let parts = [
-            &self.first.0.to_le_bytes()[..],
-            &self.term.0.to_le_bytes(),
-            &self.count.to_le_bytes(),
-            &self.length.to_le_bytes(),
-            &self.checksum.to_le_bytes(),
-        ];
-        let all = parts.into_iter().flatten();
-        for (byte, from) in bytes.iter_mut().zip(all) {
-            *byte = *from;
-        }
-        bytes
+    fn write(self, mut to: &mut [u8]) {
+        to.put_u64_le(self.first.0);
+        to.put_u64_le(self.term.0);
+        to.put_u32_le(self.count);
+        to.put_u32_le(self.length);
+        to.put_u32_le(self.checksum);
     }
 
-    fn read(from: &mut Reader<'_>) -> Option<Self> {
+    fn read(from: &mut &[u8]) -> Option<Self> {
         Some(Self {
-            first: LogIndex(from.u64()?),
-            term: Term(from.u64()?),
-            count: from.u32()?,
-            length: from.u32()?,
-            checksum: from.u32()?,
+            first: LogIndex(from.try_get_u64_le().ok()?),
+            term: Term(from.try_get_u64_le().ok()?),
+            count: from.try_get_u32_le().ok()?,
+            length: from.try_get_u32_le().ok()?,
+            checksum: from.try_get_u32_le().ok()?,
         })
     }
 }
@@ -252,59 +242,59 @@ fn encode_entry(entry: &Entry, to: &mut Vec<u8>) {
 /// Decodes the entry at the start of `bytes`, and removes its bytes from there. `id` is the term and the index of this entry. The
 /// caller calculates both from the header of the run that contains the entry.
 pub(super) fn decode_entry(bytes: &mut Bytes, id: LogId) -> Option<Entry> {
-    let mut reader = Reader(bytes);
-    match reader.u8()? {
+    match bytes.try_get_u8().ok()? {
         DATA => {
-            let lengths = [reader.u32()?, reader.u32()?].map(|it| it as usize);
-            take(bytes, 9)?;
-            let payload = Payload::Data(take(bytes, lengths[0])?);
-            let context = take(bytes, lengths[1])?;
+            let lengths = [bytes.try_get_u32_le().ok()?, bytes.try_get_u32_le().ok()?];
             Some(Entry {
                 id,
-                payload,
-                context,
+                payload: Payload::Data(take(bytes, lengths[0])?),
+                context: take(bytes, lengths[1])?,
             })
         }
         ENCODED => {
-            let length = reader.u32()? as usize;
-            take(bytes, 5)?;
-            Entry::decode(take(bytes, length)?)
-                .ok()
-                .filter(|entry| entry.id == id)
+            let entry = Entry::decode(read_value(bytes)?).ok()?;
+            (entry.id == id).then_some(entry)
         }
         _ => None,
     }
 }
 
-fn take(bytes: &mut Bytes, count: usize) -> Option<Bytes> {
-    (count <= bytes.len()).then(|| bytes.split_to(count))
+fn take(from: &mut impl Buf, count: u32) -> Option<Bytes> {
+    (count as usize <= from.remaining()).then(|| from.copy_to_bytes(count as usize))
+}
+
+fn read_value(from: &mut impl Buf) -> Option<Bytes> {
+    let length = from.try_get_u32_le().ok()?;
+    take(from, length)
+}
+
+fn read_log_id(from: &mut &[u8]) -> Option<LogId> {
+    let (term, index) = (from.try_get_u64_le().ok()?, from.try_get_u64_le().ok()?);
+    Some(LogId::new(term, index))
 }
 
 /// Decodes a batch, and calls `f` with each change. Returns `None` if the bytes are not a valid batch.
 pub(super) fn read_batch(bytes: &[u8], mut f: impl FnMut(GroupId, Record)) -> Option<()> {
-    let mut reader = Reader(bytes);
-    while !reader.0.is_empty() {
-        let kind = reader.u8()?;
-        let group = GroupId(reader.u64()?);
+    let mut rest = bytes;
+    while !rest.is_empty() {
+        let kind = rest.try_get_u8().ok()?;
+        let group = GroupId(rest.try_get_u64_le().ok()?);
         let record = match kind {
             ENTRIES | MOVED => {
-                let run = RunHeader::read(&mut reader)?;
-                let offset = bytes.len() - reader.0.len();
-                reader.take(run.length as usize)?;
+                let run = RunHeader::read(&mut rest)?;
+                let offset = bytes.len() - rest.len();
+                rest = rest.get(run.length as usize..)?;
                 match kind {
                     MOVED => Record::Moved { run, offset },
                     _ => Record::Entries { run, offset },
                 }
             }
-            HARD_STATE => {
-                let value = Bytes::copy_from_slice(reader.value()?);
-                Record::HardState(HardState::decode(value).ok()?)
-            }
-            CUT => Record::Cut(reader.log_id()?),
-            BEGIN => Record::Begin(reader.log_id()?),
+            HARD_STATE => Record::HardState(HardState::decode(read_value(&mut rest)?).ok()?),
+            CUT => Record::Cut(read_log_id(&mut rest)?),
+            BEGIN => Record::Begin(read_log_id(&mut rest)?),
             PUT => Record::Put {
-                key: reader.u8()?,
-                value: Bytes::copy_from_slice(reader.value()?),
+                key: rest.try_get_u8().ok()?,
+                value: read_value(&mut rest)?,
             },
             REMOVE => Record::Remove,
             _ => return None,
@@ -312,43 +302,4 @@ pub(super) fn read_batch(bytes: &[u8], mut f: impl FnMut(GroupId, Record)) -> Op
         f(group, record);
     }
     Some(())
-}
-
-/// A reader that takes values from the start of these bytes.
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn take(&mut self, count: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(count)?;
-        self.0 = rest;
-        Some(taken)
-    }
-
-    fn array<const LENGTH: usize>(&mut self) -> Option<[u8; LENGTH]> {
-        self.take(LENGTH)?.try_into().ok()
-    }
-
-    fn u8(&mut self) -> Option<u8> {
-        self.array().map(u8::from_le_bytes)
-    }
-
-    fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn log_id(&mut self) -> Option<LogId> {
-        Some(LogId {
-            term: Term(self.u64()?),
-            index: LogIndex(self.u64()?),
-        })
-    }
-
-    fn value(&mut self) -> Option<&'a [u8]> {
-        let length = self.u32()?;
-        self.take(length as usize)
-    }
 }

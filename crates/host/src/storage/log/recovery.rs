@@ -5,9 +5,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-
-use parking_lot::RwLock;
 
 use super::end::End;
 use super::index::Place;
@@ -37,15 +34,10 @@ impl<F: Files> Log<F> {
     /// If a file is missing, damaged or unreadable, or if a later release has written it. In all these cases, the log files stay
     /// unchanged.
     pub fn open(files: F, options: Options) -> Result<Self, LogError> {
-        let shared = Shared {
-            groups: RwLock::default(),
-            segments: RwLock::default(),
-            last_write: AtomicU64::new(0),
-        };
         let mut log = Self {
             files,
             options,
-            shared: Arc::new(shared),
+            shared: Arc::new(Shared::new(BTreeMap::new())),
             open: None,
             next_number: 1,
             next_sequence: 1,
@@ -71,14 +63,11 @@ impl<F: Files> Log<F> {
         log.check_for_gaps()?;
         log.find_reserve().map_err(io_error(0))?;
         log.reserve();
-        let is_recorded = log
-            .end
-            .extent
-            .is_some_and(|it| it.last_write == log.next_sequence - 1);
+        let extent = log.end.extent;
+        let is_recorded = extent.is_some_and(|it| it.last_write == log.next_sequence - 1);
         // On a full disk, the log has to continue in its last file.
-        if let Some(last) =
-            last.filter(|last| last.may_be_lost && !is_recorded || log.is_disk_full())
-        {
+        let last = last.filter(|last| last.may_be_lost && !is_recorded || log.is_disk_full());
+        if let Some(last) = last {
             log.repeat(&last)?;
         }
         log.note_last_write();
@@ -89,10 +78,8 @@ impl<F: Files> Log<F> {
     fn find_segments(&mut self) -> Result<Vec<Header>, LogError> {
         let names = self.files.names().map_err(io_error(0))?;
         // The process may have stopped while it created a file.
-        for name in names
-            .iter()
-            .filter(|&it| it == NEW || it == NEW_KEPT || is_unused(it))
-        {
+        let is_leftover = |&name: &&String| name == NEW || name == NEW_KEPT || is_unused(name);
+        for name in names.iter().filter(is_leftover) {
             self.files.remove(name).map_err(io_error(0))?;
         }
         let numbers_of = |kind: u64| {
@@ -113,7 +100,7 @@ impl<F: Files> Log<F> {
             match number < self.first_number {
                 true => self.load_kept(number)?,
                 // The log file still contains the same entries.
-                false => self.remove_kept_file(number)?,
+                false => self.remove_file(KEPT | number)?,
             }
         }
         let open = |number| {
@@ -148,17 +135,13 @@ impl<F: Files> Log<F> {
 
     /// Checks that the log contains all writes and all kept files that were durable.
     fn check_end(&self, last: Option<&Last>) -> Result<(), LogError> {
-        let is_short = self
-            .end
-            .extent
-            .is_some_and(|it| it.last_write >= self.next_sequence);
+        let extent = self.end.extent;
+        let is_short = extent.is_some_and(|it| it.last_write >= self.next_sequence);
         // A log file has its name only when its first frame is durable.
         if is_short && !planted!(DamagedEnd) || last.is_none() && !self.sizes.is_empty() {
             let end = last.map(|last| last.start + last.frame.len() as u64);
-            return Err(LogError::Damaged {
-                file: name_of(self.next_number - 1),
-                offset: end.unwrap_or(HEADER_BYTES as u64),
-            });
+            let offset = end.unwrap_or(HEADER_BYTES as u64);
+            return Err(LogError::damaged(self.next_number - 1, offset));
         }
         let mut listed = self.listed_kept(self.first_number);
         let missing = listed.find(|number| !self.kept.contains_key(number));
@@ -167,15 +150,10 @@ impl<F: Files> Log<F> {
 
     /// Opens a log file or a kept file, and reads its header.
     pub(super) fn open_file(&self, number: u64) -> Result<(Header, F::File), LogError> {
-        let file = self
-            .files
-            .open(&name_of(number))
-            .map_err(io_error(number))?;
+        let name = name_of(number);
+        let file = self.files.open(&name).map_err(io_error(number))?;
         let mut bytes = [0; HEADER_BYTES];
-        let damaged = || LogError::Damaged {
-            file: name_of(number),
-            offset: 0,
-        };
+        let damaged = || LogError::damaged(number, 0);
         if file.size_bytes().map_err(io_error(number))? < HEADER_BYTES as u64 {
             return Err(damaged());
         }
@@ -200,8 +178,7 @@ impl<F: Files> Log<F> {
     /// write has failed, or the newer file contains them too.
     fn replay(&mut self, header: Header, next: Option<u64>) -> Result<Option<Last>, LogError> {
         let number = header.number;
-        let file = self.shared.segments.read().get(&number).map(Arc::clone);
-        let Some(file) = file else {
+        let Some(file) = self.shared.file(number) else {
             return Ok(None);
         };
         let mut frames = Frames::new(header, &*file).map_err(io_error(number))?;
@@ -211,10 +188,7 @@ impl<F: Files> Log<F> {
             let start = frames.end;
             let is_damaged = match frames.next(sequence).map_err(io_error(number))? {
                 Found::Frame { batch, offset } => {
-                    let place = Place {
-                        segment: number,
-                        offset,
-                    };
+                    let place = Place::new(number, offset);
                     // The first batch of a file is durable before the file gets its name.
                     let may_be_lost = sequence > header.first_sequence;
                     last = Some((may_be_lost, start, offset, batch.len()));
@@ -224,10 +198,7 @@ impl<F: Files> Log<F> {
                 Found::End | Found::Damage => true,
             };
             if is_damaged {
-                return Err(LogError::Damaged {
-                    file: name_of(number),
-                    offset: start,
-                });
+                return Err(LogError::damaged(number, start));
             }
             sequence += 1;
         }
@@ -271,8 +242,7 @@ impl<F: Files> Log<F> {
     /// Writes the last frame again, at its old position in its file. Later writes to the log continue after this frame.
     fn rewrite(&mut self, last: &Last) -> Result<(), LogError> {
         let number = last.header.number;
-        let file = self.shared.segments.read().get(&number).map(Arc::clone);
-        let Some(file) = file else {
+        let Some(file) = self.shared.file(number) else {
             return Ok(());
         };
         file.write_at(&last.frame, last.start)

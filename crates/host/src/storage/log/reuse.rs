@@ -61,10 +61,9 @@ impl<F: Files> Log<F> {
     pub(crate) fn review_reuse(&mut self) {
         let is_quiet =
             std::mem::take(&mut self.reuse.written_bytes) < self.options.segment_bytes / 64;
-        self.reuse.quiet_reviews = if is_quiet {
-            self.reuse.quiet_reviews.saturating_add(1)
-        } else {
-            0
+        self.reuse.quiet_reviews = match is_quiet {
+            true => self.reuse.quiet_reviews.saturating_add(1),
+            false => 0,
         };
         self.plan_reuse();
     }
@@ -85,14 +84,10 @@ impl<F: Files> Log<F> {
     /// Gives a log file another name, if it is worth reusing.
     pub(super) fn set_aside(&mut self, number: u64) {
         let full = self.options.segment_bytes;
-        let size = self
-            .sizes
-            .get(&number)
-            .filter(|it| (full / 2..=full).contains(it));
-        let file = self.shared.segments.read().get(&number).map(Arc::clone);
-        let Some((&size_bytes, file)) = size
-            .zip(file)
-            .filter(|_| self.reuse.is_allowed && self.has_room_for_unused())
+        let size = self.sizes.get(&number).copied();
+        let size = size.filter(|it| (full / 2..=full).contains(it));
+        let is_wanted = self.reuse.is_allowed && self.has_room_for_unused();
+        let (Some(size_bytes), Some(file), true) = (size, self.shared.file(number), is_wanted)
         else {
             return;
         };
@@ -110,17 +105,13 @@ impl<F: Files> Log<F> {
     pub(super) fn take_unused(&mut self) -> Option<(F::File, u64)> {
         loop {
             let has_room = self.has_room_for_unused();
-            let Unused {
-                name,
-                file,
-                size_bytes,
-            } = self.reuse.files.pop()?;
+            let unused = self.reuse.files.pop()?;
             // A reader may still use the file. So does the log, until the removal of the old name is durable.
-            match Arc::into_inner(file).filter(|_| has_room) {
-                Some(file) if self.files.rename(&name, NEW).is_ok() => {
-                    return Some((file, size_bytes));
+            match Arc::into_inner(unused.file).filter(|_| has_room) {
+                Some(file) if self.files.rename(&unused.name, NEW).is_ok() => {
+                    return Some((file, unused.size_bytes));
                 }
-                Some(_) | None => drop(self.files.remove(&name)),
+                Some(_) | None => drop(self.files.remove(&unused.name)),
             }
         }
     }

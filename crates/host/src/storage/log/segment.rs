@@ -56,12 +56,7 @@ impl Header {
     pub(super) fn to_bytes(self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         let fields = [self.number, self.first_sequence, self.salt].map(u64::to_le_bytes);
-        let content: Vec<u8> = self
-            .version
-            .to_le_bytes()
-            .into_iter()
-            .chain(fields.into_iter().flatten())
-            .collect();
+        let content = [&self.version.to_le_bytes()[..], fields.as_flattened()].concat();
         let checksum = crc32fast::hash(&content).to_le_bytes();
         let all = MAGIC.iter().chain(&checksum).chain(&content);
         for (byte, from) in bytes.iter_mut().zip(all) {
@@ -177,12 +172,10 @@ impl<'a, F: File> Frames<'a, F> {
     /// returns false for its sequence number.
     fn find(&mut self, offset: u64, is_wanted: impl Fn(u64) -> bool) -> io::Result<Option<usize>> {
         let header = self.read(offset, FRAME_HEADER_BYTES)?;
-        let fields = (
-            array_at(header, 0).map(u32::from_le_bytes),
-            array_at(header, 4).map(u32::from_le_bytes),
-            array_at(header, 8),
-        );
-        let (Some(expected), Some(length), Some(mark)) = fields else {
+        let u32_at = |at| array_at(header, at).map(u32::from_le_bytes);
+        let (Some(expected), Some(length), Some(mark)) =
+            (u32_at(0), u32_at(4), array_at(header, 8))
+        else {
             return Ok(None);
         };
         if !is_wanted(u64::from_le_bytes(mark) ^ self.header.salt) {
