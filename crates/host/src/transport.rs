@@ -86,6 +86,12 @@ enum Done {
     Compared(Compared),
 }
 
+type Job = TypedJob<TransportResult>;
+
+fn job(work: impl FnOnce() -> Option<Done> + Send + 'static) -> Job {
+    TypedJob::background(|| work().map(TransportResult))
+}
+
 /// The part that serves a link.
 enum Role {
     Greeting(String),
@@ -150,6 +156,7 @@ pub(crate) struct Transport {
 impl Transport {
     pub(crate) fn new(settings: &Settings, directory: &HostDirectory) -> Self {
         let piece_bytes = (settings.max_log_bytes / 4).min(256 << 10);
+        let buffer_bytes = 4 * piece_bytes as usize;
         let snapshots = || directory.snapshots.clone();
         let takes_calls = settings.only_joins && settings.others().next().is_none();
         Self {
@@ -171,11 +178,7 @@ impl Transport {
             peers: BTreeMap::new(),
             written: Vec::new(),
             sending: Sending::new(snapshots(), settings.snapshot_bytes_per_second, piece_bytes),
-            receiving: Receiving::new(
-                snapshots(),
-                4 * piece_bytes as usize,
-                settings.limits.receiving,
-            ),
+            receiving: Receiving::new(snapshots(), buffer_bytes, settings.limits.receiving),
             comparing: Comparing::new(directory.log.group(FIRST_GROUP)),
             failed: VecDeque::new(),
             transfer_errors: BTreeMap::new(),
@@ -211,9 +214,8 @@ impl Transport {
 
     /// Returns the known addresses of the other replicas.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (NodeId, &String)> {
-        self.peers
-            .iter()
-            .filter_map(|(&id, it)| Some((id, it.address.as_ref()?)))
+        let peers = self.peers.iter();
+        peers.filter_map(|(&id, it)| Some((id, it.address.as_ref()?)))
     }
 
     /// Returns whether this host and all these replicas have announced a feature.
@@ -233,7 +235,7 @@ impl Transport {
     pub(crate) fn send(&mut self, to: NodeId, mut frame: Frame) {
         let to = self.host_of(to);
         if to.get() == self.identity().replica.0 {
-            // A new replica can still know an earlier stay on its own host as a member.
+            // A new replica can still know an earlier incarnation on its own host as a member.
             return;
         }
         if matches!(frame, Frame::Note(..)) && !self.all_have(&[to], Features::NOTES) {
@@ -333,9 +335,8 @@ impl Transport {
         let now = self.connections.now;
         for peer in self.peers.values_mut() {
             // Each new epoch makes the peer look at all its groups.
-            peer.losses = peer
-                .losses
-                .wrapping_add(std::mem::take(&mut peer.has_lost).into());
+            let has_lost = std::mem::take(&mut peer.has_lost);
+            peer.losses = peer.losses.wrapping_add(has_lost.into());
             for lane in &mut peer.lanes {
                 lane.tick(&mut self.connections, peer.heard);
             }
@@ -357,9 +358,8 @@ impl Transport {
         self.transfer_errors
             .retain(|_, (_, since)| now - *since < PROBLEM_TIME);
         if self.next_reload.take_if(|next| now >= *next).is_some() {
-            self.connections
-                .effects
-                .push_back(NetEffect::ReloadCertificates);
+            let effects = &mut self.connections.effects;
+            effects.push_back(NetEffect::ReloadCertificates);
         }
     }
 
@@ -399,26 +399,25 @@ impl Transport {
                     self.reports
                         .push_back(Report::Frame(from, Frame::Message(group, message)));
                 }
-                Err(error) => drop(
-                    self.transfer_errors
-                        .insert((group, from), (error.to_string(), now)),
-                ),
+                Err(error) => {
+                    let failure = (error.to_string(), now);
+                    self.transfer_errors.insert((group, from), failure);
+                }
             }
         }
     }
 
     fn received(&mut self, link: Link, is_open: &dyn Fn(GroupId) -> bool) {
+        let connections = &mut self.connections;
         match self.roles.get(&link) {
             Some(Role::Inbound(_)) => self.receive_frames(link),
             Some(&Role::Lane(peer, kind)) => {
-                self.connections.buffer(link).map(std::mem::take);
+                connections.buffer(link).map(std::mem::take);
                 self.lane(peer, kind).confirmed();
             }
-            Some(Role::Sending(_)) => self.sending.received(link, &mut self.connections),
-            Some(Role::Receiving) => self
-                .receiving
-                .received(link, is_open, &mut self.connections),
-            Some(Role::Comparing) => self.comparing.received(link, &mut self.connections),
+            Some(Role::Sending(_)) => self.sending.received(link, connections),
+            Some(Role::Receiving) => self.receiving.received(link, is_open, connections),
+            Some(Role::Comparing) => self.comparing.received(link, connections),
             Some(Role::Fetching(..)) => self.reports.push_back(Report::Fetched(true)),
             Some(Role::Greeting(_)) | None => {}
         }
@@ -475,25 +474,8 @@ impl Transport {
     }
 
     pub(crate) fn jobs(&mut self) -> impl Iterator<Item = TypedJob<TransportResult>> {
-        fn boxed(job: impl FnOnce() -> Option<Done> + Send + 'static) -> TypedJob<TransportResult> {
-            TypedJob::background(|| job().map(TransportResult))
-        }
-        let reads = self
-            .sending
-            .jobs
-            .drain(..)
-            .map(|job| boxed(|| Some(Done::Read(job.run()))));
-        let writes = self
-            .receiving
-            .jobs
-            .drain(..)
-            .map(|job| boxed(|| job.run().map(Done::Appended)));
-        let scans = self
-            .comparing
-            .jobs
-            .drain(..)
-            .map(|job| boxed(|| Some(Done::Compared(job.run()))));
-        reads.chain(writes).chain(scans)
+        let (reads, writes) = (self.sending.jobs.drain(..), self.receiving.jobs.drain(..));
+        reads.chain(writes).chain(self.comparing.jobs.drain(..))
     }
 
     /// Returns why connections to this address fail, although a host may run there.
@@ -502,26 +484,20 @@ impl Transport {
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
-        let transfers = self
-            .transfer_errors
-            .iter()
-            .map(|((group, replica), (error, _))| Problem::Transfer {
-                group: group.0,
-                replica: self.host_of(*replica).get(),
-                error: error.clone(),
-            });
+        let errors = self.transfer_errors.iter();
+        let transfers = errors.map(|((group, replica), (error, _))| Problem::Transfer {
+            group: group.0,
+            replica: self.host_of(*replica).get(),
+            error: error.clone(),
+        });
         self.connections.problems().cloned().chain(transfers)
     }
 
     /// Asserts that each lane uses a link of its own.
     pub(crate) fn check_invariants(&self) {
         for (id, peer) in &self.peers {
-            for (at, link) in peer
-                .lanes
-                .iter()
-                .enumerate()
-                .filter_map(|(at, it)| Some((at, it.link?)))
-            {
+            let links = peer.lanes.iter().map(|it| it.link).enumerate();
+            for (at, link) in links.filter_map(|(at, link)| Some((at, link?))) {
                 let is_own = matches!(self.roles.get(&link), Some(Role::Lane(to, kind)) if to == id && *kind as usize == at);
                 assert!(
                     is_own,

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use almadia::{Body, LogIndex, Message, NodeId};
+use almadia::{Body, LogIndex, NodeId};
 use bytes::Bytes;
 
 use super::connections::Connections;
@@ -35,10 +35,9 @@ impl Inbound {
             (self.confirmed, self.has_news) = (now, false);
             connections.send(link, Bytes::from_static(&[0]));
         }
-        let limit = if self.confirms {
-            INBOUND_SILENCE_TIMEOUT
-        } else {
-            UNTESTED_SILENCE_TIMEOUT
+        let limit = match self.confirms {
+            true => INBOUND_SILENCE_TIMEOUT,
+            false => UNTESTED_SILENCE_TIMEOUT,
         };
         if now - self.received > limit {
             connections.close(link);
@@ -53,9 +52,8 @@ impl Transport {
         let answer = self.answer(hello, features);
         self.connections.answer(link, &answer);
         let nodes = NodeId::new(hello.from.0).zip(NodeId::new(self.identity().replica.0));
-        let Some((from, me)) =
-            nodes.filter(|_| matches!(answer, Answer::Welcome | Answer::WelcomeWith(_)))
-        else {
+        let is_welcome = matches!(answer, Answer::Welcome | Answer::WelcomeWith(_));
+        let Some((from, me)) = nodes.filter(|_| is_welcome) else {
             return self.connections.close(link);
         };
         let now = self.connections.now;
@@ -126,9 +124,8 @@ impl Transport {
         for &(id, features) in &hello.others {
             self.features.entry(id).or_insert(features);
         }
-        if self.features.insert(hello.from, hello.features) != Some(hello.features)
-            || self.features.len() > count
-        {
+        let old = self.features.insert(hello.from, hello.features);
+        if old != Some(hello.features) || self.features.len() > count {
             self.reports.push_back(Report::OthersChanged);
         }
     }
@@ -148,12 +145,9 @@ impl Transport {
             // A new member may fail as soon as the leader has added it.
             self.note_features(hello);
             let name = hello.name.as_ref().unwrap_or(address).clone();
-            let member = Member {
-                name,
-                address: address.clone(),
-            };
-            self.reports
-                .push_back(Report::Candidate(hello.from, member));
+            let address = address.clone();
+            let candidate = Report::Candidate(hello.from, Member { name, address });
+            self.reports.push_back(candidate);
             if let Some(peer) = NodeId::new(hello.from.0).and_then(|id| self.peers.get_mut(&id)) {
                 peer.lanes.iter_mut().for_each(Lane::hurry);
             }
@@ -189,10 +183,8 @@ impl Transport {
         peer.heard = now;
         while let Some(content) = read_frame(buffer, MAX_FRAME_BYTES).transpose() {
             let frame = content.and_then(|content| Frame::decode_from(content, from));
-            let Some(mut frame) = frame
-                .ok()
-                .filter(|it| inbound.confirms || !it.needs_supervision())
-            else {
+            let is_known = |it: &Frame| inbound.confirms || !it.needs_supervision();
+            let Some(mut frame) = frame.ok().filter(is_known) else {
                 return self.connections.close(link);
             };
             if let Frame::Alive(life) = frame {
@@ -209,14 +201,9 @@ impl Transport {
 /// Removes the commit index from a heartbeat. The leader relies on what an earlier process has acknowledged. If the directory is an
 /// old copy, the log can contain other entries up to this index, and the host would apply them.
 fn distrust_commit(frame: &mut Frame) {
-    if let Frame::Message(
-        _,
-        Message {
-            body: Body::Heartbeat(heartbeat),
-            ..
-        },
-    ) = frame
-    {
-        heartbeat.leader_commit = LogIndex::ZERO;
+    if let Frame::Message(_, message) = frame {
+        if let Body::Heartbeat(heartbeat) = &mut message.body {
+            heartbeat.leader_commit = LogIndex::ZERO;
+        }
     }
 }

@@ -12,6 +12,7 @@ use bytes::BytesMut;
 use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, write_frame};
+use super::{Done, Job, job};
 use crate::node::tuning::TRANSFER_PROGRESS_TIMEOUT;
 use crate::storage::files::AnyFiles;
 use crate::storage::log::{GroupId, GroupLog};
@@ -19,16 +20,14 @@ use crate::storage::{Reach, is_placed, later_entries, reaches};
 
 type Frames = Box<dyn Iterator<Item = Result<Frame, StorageError>> + Send>;
 
-/// A job that reads the next message.
-pub(super) struct CompareJob(Link, Frames);
-
 pub(super) struct Compared(Link, Frames, Option<Result<Frame, StorageError>>);
 
-impl CompareJob {
-    pub(super) fn run(mut self) -> Compared {
-        let next = self.1.next();
-        Compared(self.0, self.1, next)
-    }
+/// Returns a job that reads the next message.
+fn read_next(link: Link, mut frames: Frames) -> Job {
+    job(move || {
+        let next = frames.next();
+        Some(Done::Compared(Compared(link, frames, next)))
+    })
 }
 
 enum Stage {
@@ -42,7 +41,7 @@ pub(super) struct Comparing {
     log: GroupLog<AnyFiles>,
     /// The stage of each link, and the time of its last progress.
     links: BTreeMap<Link, (Stage, Duration)>,
-    pub(super) jobs: Vec<CompareJob>,
+    pub(super) jobs: Vec<Job>,
 }
 
 impl Comparing {
@@ -79,14 +78,11 @@ impl Comparing {
         *stage = Stage::Reading;
         let log = self.log.clone();
         let frames = iter::once_with(move || frames(log, others, from, to)).flatten();
-        self.jobs.push(CompareJob(link, Box::new(frames)));
+        self.jobs.push(read_next(link, Box::new(frames)));
     }
 
-    pub(super) fn was_read(
-        &mut self,
-        Compared(link, rest, next): Compared,
-        connections: &mut Connections,
-    ) {
+    pub(super) fn was_read(&mut self, compared: Compared, connections: &mut Connections) {
+        let Compared(link, rest, next) = compared;
         let Some(state) = self.links.get_mut(&link) else {
             return;
         };
@@ -111,7 +107,7 @@ impl Comparing {
             return;
         };
         match std::mem::replace(stage, Stage::Reading) {
-            Stage::Sending(rest) => self.jobs.push(CompareJob(link, rest)),
+            Stage::Sending(rest) => self.jobs.push(read_next(link, rest)),
             Stage::SendingEnd => connections.close(link),
             other @ (Stage::AwaitsReaches { .. } | Stage::Reading) => *stage = other,
         }
@@ -141,21 +137,18 @@ fn frames(log: GroupLog<AnyFiles>, others: Vec<Reach>, from: NodeId, to: NodeId)
     owns.retain(|it| others.contains_key(&it.group) || !is_placed(&log.other(GroupId(it.group))));
     Box::new(owns.into_iter().flat_map(move |own| {
         // The other host may not know all groups.
-        let other = others
-            .remove(&own.group)
-            .unwrap_or_else(|| Reach::nothing(own.group));
+        let other = others.remove(&own.group);
+        let other = other.unwrap_or_else(|| Reach::nothing(own.group));
         let (group, term) = (GroupId(own.group), own.last().term);
         later_entries(&log.other(group), &own, &other).map(move |later| {
             let body = Body::AppendEntries(later?);
-            Ok(Frame::Message(
-                group,
-                Message {
-                    from,
-                    to,
-                    term,
-                    body,
-                },
-            ))
+            let message = Message {
+                from,
+                to,
+                term,
+                body,
+            };
+            Ok(Frame::Message(group, message))
         })
     }))
 }

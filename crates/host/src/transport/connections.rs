@@ -1,6 +1,6 @@
 //! Connections from their opening to the end of their handshake, and the bytes that wait on them.
 //!
-//! A dialed link tries a list of addresses, until the wanted host answers its [`Hello`]. The other modules of `links` then decide
+//! A dialed link tries a list of addresses, until the wanted host answers its [`Hello`]. The other modules of `transport` then decide
 //! what the bytes mean.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -56,6 +56,13 @@ struct Connection {
     dial: Option<Dial>,
 }
 
+impl Connection {
+    const fn id(&self, link: Link) -> ConnectionId {
+        let attempt = self.attempt;
+        ConnectionId { link, attempt }
+    }
+}
+
 #[derive(Clone, Copy, Default, PartialEq)]
 enum Stage {
     /// There is no connection, because the socket addresses are not known.
@@ -89,37 +96,28 @@ impl Connections {
     pub(super) fn dial(&mut self, hello: &Hello, addresses: VecDeque<String>) -> Link {
         self.dialed += 1;
         let link = Link::Dialed(self.dialed);
-        let dial = Some(Dial {
-            hello: json(hello),
-            address: String::new(),
-            untried: addresses,
-        });
-        self.all.insert(
-            link,
-            Connection {
-                dial,
-                ..Connection::default()
-            },
-        );
+        let connection = Connection {
+            dial: Some(Dial {
+                hello: json(hello),
+                address: String::new(),
+                untried: addresses,
+            }),
+            ..Connection::default()
+        };
+        self.all.insert(link, connection);
         self.try_next(link);
         link
     }
 
     /// Gives up the current address of a link, and tries the next one. Ends the link if there is none.
     pub(super) fn try_next(&mut self, link: Link) {
-        let Some(Connection {
-            attempt,
-            dial,
-            stage,
-            ..
-        }) = self.remove(link)
-        else {
+        let Some(previous) = self.remove(link) else {
             return;
         };
-        let Some(mut dial) = dial else {
+        let Some(mut dial) = previous.dial else {
             return;
         };
-        if stage != Stage::Resolving {
+        if previous.stage != Stage::Resolving {
             self.look_up(&dial.address);
         }
         while let Some(address) = dial.untried.pop_front() {
@@ -129,7 +127,7 @@ impl Connections {
             }
             if is_known || self.names.is_awaited(&address) {
                 let connection = Connection {
-                    attempt: attempt + 1,
+                    attempt: previous.attempt + 1,
                     deadline: self.now + CONNECT_TIMEOUT,
                     dial: Some(Dial { address, ..dial }),
                     ..Connection::default()
@@ -163,10 +161,7 @@ impl Connections {
         };
         let sockets = self.names.sockets(address);
         if !sockets.is_empty() {
-            let id = ConnectionId {
-                link,
-                attempt: connection.attempt,
-            };
+            let id = connection.id(link);
             connection.stage = Stage::Handshake;
             connection.deadline = self.now + CONNECT_TIMEOUT;
             self.effects
@@ -197,10 +192,7 @@ impl Connections {
         let is_watched = connection.queued - connection.requested >= receipt_bytes;
         let receipt = is_watched.then_some(connection.queued);
         connection.requested = receipt.unwrap_or(connection.requested);
-        let id = ConnectionId {
-            link,
-            attempt: connection.attempt,
-        };
+        let id = connection.id(link);
         self.effects.push_back(NetEffect::Send(id, bytes, receipt));
     }
 
@@ -215,9 +207,8 @@ impl Connections {
     }
 
     pub(super) fn set_reading(&mut self, link: Link, is_reading: bool) {
-        if let Some(&Connection { attempt, .. }) = self.all.get(&link) {
-            self.effects
-                .push_back(NetEffect::Read(ConnectionId { link, attempt }, is_reading));
+        if let Some(id) = self.all.get(&link).map(|it| it.id(link)) {
+            self.effects.push_back(NetEffect::Read(id, is_reading));
         }
     }
 
@@ -231,9 +222,8 @@ impl Connections {
     fn remove(&mut self, link: Link) -> Option<Connection> {
         let connection = self.all.remove(&link)?;
         if connection.stage != Stage::Resolving {
-            let attempt = connection.attempt;
-            self.effects
-                .push_back(NetEffect::Close(ConnectionId { link, attempt }));
+            let id = connection.id(link);
+            self.effects.push_back(NetEffect::Close(id));
         }
         Some(connection)
     }
@@ -241,10 +231,8 @@ impl Connections {
     pub(super) fn tick(&mut self, elapsed: Duration) {
         self.now += elapsed;
         let now = self.now;
-        let late = self
-            .all
-            .iter()
-            .filter(|(_, it)| it.stage != Stage::Open && now >= it.deadline);
+        let is_late = |it: &Connection| it.stage != Stage::Open && now >= it.deadline;
+        let late = self.all.iter().filter(|(_, it)| is_late(it));
         for link in late.map(|(&link, _)| link).collect::<Vec<_>>() {
             self.try_next(link);
         }
@@ -291,9 +279,8 @@ impl Connections {
 
     /// Returns the state of a connection, unless its link has ended or has moved on to another address.
     fn current(&mut self, id: ConnectionId) -> Option<&mut Connection> {
-        self.all
-            .get_mut(&id.link)
-            .filter(|it| it.attempt == id.attempt)
+        let connection = self.all.get_mut(&id.link)?;
+        (connection.attempt == id.attempt).then_some(connection)
     }
 
     fn closed(&mut self, id: ConnectionId, tls_error: Option<String>) {
@@ -302,11 +289,8 @@ impl Connections {
         };
         let stage = connection.stage;
         if let Some(error) = tls_error {
-            let address = connection
-                .dial
-                .as_ref()
-                .map_or(INCOMING, |it| &it.address)
-                .to_owned();
+            let dial = connection.dial.as_ref();
+            let address = dial.map_or(INCOMING, |it| &it.address).to_owned();
             self.report(&address.clone(), Problem::Tls { address, error });
         }
         match stage {
@@ -329,13 +313,8 @@ impl Connections {
             }
         }
         if let Err(error) = sockets {
-            self.report(
-                address,
-                Problem::Dns {
-                    address: address.to_owned(),
-                    error,
-                },
-            );
+            let address = address.to_owned();
+            self.report(&address.clone(), Problem::Dns { address, error });
         }
     }
 
@@ -359,21 +338,11 @@ impl Connections {
         connection.stage = Stage::Open;
         let has_more = !connection.buffer.is_empty();
         if let Notice::Answered(_, address, answer) = &notice {
-            match &**answer {
-                Answer::Refused(reason) => {
-                    let problem = Problem::Refused {
-                        address: address.clone(),
-                        reason: reason.clone(),
-                    };
-                    self.report(address, problem);
-                }
-                Answer::Greeting(_)
-                | Answer::Welcome
-                | Answer::WelcomeWith(_)
-                | Answer::Other
-                | Answer::Outdated => {
-                    self.problems.remove(address);
-                }
+            if let Answer::Refused(reason) = &**answer {
+                let (address, reason) = (address.clone(), reason.clone());
+                self.report(&address.clone(), Problem::Refused { address, reason });
+            } else {
+                self.problems.remove(address);
             }
         }
         self.notices.push_back(notice);

@@ -40,17 +40,12 @@ impl Transport {
     ) -> Link {
         let peer = self.peers.get(&to).into_iter();
         let known = peer.flat_map(|it| it.address.iter().chain(&it.announced));
-        let listed = self
-            .greeting
-            .listed
-            .iter()
-            .filter(|&it| Some(it) != self.address.as_ref());
+        let listed = self.greeting.listed.iter();
+        let listed = listed.filter(|&it| Some(it) != self.address.as_ref());
         let mut seen = BTreeSet::new();
         let addresses = known.chain(listed).filter(|&it| seen.insert(it));
-        let hello = self.hello(purpose(
-            self.cluster.unwrap_or(ClusterId(0)),
-            ReplicaId(to.get()),
-        ));
+        let cluster = self.cluster.unwrap_or(ClusterId(0));
+        let hello = self.hello(purpose(cluster, ReplicaId(to.get())));
         let link = self.connections.dial(&hello, addresses.cloned().collect());
         self.roles.insert(link, role);
         link
@@ -58,14 +53,10 @@ impl Transport {
 
     /// Asks the host at this address for its greeting, unless this is already under way.
     pub(crate) fn call(&mut self, address: String) {
-        if !self
-            .roles
-            .values()
-            .any(|it| matches!(it, Role::Greeting(at) if *at == address))
-        {
-            let link = self
-                .connections
-                .dial(&self.hello(Purpose::Greet), [address.clone()].into());
+        let is_greeting = |role: &Role| matches!(role, Role::Greeting(at) if *at == address);
+        if !self.roles.values().any(is_greeting) {
+            let hello = self.hello(Purpose::Greet);
+            let link = self.connections.dial(&hello, [address.clone()].into());
             self.roles.insert(link, Role::Greeting(address));
         }
     }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use almadia::{Body, LogId};
+use almadia::{AppendEntries, Body, LogId};
 use bytes::BytesMut;
 
 use super::connections::Connections;
@@ -57,12 +57,20 @@ impl Kind {
     }
 }
 
+/// Returns the group and the content of an `AppendEntries` message.
+fn appended(frame: &Frame) -> Option<(GroupId, &AppendEntries)> {
+    if let Frame::Message(group, message) = frame {
+        if let Body::AppendEntries(append) = &message.body {
+            return Some((*group, append));
+        }
+    }
+    None
+}
+
 /// Returns whether a frame contains users' data.
 fn is_bulk(frame: &Frame) -> bool {
-    if let Frame::Message(_, message) = frame {
-        return matches!(&message.body, Body::AppendEntries(it) if !it.entries.is_empty());
-    }
-    matches!(frame, Frame::Commands(..) | Frame::Relay(..))
+    appended(frame).is_some_and(|(_, it)| !it.entries.is_empty())
+        || matches!(frame, Frame::Commands(..) | Frame::Relay(..))
         || matches!(frame, Frame::Note(_, note) if note.len() > MAX_CONTROL_BYTES)
 }
 
@@ -102,10 +110,8 @@ impl Lane {
 
     /// Returns the number of bytes from which on further frames with users' data are dropped.
     pub(super) fn room(&self, connections: &Connections) -> u64 {
-        connections
-            .limits
-            .queued_bytes
-            .saturating_sub(self.queued_bytes(connections))
+        let limit = connections.limits.queued_bytes;
+        limit.saturating_sub(self.queued_bytes(connections))
     }
 
     /// Adds a frame. Returns false if the frame is dropped, because too many bytes wait.
@@ -115,15 +121,8 @@ impl Lane {
         if self.queued_bytes(connections) > connections.limits.queued_bytes + reserve as u64 {
             return false;
         }
-        if let Frame::Message(
-            group,
-            almadia::Message {
-                body: Body::AppendEntries(append),
-                ..
-            },
-        ) = frame
-        {
-            let id = Some((*group, append.prev_log, append.entries.last_id()));
+        if let Some((group, append)) = appended(frame) {
+            let id = Some((group, append.prev_log, append.entries.last_id()));
             if self.large == id && self.backlog(connections) > 0 {
                 return true;
             }
@@ -143,10 +142,8 @@ impl Lane {
 
     /// Passes the waiting frames to the link, if it is open.
     pub(super) fn flush(&mut self, connections: &mut Connections) {
-        if let Some(link) = self
-            .link
-            .filter(|_| self.features.is_some() && !self.pending.is_empty())
-        {
+        let has_work = self.features.is_some() && !self.pending.is_empty();
+        if let Some(link) = self.link.filter(|_| has_work) {
             self.tested = connections.now;
             self.unconfirmed_since.get_or_insert(connections.now);
             connections.send(link, self.pending.split().freeze());
@@ -193,14 +190,11 @@ impl Lane {
             return;
         };
         let confirms = self.has(Features::SUPERVISION);
-        let limit = if confirms {
-            CONFIRM_TIMEOUT
-        } else {
-            SILENCE_TIMEOUT
+        let since = self.unconfirmed_since;
+        let (limit, since) = match confirms {
+            true => (CONFIRM_TIMEOUT, since),
+            false => (SILENCE_TIMEOUT, since.map(|it| it.max(heard))),
         };
-        let since = self
-            .unconfirmed_since
-            .map(|it| if confirms { it } else { it.max(heard) });
         let is_old = !confirms && now - self.opened > UNCONFIRMED_LIFETIME;
         let backlog = connections.backlog(link);
         let is_blocked = !confirms && backlog > 0 && now - self.drained > SILENCE_TIMEOUT;

@@ -22,13 +22,9 @@ struct Name {
 impl Names {
     /// Returns the known socket addresses for an address, in the order in which they should be tried.
     pub(super) fn sockets(&self, address: &str) -> Vec<SocketAddr> {
-        match address.parse() {
-            Ok(socket) => vec![socket],
-            Err(_) => self
-                .0
-                .get(address)
-                .map(|it| it.sockets.clone())
-                .unwrap_or_default(),
+        match (address.parse(), self.0.get(address)) {
+            (Ok(socket), _) => vec![socket],
+            (Err(_), name) => name.map(|it| it.sockets.clone()).unwrap_or_default(),
         }
     }
 
@@ -67,8 +63,7 @@ impl Names {
 
     /// Returns whether a lookup runs for this address, and no socket address is known yet.
     pub(super) fn is_awaited(&self, address: &str) -> bool {
-        self.0
-            .get(address)
-            .is_some_and(|it| it.is_looked_up && it.sockets.is_empty())
+        let name = self.0.get(address);
+        name.is_some_and(|it| it.is_looked_up && it.sockets.is_empty())
     }
 }

@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use almadia::{Body, LogId, Message, NodeId};
+use almadia::{LogId, Message, NodeId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 
 use super::connections::Connections;
 use super::net::Link;
-use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame};
+use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame, snapshot_id};
+use super::{Done, Job, job};
 use crate::api::status::SnapshotTransfer;
 use crate::membership::Features;
 use crate::node::tuning::{CONFIRM_INTERVAL, KEEP_PARTIAL_TIME, TRANSFER_PROGRESS_TIMEOUT};
@@ -38,47 +39,22 @@ pub(super) struct Download {
     hasher: Hasher,
 }
 
-pub(super) enum WriteJob {
-    Append {
-        link: Link,
-        download: Download,
-        snapshots: Snapshots<AnyFiles>,
-        content: Bytes,
-        /// The checksum, if `content` is the end of the snapshot.
-        checksum: Option<u32>,
-    },
-    /// Removes the file.
-    Discard(Download),
-}
-
 pub(super) struct Appended {
     link: Link,
     /// The download, unless it is complete.
     result: io::Result<Option<Download>>,
 }
 
-impl WriteJob {
-    pub(super) fn run(self) -> Option<Appended> {
-        match self {
-            Self::Append {
-                link,
-                download,
-                snapshots,
-                content,
-                checksum,
-            } => {
-                let result = download.append(&snapshots, &content, checksum);
-                Some(Appended { link, result })
-            }
-            Self::Discard(download) => {
-                drop(download);
-                None
-            }
-        }
-    }
-}
-
 impl Download {
+    /// Returns a job that removes the file.
+    fn discard(self) -> Job {
+        job(move || {
+            drop(self);
+            None
+        })
+    }
+
+    /// Adds bytes to the file. There is a checksum if `content` is the end of the snapshot.
     fn append(
         mut self,
         snapshots: &Snapshots<AnyFiles>,
@@ -90,10 +66,8 @@ impl Download {
         self.hasher.update(content);
         self.received += content.len() as u64;
         let Some(checksum) = checksum else {
-            return Ok(Some(Self {
-                file: Some(file),
-                ..self
-            }));
+            self.file = Some(file);
+            return Ok(Some(self));
         };
         if checksum != self.hasher.finalize() && !planted!(TransferUnchecked) {
             return Err(damaged());
@@ -129,7 +103,7 @@ pub(super) struct Receiving {
     transfers: BTreeMap<Link, Transfer>,
     /// The interrupted transfers, and the time until which they are kept.
     interrupted: BTreeMap<GroupId, (Download, Duration)>,
-    pub(super) jobs: Vec<WriteJob>,
+    pub(super) jobs: Vec<Job>,
     pub(super) outcomes: Vec<Outcome>,
 }
 
@@ -200,10 +174,8 @@ impl Receiving {
 
     fn begin(&mut self, link: Link, name: Name, connections: &mut Connections) {
         // The sender has given up an earlier link, which may not have ended on this side.
-        let earlier = self
-            .transfers
-            .iter()
-            .find(|(_, it)| it.name.is_some_and(|it| it.group == name.group));
+        let is_of_group = |it: &Transfer| it.name.is_some_and(|it| it.group == name.group);
+        let earlier = self.transfers.iter().find(|(_, it)| is_of_group(it));
         if let Some((&earlier, transfer)) = earlier {
             let is_writing = transfer.download.is_none();
             connections.close(earlier);
@@ -216,12 +188,9 @@ impl Receiving {
         let Some(transfer) = self.transfers.get_mut(&link) else {
             return;
         };
-        let mut kept = self
-            .interrupted
-            .remove(&name.group)
-            .map(|(download, _)| download);
+        let mut kept = self.interrupted.remove(&name.group).map(|it| it.0);
         let same = kept.take_if(|it| it.name == name && transfer.resumes);
-        self.jobs.extend(kept.map(WriteJob::Discard));
+        self.jobs.extend(kept.map(Download::discard));
         let download = same.unwrap_or_else(|| Download {
             name,
             file: None,
@@ -245,9 +214,7 @@ impl Receiving {
         else {
             return;
         };
-        let rest = transfer
-            .name
-            .map_or(0, |name| name.size - transfer.received);
+        let rest = transfer.name.map_or(0, |it| it.size - transfer.received);
         let length = rest.min(buffer.len() as u64) as usize;
         let is_last = length as u64 == rest && buffer.len() >= length + 4;
         if let Some(download) = transfer.download.take_if(|_| length > 0 || is_last) {
@@ -255,13 +222,10 @@ impl Receiving {
             let checksum = is_last.then(|| buffer.get_u32_le());
             transfer.received += length as u64;
             let snapshots = self.snapshots.clone();
-            self.jobs.push(WriteJob::Append {
-                link,
-                download,
-                snapshots,
-                content,
-                checksum,
-            });
+            self.jobs.push(job(move || {
+                let result = download.append(&snapshots, &content, checksum);
+                Some(Done::Appended(Appended { link, result }))
+            }));
         }
         let is_paused = buffer.len() > self.buffer_bytes;
         if std::mem::replace(&mut transfer.is_paused, is_paused) != is_paused {
@@ -269,11 +233,8 @@ impl Receiving {
         }
     }
 
-    pub(super) fn was_written(
-        &mut self,
-        Appended { link, result }: Appended,
-        connections: &mut Connections,
-    ) {
+    pub(super) fn was_written(&mut self, appended: Appended, connections: &mut Connections) {
+        let Appended { link, result } = appended;
         let Some(transfer) = self.transfers.get_mut(&link) else {
             return;
         };
@@ -285,19 +246,15 @@ impl Receiving {
                     None => self.ended(link, connections.now),
                 };
             }
-            Ok(None) => Ok(()),
+            Ok(None) => {
+                connections.send(link, Bytes::from_static(&[1]));
+                Ok(())
+            }
             Err(error) => Err(error),
         };
-        if result.is_ok() {
-            connections.send(link, Bytes::from_static(&[1]));
-        }
         connections.close(link);
-        if let Some(Transfer {
-            from,
-            message: Some((group, message)),
-            ..
-        }) = self.transfers.remove(&link)
-        {
+        let from = transfer.from;
+        if let Some((group, message)) = self.transfers.remove(&link).and_then(|it| it.message) {
             self.outcomes.push((group, from, result.map(|()| message)));
         }
     }
@@ -308,12 +265,11 @@ impl Receiving {
             return;
         }
         if let Some(download) = self.transfers.remove(&link).and_then(|it| it.download) {
-            match self.interrupted.len() < self.max_transfers {
-                true => drop(
-                    self.interrupted
-                        .insert(download.name.group, (download, now + KEEP_PARTIAL_TIME)),
-                ),
-                false => self.jobs.push(WriteJob::Discard(download)),
+            if self.interrupted.len() < self.max_transfers {
+                let (group, until) = (download.name.group, now + KEEP_PARTIAL_TIME);
+                self.interrupted.insert(group, (download, until));
+            } else {
+                self.jobs.push(download.discard());
             }
         }
     }
@@ -334,23 +290,17 @@ impl Receiving {
             }
             // A confirmation shows the sender that its bytes arrive.
             let has_news = transfer.is_writing() || transfer.progressed >= transfer.confirmed;
-            if transfer.resumes
-                && transfer.name.is_some()
-                && has_news
-                && now - transfer.confirmed >= CONFIRM_INTERVAL
-            {
+            let is_due = has_news && now - transfer.confirmed >= CONFIRM_INTERVAL;
+            if transfer.resumes && transfer.name.is_some() && is_due {
                 transfer.confirmed = now;
                 connections.send(link, Bytes::from_static(&[0]));
             }
         }
-        let old = self
-            .interrupted
-            .iter()
-            .filter(|&(&group, it)| now > it.1 || !is_open(group));
+        let kept = self.interrupted.iter();
+        let old = kept.filter(|&(&group, it)| now > it.1 || !is_open(group));
         for group in old.map(|(&group, _)| group).collect::<Vec<_>>() {
             let download = self.interrupted.remove(&group);
-            self.jobs
-                .extend(download.map(|(download, _)| WriteJob::Discard(download)));
+            self.jobs.extend(download.map(|it| it.0.discard()));
         }
     }
 
@@ -383,17 +333,9 @@ impl Transfer {
                 self.message = Some((group, message));
             }
         }
-        let Some((
-            group,
-            Message {
-                body: Body::InstallSnapshot(snapshot),
-                ..
-            },
-        )) = &self.message
-        else {
-            return Err(Malformed);
-        };
-        let (group, id, from) = (*group, snapshot.last_included, self.from);
+        let (group, message) = self.message.as_ref().ok_or(Malformed)?;
+        let id = snapshot_id(message).ok_or(Malformed)?;
+        let (group, from) = (*group, self.from);
         Ok(buffer.try_get_u64_le().ok().map(|size| Name {
             group,
             id,

@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
-use almadia::{Body, LogId, Message, NodeId};
+use almadia::{LogId, Message, NodeId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 
 use super::connections::Connections;
 use super::net::Link;
-use super::wire::Frame;
+use super::wire::{Frame, snapshot_id};
+use super::{Done, Job, job};
 use crate::api::status::SnapshotTransfer;
 use crate::membership::{Features, ReplicaKey};
 use crate::node::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIMEOUT};
@@ -46,6 +47,7 @@ pub(crate) enum SendError {
 }
 
 /// The part of a snapshot file that was not read yet.
+#[derive(Default)]
 pub(super) struct Source {
     file: Option<AnyFile>,
     size: u64,
@@ -55,15 +57,6 @@ pub(super) struct Source {
     is_damaged: bool,
 }
 
-/// A job that opens the file of a snapshot, or reads its next piece.
-pub(super) struct ReadJob {
-    link: Link,
-    source: Source,
-    snapshots: Snapshots<AnyFiles>,
-    name: (ReplicaKey, LogId),
-    bytes: u64,
-}
-
 pub(super) struct Piece {
     link: Link,
     source: Source,
@@ -71,32 +64,28 @@ pub(super) struct Piece {
     read: io::Result<Option<(Bytes, bool)>>,
 }
 
-impl ReadJob {
-    pub(super) fn run(mut self) -> Piece {
-        let read = self.read();
-        Piece {
-            link: self.link,
-            source: self.source,
-            read,
-        }
-    }
-
-    fn read(&mut self) -> io::Result<Option<(Bytes, bool)>> {
-        let source = &mut self.source;
-        let Some(file) = &source.file else {
-            let (size, file) = self.snapshots.open_file(self.name.0.group, self.name.1)?;
+impl Source {
+    /// Opens the file of a snapshot, or reads its next piece of at most `max_bytes` bytes.
+    fn read(
+        &mut self,
+        snapshots: &Snapshots<AnyFiles>,
+        name: (GroupId, LogId),
+        max_bytes: u64,
+    ) -> io::Result<Option<(Bytes, bool)>> {
+        let Some(file) = &self.file else {
+            let (size, file) = snapshots.open_file(name.0, name.1)?;
             // The file stays open even if a newer snapshot replaces it.
-            (source.size, source.file) = (size, Some(file));
+            (self.size, self.file) = (size, Some(file));
             return Ok(None);
         };
-        let length = self.bytes.min(source.size - source.offset) as usize;
-        let is_last = source.offset + length as u64 == source.size;
+        let length = max_bytes.min(self.size - self.offset) as usize;
+        let is_last = self.offset + length as u64 == self.size;
         let mut piece = vec![0; length + if is_last { 4 } else { 0 }];
-        file.read_at(&mut piece, source.offset)?;
+        file.read_at(&mut piece, self.offset)?;
         let (content, checksum) = piece.split_at(length);
-        source.hasher.update(content);
-        source.offset += length as u64;
-        source.is_damaged = is_last && checksum != source.hasher.clone().finalize().to_le_bytes();
+        self.hasher.update(content);
+        self.offset += length as u64;
+        self.is_damaged = is_last && checksum != self.hasher.clone().finalize().to_le_bytes();
         Ok(Some((piece.into(), is_last)))
     }
 }
@@ -129,7 +118,7 @@ pub(super) struct Sending {
     piece_bytes: u64,
     /// The number of bytes that the rate limit still allows. It becomes negative by at most one piece for each transfer.
     allowance: i64,
-    pub(super) jobs: Vec<ReadJob>,
+    pub(super) jobs: Vec<Job>,
     pub(super) outcomes: Vec<Transferred>,
 }
 
@@ -154,14 +143,12 @@ impl Sending {
     /// Adds a snapshot. It replaces an earlier one of the same group for the same replica.
     pub(super) fn offer(&mut self, offer: Offer, connections: &mut Connections) {
         let (group, to) = (offer.key.group, offer.message.to);
-        self.cancel(
-            |it| it.key.group == group && it.message.to == to,
-            connections,
-        );
+        let is_replaced = |it: &Offer| it.key.group == group && it.message.to == to;
+        self.cancel(is_replaced, connections);
         self.waiting.push_back(offer);
     }
 
-    /// Ends transfers without an [`Transferred`].
+    /// Ends transfers without a [`Transferred`].
     pub(super) fn cancel(
         &mut self,
         is_cancelled: impl Fn(&Offer) -> bool,
@@ -184,13 +171,11 @@ impl Sending {
         before: LogId,
         connections: &mut Connections,
     ) -> Vec<(ReplicaKey, NodeId)> {
-        let connecting = self
-            .transfers
-            .values()
-            .filter(|it| it.stage == Stage::Connecting);
+        let transfers = self.transfers.values();
+        let connecting = transfers.filter(|it| it.stage == Stage::Connecting);
         let offers = connecting.map(|it| &it.offer).chain(&self.waiting);
-        let is_old = |body: &Body| matches!(body, Body::InstallSnapshot(it) if it.last_included.index < before.index);
-        let old = offers.filter(|it| it.key.group == group && is_old(&it.message.body));
+        let is_old = |message| snapshot_id(message).is_some_and(|it| it.index < before.index);
+        let old = offers.filter(|it| it.key.group == group && is_old(&it.message));
         let old: Vec<_> = old.map(|it| (it.key, it.message.to)).collect();
         self.cancel(|it| old.contains(&(it.key, it.message.to)), connections);
         old
@@ -216,44 +201,24 @@ impl Sending {
     pub(super) fn opened(&mut self, link: Link, features: Features) {
         if let Some(transfer) = self.transfers.get_mut(&link) {
             transfer.resumes = features.has(Features::RESUMPTION);
-            let source = Source {
-                file: None,
-                size: 0,
-                offset: 0,
-                hasher: Hasher::new(),
-                is_damaged: false,
-            };
-            self.read(link, source);
+            self.read(link, Source::default());
         }
     }
 
-    fn read(&mut self, link: Link, source: Source) {
+    fn read(&mut self, link: Link, mut source: Source) {
         let offer = self.transfers.get(&link).map(|it| &it.offer);
-        if let Some(Offer {
-            key,
-            message:
-                Message {
-                    body: Body::InstallSnapshot(snapshot),
-                    ..
-                },
-        }) = offer
-        {
-            self.jobs.push(ReadJob {
-                link,
-                source,
-                snapshots: self.snapshots.clone(),
-                name: (*key, snapshot.last_included),
-                bytes: self.piece_bytes,
-            });
+        if let Some(name) = offer.and_then(|it| Some((it.key.group, snapshot_id(&it.message)?))) {
+            let (snapshots, max_bytes) = (self.snapshots.clone(), self.piece_bytes);
+            self.jobs.push(job(move || {
+                let read = source.read(&snapshots, name, max_bytes);
+                Some(Done::Read(Piece { link, source, read }))
+            }));
         }
     }
 
-    /// Sends the result of a [`ReadJob`].
-    pub(super) fn was_read(
-        &mut self,
-        Piece { link, source, read }: Piece,
-        connections: &mut Connections,
-    ) {
+    /// Sends the result of [`Source::read`].
+    pub(super) fn was_read(&mut self, piece: Piece, connections: &mut Connections) {
+        let Piece { link, source, read } = piece;
         let Some(transfer) = self.transfers.get_mut(&link) else {
             return;
         };
@@ -264,10 +229,9 @@ impl Sending {
                 Frame::Message(key.group, message.clone()).encode(&mut header);
                 header.put_u64_le(source.size);
                 connections.send(link, header.freeze());
-                transfer.stage = if transfer.resumes {
-                    Stage::AwaitsOffset
-                } else {
-                    Stage::Content
+                transfer.stage = match transfer.resumes {
+                    true => Stage::AwaitsOffset,
+                    false => Stage::Content,
                 };
                 transfer.extend(connections.now);
             }
@@ -275,19 +239,17 @@ impl Sending {
                 metrics::counter!("almadia_snapshot_bytes_sent").increment(piece.len() as u64);
                 // Also a wrong checksum is sent, so that the receiver discards what it has.
                 connections.send_watched(link, piece);
-                transfer.stage = if is_last {
-                    Stage::AwaitsEnd
-                } else {
-                    Stage::Content
+                transfer.stage = match is_last {
+                    true => Stage::AwaitsEnd,
+                    false => Stage::Content,
                 };
             }
             Err(error) => {
                 use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
                 let is_lost = matches!(error.kind(), NotFound | InvalidData | UnexpectedEof);
-                let error = if is_lost {
-                    SendError::Lost(error)
-                } else {
-                    SendError::Disk(error)
+                let error = match is_lost {
+                    true => SendError::Lost(error),
+                    false => SendError::Disk(error),
                 };
                 return self.finish(link, Err(error), connections);
             }
@@ -305,11 +267,7 @@ impl Sending {
             return;
         };
         transfer.extend(now);
-        if let Some(source) = transfer
-            .source
-            .as_mut()
-            .filter(|_| transfer.stage == Stage::AwaitsOffset)
-        {
+        if let (Stage::AwaitsOffset, Some(source)) = (transfer.stage, &mut transfer.source) {
             if buffer.len() < 12 {
                 return;
             }
@@ -359,11 +317,8 @@ impl Sending {
     fn finish(&mut self, link: Link, result: Result<(), SendError>, connections: &mut Connections) {
         if let Some(Transfer { offer, .. }) = self.transfers.remove(&link) {
             connections.close(link);
-            self.outcomes.push(Transferred {
-                key: offer.key,
-                to: offer.message.to,
-                result,
-            });
+            let (key, to) = (offer.key, offer.message.to);
+            self.outcomes.push(Transferred { key, to, result });
         }
     }
 
@@ -393,11 +348,9 @@ impl Sending {
 
 impl Transfer {
     fn extend(&mut self, now: Duration) {
-        self.deadline = now
-            + if self.resumes {
-                TRANSFER_CONFIRM_TIMEOUT
-            } else {
-                TRANSFER_PROGRESS_TIMEOUT
-            };
+        self.deadline = match self.resumes {
+            true => now + TRANSFER_CONFIRM_TIMEOUT,
+            false => now + TRANSFER_PROGRESS_TIMEOUT,
+        };
     }
 }

@@ -76,11 +76,8 @@ impl Survey {
                     self.connections.close(link);
                 }
                 Notice::Ended(link) => {
-                    for (address, question) in self
-                        .addresses
-                        .iter_mut()
-                        .filter(|it| it.1.link == Some(link))
-                    {
+                    let all = self.addresses.iter_mut();
+                    for (address, question) in all.filter(|it| it.1.link == Some(link)) {
                         question.link = None;
                         question.next = self.connections.now + GREETING_INTERVAL;
                         question.was_asked |= !self.connections.is_resolving(address);

@@ -9,7 +9,7 @@
 //! A host closes a connection on a frame that it does not know. So each host announces its [`Features`] in its `Hello`, and the
 //! other host uses only these.
 
-use almadia::{Body, LogIndex, Message, NodeId, Term};
+use almadia::{Body, LogId, LogIndex, Message, NodeId, Term};
 use almadia_proto::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -81,7 +81,7 @@ pub(crate) enum Purpose {
     /// from time to time.
     Snapshot(ClusterId, ReplicaId),
     /// To ask this replica for the log entries that the caller lacks. The caller sends a frame with a JSON list. For each Raft
-    /// group of the caller, the list contains a [`Reach`](crate::machine::recovery::Reach), which describes where the log of the
+    /// group of the caller, the list contains a [`Reach`](crate::storage::Reach), which describes where the log of the
     /// group ends. The replica answers with frames that contain the missing entries, and then with an empty frame.
     Compare(ClusterId, ReplicaId),
 }
@@ -121,7 +121,7 @@ pub(crate) enum Frame {
     Unfit(GroupId),
     /// The group still needs the vote of the receiver, which the first group has removed. Contains the first voters of the group.
     Needed(GroupId, Bytes),
-    /// A message of `checks`.
+    /// A message of the consistency check.
     Note(GroupId, Bytes),
     /// A number that changes when the sender restarts, or has lost frames for the receiver.
     Epoch(u64),
@@ -330,6 +330,14 @@ impl Frame {
         }
         Ok(frame)
     }
+}
+
+/// Returns the last entry of the snapshot in an `InstallSnapshot` message.
+pub(super) fn snapshot_id(message: &Message) -> Option<LogId> {
+    let Body::InstallSnapshot(snapshot) = &message.body else {
+        return None;
+    };
+    Some(snapshot.last_included)
 }
 
 /// The term of a sleeping leader, and the index of its last entry.
