@@ -1,6 +1,10 @@
-//! The interface of a state machine, which the user of this crate implements.
+//! State machines: the traits that a user implements, and the replicated state around them.
 //!
-//! Defines [`StateMachine`] and its commands. State machines with their own disk are in `machine/disk.rs`.
+//! * This file defines [`StateMachine`], `disk` the kind with its own disk, `output` their results, and `service` what a service adds.
+//! * `replica` applies the entries that `command` encodes. `state` is the data beside the state machine, with `results` against
+//!   repeated writes, and the groups in `group_list` and `group_file`. `items` collects the data for consistency checks.
+//! * `shared` lets jobs and handles use a replica. `applier` and `saving` are its jobs, and `callers` receive the results.
+//! * `opening` restores a group from the directory, and `recovery` continues it in a recovered cluster.
 
 mod applier;
 mod callers;
@@ -21,13 +25,13 @@ pub(crate) mod state;
 
 use std::io::{self, Read};
 
+use almadia::LogIndex;
+
 pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport, Saved};
 pub(crate) use self::callers::{
     Caller, Callers, Delivery, QUEUE_BYTES, WRITE_BYTES, Waiter, answer,
 };
 pub(crate) use self::command::{Decoded, LogCommand, is_routed, is_thaw, is_write};
-use almadia::LogIndex;
-
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
 pub(crate) use self::group_file::GroupFile;
 pub(crate) use self::group_list::GroupNews;

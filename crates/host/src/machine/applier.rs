@@ -69,7 +69,7 @@ pub(crate) struct Applier {
     is_stopped: AtomicBool,
     /// Whether the replica applies nothing any more. It can still save its state.
     is_paused: AtomicBool,
-    /// The number of further tasks that have to be brief, before this is expected of the next one.
+    /// The number of further tasks that have to be fast enough for an inline job, before this is expected of the next one.
     doubts: AtomicU8,
 }
 
@@ -158,18 +158,14 @@ impl Applier {
                 Ok(()) => (progress.is_stuck, progress.is_incomplete) = (false, false),
                 Err(ReplicaError::Disk(error)) => {
                     let restore = task.filter(|task| matches!(task, Task::Restore(_)));
-                    let operation = if restore.is_some() {
-                        Operation::Restore
-                    } else {
-                        Operation::Apply
+                    let operation = match restore {
+                        Some(_) => Operation::Restore,
+                        None => Operation::Apply,
                     };
                     (progress.is_stuck, progress.is_incomplete) = (true, restore.is_none());
                     let mut waiting = self.tasks.lock();
-                    *waiting = restore
-                        .into_iter()
-                        .chain(tasks)
-                        .chain(waiting.drain(..))
-                        .collect();
+                    let unfinished = restore.into_iter().chain(tasks);
+                    *waiting = unfinished.chain(waiting.drain(..)).collect();
                     return report(MachineReport::Stuck(operation, error));
                 }
                 Err(error) => {
@@ -181,12 +177,8 @@ impl Applier {
                 let count: usize = runs.iter().map(Entries::len).sum();
                 let took = clock() - start;
                 let new = (took.div_duration_f64(INLINE_APPLY_TIME) as u8).min(MAX_DOUBTS);
-                let doubts = self
-                    .doubts
-                    .load(Ordering::Relaxed)
-                    .saturating_sub(1)
-                    .max(new);
-                self.doubts.store(doubts, Ordering::Relaxed);
+                let old = self.doubts.load(Ordering::Relaxed).saturating_sub(1);
+                self.doubts.store(old.max(new), Ordering::Relaxed);
                 let fitting = count as f64 * SLICE_TIME.div_duration_f64(took);
                 progress.slice = (fitting as usize).clamp(1, progress.slice.max(2 * count));
             }
@@ -211,35 +203,25 @@ impl Applier {
         report: &dyn Fn(MachineReport),
     ) -> Result<(), ReplicaError> {
         let (group, mut writes) = (self.key.group, Vec::new());
-        let summary = self.replica.perform(
-            task,
-            (group, &self.snapshots),
-            (self.callers.origin, &mut writes),
-        )?;
-        let is_unknown = summary
-            .findings
-            .as_ref()
-            .is_some_and(|it| it.unknown.is_some());
+        let (snapshots, origin) = (&*self.snapshots, self.callers.origin);
+        let own = (origin, &mut writes);
+        let summary = self.replica.perform(task, (group, snapshots), own)?;
+        let findings = summary.findings.as_ref();
+        let is_unknown = findings.is_some_and(|it| it.unknown.is_some());
         if is_unknown {
             self.pause();
         }
         let task = task.filter(|_| !is_unknown);
         if let Some(Task::Restore(snapshot)) = task {
             // The snapshot may contain writes of this host. Repeating them would make the log grow, and so need the next snapshot.
-            writes.extend(self.replica.results_of(self.callers.origin));
+            writes.extend(self.replica.results_of(origin));
             // The next snapshot also removes these files.
-            drop(
-                self.snapshots
-                    .remove_replaced(group, snapshot.last_included),
-            );
+            drop(snapshots.remove_replaced(group, snapshot.last_included));
         }
         let taken = self.callers.take(&writes);
+        let has_restored = matches!(task, Some(Task::Restore(_)));
         // The engine gets its report before any later call of these callers.
-        report(MachineReport::Applied(
-            writes,
-            summary,
-            matches!(task, Some(Task::Restore(_))),
-        ));
+        report(MachineReport::Applied(writes, summary, has_restored));
         answer(taken);
         Ok(())
     }
@@ -318,11 +300,7 @@ fn next_task(tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
     let mut task = tasks.pop_front()?;
     if let Task::Apply(runs) = &mut task {
         let mut room = slice;
-        let mut fits = |run: &Entries| {
-            room.checked_sub(run.len())
-                .map(|rest| room = rest)
-                .is_some()
-        };
+        let mut fits = |run: &Entries| room.checked_sub(run.len()).map(|it| room = it).is_some();
         if let Some(at) = runs.iter().position(|run| !fits(run)) {
             let mut rest = runs.split_off(at);
             runs.extend((room > 0).then(|| rest[0].slice(0, room)));

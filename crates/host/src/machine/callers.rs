@@ -33,6 +33,12 @@ pub(crate) struct Caller {
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
+impl Caller {
+    fn deliver(self, result: Option<Bytes>, others: Option<Arc<Unanswered>>) {
+        reply(self.result, Ok(Delivery { result, others }));
+    }
+}
+
 /// The callers on this host that wait for one group.
 #[derive(Debug)]
 pub(crate) struct Callers {
@@ -135,26 +141,14 @@ pub(crate) fn answer(taken: Vec<(Caller, Option<Bytes>)>) {
         return;
     };
     let others = (taken.len() > 0).then(|| Arc::new(Mutex::new(taken)));
-    reply(
-        first.result,
-        Ok(Delivery {
-            result,
-            others: others.clone(),
-        }),
-    );
+    first.deliver(result, others.clone());
     others.as_deref().into_iter().for_each(answer_all);
 }
 
 fn answer_all(callers: &Unanswered) {
     let callers = std::mem::take(&mut *callers.lock());
     for (caller, result) in callers {
-        reply(
-            caller.result,
-            Ok(Delivery {
-                result,
-                others: None,
-            }),
-        );
+        caller.deliver(result, None);
     }
 }
 

@@ -86,9 +86,8 @@ pub(super) fn written_data(command: &[u8]) -> &[u8] {
 }
 
 pub(crate) fn is_routed(command: &[u8]) -> bool {
-    command
-        .get(1..9)
-        .is_some_and(|mut it| is_route(it.get_u64_le()))
+    let replica = command.get(1..9);
+    replica.is_some_and(|mut it| is_route(it.get_u64_le()))
 }
 
 pub(crate) fn is_thaw(command: &[u8]) -> bool {
@@ -146,11 +145,8 @@ impl LogCommand {
     }
 
     pub(crate) fn directive(directive: &Directive) -> Bytes {
-        Self::without_origin(
-            DIRECTIVE,
-            0,
-            &serde_json::to_vec(directive).expect("it has no maps"),
-        )
+        let json = serde_json::to_vec(directive).expect("it has no maps");
+        Self::without_origin(DIRECTIVE, 0, &json)
     }
 
     pub(crate) fn thaw(child: u64, command: &[u8]) -> Bytes {
@@ -162,23 +158,13 @@ impl LogCommand {
             replica: 0,
             start: 0,
         };
-        Self::encode(
-            &mut BytesMut::new(),
-            kind,
-            RequestId { origin, number },
-            number,
-            content,
-        )
+        let id = RequestId { origin, number };
+        Self::encode(&mut BytesMut::new(), kind, id, number, content)
     }
 
     fn about_group(kind: u8, id: RequestId, oldest: u64, group: GroupId) -> Bytes {
-        Self::encode(
-            &mut BytesMut::new(),
-            kind,
-            id,
-            oldest,
-            &group.0.to_le_bytes(),
-        )
+        let content = group.0.to_le_bytes();
+        Self::encode(&mut BytesMut::new(), kind, id, oldest, &content)
     }
 
     fn encode(chunk: &mut BytesMut, kind: u8, id: RequestId, oldest: u64, content: &[u8]) -> Bytes {
@@ -206,12 +192,8 @@ impl LogCommand {
     /// release has written it.
     #[must_use]
     pub fn decode(mut bytes: Bytes) -> Option<Self> {
-        let Decoded {
-            id,
-            oldest,
-            content,
-        } = Decoded::of(&bytes)?;
-        let request = match content {
+        let decoded = Decoded::of(&bytes)?;
+        let request = match decoded.content {
             Content::Write => Request::Write(bytes.split_off(HEADER_BYTES)),
             Content::ChangeNames(change) => Request::ChangeNames(change),
             Content::CreateGroup(group) => Request::CreateGroup(group),
@@ -222,8 +204,8 @@ impl LogCommand {
             | Content::Thaw => return None,
         };
         Some(Self {
-            id,
-            oldest,
+            id: decoded.id,
+            oldest: decoded.oldest,
             request,
         })
     }
@@ -250,11 +232,9 @@ impl Decoded {
             THAW => Content::Thaw,
             _ => return None,
         };
+        let origin = Origin { replica, start };
         Some(Self {
-            id: RequestId {
-                origin: Origin { replica, start },
-                number,
-            },
+            id: RequestId { origin, number },
             oldest: number.checked_sub(unfinished.into())?,
             content,
         })

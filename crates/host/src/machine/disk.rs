@@ -224,9 +224,8 @@ impl<M: DiskStateMachine> Machine for OnDisk<M> {
 }
 
 fn known(is_known: bool) -> Result<(), String> {
-    is_known
-        .then_some(())
-        .ok_or_else(|| "the state machine does not know it".to_owned())
+    let reason = || "the state machine does not know it".to_owned();
+    is_known.then_some(()).ok_or_else(reason)
 }
 
 /// Returns the message of a panic.

@@ -63,38 +63,27 @@ impl GroupList {
     }
 
     pub(crate) fn count(&self) -> usize {
-        let Ids {
-            created,
-            deleted,
-            adopted,
-        } = self.ids();
-        created.len() + deleted.len() + adopted.len()
+        let ids = self.ids();
+        ids.created.len() + ids.deleted.len() + ids.adopted.len()
     }
 
     pub(crate) fn set(&mut self, id: u64, fate: Fate) {
-        let Content {
-            ids,
-            unreported,
-            filed,
-        } = &mut **self.0.get_or_insert_default();
+        let content = self.0.get_or_insert_default();
+        let ids = &mut content.ids;
         ids.created.remove(&id);
         match fate {
             Fate::Created(voters) => {
                 let voters: Arc<[_]> = voters.into_iter().filter_map(NodeId::new).collect();
                 // Most groups have the voters of their neighbor.
-                let same = ids
-                    .created
-                    .range(..id)
-                    .next_back()
-                    .filter(|it| *it.1 == voters);
-                ids.created
-                    .insert(id, same.map_or(voters, |it| Arc::clone(it.1)));
+                let neighbor = ids.created.range(..id).next_back().map(|it| it.1);
+                let same = neighbor.filter(|it| **it == voters).cloned();
+                ids.created.insert(id, same.unwrap_or(voters));
             }
             Fate::Deleted => drop(ids.deleted.insert(id)),
             Fate::Adopted => drop(ids.adopted.insert(id)),
         }
-        unreported.push(id);
-        filed.iter_mut().for_each(|it| it.1.push(id));
+        content.unreported.push(id);
+        content.filed.iter_mut().for_each(|it| it.1.push(id));
     }
 
     /// Returns the existing groups for a change outside of the log. The file no longer describes them afterwards.
@@ -137,19 +126,12 @@ impl GroupList {
     }
 
     pub(super) fn update_file(&mut self, file: &GroupFile) -> io::Result<()> {
-        let Some(Content {
-            ids,
-            filed: Some((mark, unfiled)),
-            ..
-        }) = self.0.as_deref_mut()
-        else {
+        let Some(Content { ids, filed, .. }) = self.0.as_deref_mut() else {
             return Ok(());
         };
-        if !unfiled.is_empty() {
-            *mark = file.append(
-                *mark,
-                unfiled.iter().filter_map(|&id| Some((id, ids.fate(id)?))),
-            )?;
+        if let Some((mark, unfiled)) = filed.as_mut().filter(|it| !it.1.is_empty()) {
+            let records = unfiled.iter().filter_map(|&id| Some((id, ids.fate(id)?)));
+            *mark = file.append(*mark, records)?;
             *unfiled = Vec::new();
         }
         Ok(())
@@ -157,9 +139,9 @@ impl GroupList {
 
     pub(super) fn read_file(files: &impl Files, mark: Mark) -> io::Result<Self> {
         let mut list = Self::default();
-        group_file::read(files, mark)?
-            .into_iter()
-            .for_each(|(id, fate)| list.set(id, fate));
+        for (id, fate) in group_file::read(files, mark)? {
+            list.set(id, fate);
+        }
         let content = list.0.get_or_insert_default();
         content.unreported.sort_unstable();
         content.unreported.dedup();

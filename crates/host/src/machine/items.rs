@@ -143,9 +143,8 @@ impl Contents {
 fn hash(index: u64, bytes: &[u8]) -> u64 {
     let mix = |number: u64| {
         let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        (mixed ^ mixed >> 29)
-            .wrapping_mul(0xbf58_476d_1ce4_e5b9)
-            .rotate_left(31)
+        let mixed = (mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed.rotate_left(31)
     };
     // Most results are small, and a checksum takes long to begin.
     let content = match bytes.len() {

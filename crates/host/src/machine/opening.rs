@@ -58,11 +58,10 @@ pub(crate) struct PlacedBeginning {
 
 impl Beginning {
     pub(crate) fn placed(&self) -> Option<&PlacedBeginning> {
-        if let Self::Placed(placed) = self {
-            Some(placed)
-        } else {
-            None
-        }
+        let Self::Placed(placed) = self else {
+            return None;
+        };
+        Some(placed)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -156,10 +155,8 @@ impl Opening {
         if let Some((first, last)) = read_diverged(&self.log) {
             return Err(ReplicaError::Diverged(first, last));
         }
-        let unknown = match (
-            read_version(&self.log),
-            machine.rules().map(|it| it.version),
-        ) {
+        let own = machine.rules().map(|it| it.version);
+        let unknown = match (read_version(&self.log), own) {
             (Some(_), None) => {
                 "the data of a `Service`, because it runs another kind of state machine".to_owned()
             }
@@ -199,10 +196,8 @@ impl Opening {
         let Some(copy) = placed.copy else {
             return Ok(machine);
         };
-        let (mut replica, child) = (
-            self.replica(machine),
-            placed.is_child.then_some(self.log.id().0),
-        );
+        let mut replica = self.replica(machine);
+        let child = placed.is_child.then_some(self.log.id().0);
         let batch = replica
             .begin_with_copy(copy()?, self.voters.clone(), child)
             .and_then(|()| begin_with_state(&mut replica, &self.log, &self.snapshots));
@@ -222,9 +217,8 @@ impl Opening {
         let mut replica = self.replica(machine);
         let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
         let opened = replica.open(&mut storage, &self.snapshots, Members::default());
-        opened
-            .and_then(|()| replay(&mut replica, &self.log))
-            .map_err(OpenError::State)?;
+        opened.map_err(OpenError::State)?;
+        replay(&mut replica, &self.log).map_err(OpenError::State)?;
         self.begin_again(replica)
     }
 

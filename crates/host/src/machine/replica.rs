@@ -23,7 +23,7 @@ use super::results::{Admission, Origin, RequestId};
 use super::state::{Owner, State};
 use super::{Command, Machine, Output, Stamp};
 use crate::api::error::replica::{ReplicaError, is_permanent, is_unknown};
-use crate::membership::{Members, Split, SplitStage};
+use crate::membership::{Members, SplitStage};
 use crate::storage::GroupStorage;
 use crate::storage::log::{Files, GroupId};
 use crate::storage::snapshots::Snapshots;
@@ -214,12 +214,11 @@ impl<M: Machine> Replica<M> {
     /// Returns the writes of one run of a host whose results the state still contains.
     pub(super) fn results_of(&self, origin: Origin) -> Vec<Applied> {
         let results = self.state.requests.results_of(origin);
-        results
-            .map(|(id, result)| Applied {
-                id,
-                result: Some(result.clone()),
-            })
-            .collect()
+        let applied = |(id, result): (_, &Bytes)| {
+            let result = Some(result.clone());
+            Applied { id, result }
+        };
+        results.map(applied).collect()
     }
 
     pub(crate) const fn repeated(&self) -> u64 {
@@ -279,9 +278,8 @@ impl<M: Machine> Replica<M> {
             Task::Apply(runs) => self.apply(runs, report),
             Task::Restore(snapshot) => {
                 // Until the state machine begins to read, another attempt is possible.
-                let file = snapshots
-                    .read(group, snapshot.last_included)
-                    .map(BufReader::new);
+                let file = snapshots.read(group, snapshot.last_included);
+                let file = file.map(BufReader::new);
                 let file = file.and_then(|mut it| it.fill_buf().map(drop).map(|()| it));
                 let file = file.map_err(|error| match is_permanent(&error) {
                     true => ReplicaError::Io(error),
@@ -328,10 +326,8 @@ impl<M: Machine> Replica<M> {
             Payload::Data(data) => {
                 let command = Decoded::of(data).ok_or(ReplicaError::UnknownCommand(entry.id))?;
                 let frozen = self.state.frozen();
-                let (is_write, is_thaw) = (
-                    matches!(command.content, Content::Write),
-                    matches!(command.content, Content::Thaw),
-                );
+                let is_write = matches!(command.content, Content::Write);
+                let is_thaw = matches!(command.content, Content::Thaw);
                 if is_write && frozen.is_some() && !planted!(PlacedFrozenWrites)
                     || is_thaw && frozen.is_none_or(|it| it.child != command.id.number)
                 {
@@ -340,23 +336,16 @@ impl<M: Machine> Replica<M> {
                     return Ok(());
                 }
                 if is_write || is_thaw {
-                    let (index, stamp) = (entry.id.index, Stamp::decode(&entry.context));
-                    let prepared = self
-                        .machine
-                        .prepare(&Command::new(index, written_data(data)), stamp);
-                    prepared.map_err(|reason| {
-                        ReplicaError::NeedsUpgrade(format!(
-                            "the command with index {}: {reason}",
-                            index.0
-                        ))
-                    })?;
+                    let write = Command::new(entry.id.index, written_data(data));
+                    if let Err(why) = self.machine.prepare(&write, Stamp::decode(&entry.context)) {
+                        let unknown = format!("the command with index {}: {why}", write.index.0);
+                        return Err(ReplicaError::NeedsUpgrade(unknown));
+                    }
                 }
                 let id = command.id;
-                if let Some(split) = frozen.filter(|_| is_thaw) {
-                    self.state.directed_mut().split = Some(Split {
-                        stage: SplitStage::Done,
-                        ..split
-                    });
+                if let Some(mut split) = frozen.filter(|_| is_thaw) {
+                    split.stage = SplitStage::Done;
+                    self.state.directed_mut().split = Some(split);
                 }
                 let admission = match is_thaw || matches!(command.content, Content::Directive(_)) {
                     true => Admission::New,
@@ -390,10 +379,8 @@ impl<M: Machine> Replica<M> {
         let result = match content {
             Content::Write | Content::Thaw => {
                 self.applying = Some(index);
-                let output = self
-                    .machine
-                    .apply_now(&Command::new(index, written_data(data)));
-                let result = output.map(Output::into_bytes);
+                let command = Command::new(index, written_data(data));
+                let result = self.machine.apply_now(&command).map(Output::into_bytes);
                 self.applying = None;
                 let Some(result) = result else {
                     return Outcome::Apply(index, data.clone());
@@ -430,14 +417,7 @@ impl<M: Machine> Replica<M> {
         if self.pending_commands().is_some() {
             self.shorten_position();
         }
-        let Self {
-            machine,
-            state,
-            pending,
-            stored,
-            results: recorded,
-            ..
-        } = self;
+        let (state, pending) = (&mut self.state, &mut self.pending);
         let mut commands = Vec::with_capacity(pending.len());
         for request in &*pending {
             if let Outcome::Apply(index, data) = &request.outcome {
@@ -448,25 +428,23 @@ impl<M: Machine> Replica<M> {
         if !commands.is_empty() {
             let finish = |outputs: Vec<M::Output>| {
                 results = outputs.into_iter().map(Output::into_bytes).collect();
-                let applied = pending
-                    .iter()
-                    .filter(|it| matches!(it.outcome, Outcome::Apply(..)));
-                for (&Pending { id, .. }, result) in applied.zip(&results) {
+                let is_applied = |it: &&Pending| matches!(it.outcome, Outcome::Apply(..));
+                for (&Pending { id, .. }, result) in pending.iter().filter(is_applied).zip(&results)
+                {
                     state.requests.applied(id, result.clone());
                 }
                 state.position()
             };
-            let applied = machine.apply_all(&commands, finish);
+            let applied = self.machine.apply_all(&commands, finish);
             applied.map_err(ReplicaError::Disk)?;
             if results.len() != commands.len() {
                 return Err(ReplicaError::Results(commands.len(), results.len()));
             }
-            *stored = state.last_applied;
-            if let Some(recorded) = recorded {
-                commands
-                    .iter()
-                    .zip(&results)
-                    .for_each(|(it, result)| recorded.push(it.index.0, result));
+            self.stored = state.last_applied;
+            if let Some(recorded) = &mut self.results {
+                for (command, result) in commands.iter().zip(&results) {
+                    recorded.push(command.index.0, result);
+                }
             }
         }
         let mut results = results.into_iter();
@@ -478,10 +456,8 @@ impl<M: Machine> Replica<M> {
             };
             report(Applied { id, result });
         }
-        self.unknown
-            .take()
-            .map(ReplicaError::NeedsUpgrade)
-            .map_or(Ok(()), Err)
+        let unknown = self.unknown.take();
+        unknown.map_or(Ok(()), |it| Err(ReplicaError::NeedsUpgrade(it)))
     }
 
     /// Makes all applied changes durable, if the state machine has its own disk. Returns the position of the last change. The log
@@ -514,9 +490,8 @@ impl<M: Machine> Replica<M> {
     /// If the state machine cannot create a snapshot now.
     pub fn snapshot(&self) -> io::Result<(Snapshot, impl Read + Send + use<M>)> {
         if !self.pending.is_empty() {
-            return Err(io::Error::other(
-                "the state machine is waiting for its disk",
-            ));
+            let reason = "the state machine is waiting for its disk";
+            return Err(io::Error::other(reason));
         }
         let machine = self.machine.save()?;
         let snapshot = Snapshot {

@@ -99,8 +99,8 @@ impl Requests {
     ///
     /// `oldest` is the number of the oldest write for which the same host still waits. The results of earlier writes are deleted.
     pub fn admit(&mut self, id: RequestId, oldest: u64) -> Admission {
-        let session = match grow_map(&mut self.origins, id.origin.replica).entry(id.origin.replica)
-        {
+        let replica = id.origin.replica;
+        let session = match grow_map(&mut self.origins, replica).entry(replica) {
             Entry::Vacant(vacant) => vacant.insert(Session::new(id.origin.start)),
             Entry::Occupied(occupied) => occupied.into_mut(),
         };

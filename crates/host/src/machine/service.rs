@@ -19,21 +19,15 @@ pub struct Stamp {
 impl Stamp {
     pub(crate) fn encode(self) -> Bytes {
         let (time, passed) = (self.time.to_le_bytes(), self.passed.to_le_bytes());
-        [&time[..], &self.version.to_le_bytes(), &passed]
-            .concat()
-            .into()
+        let version = self.version.to_le_bytes();
+        [&time[..], &version, &passed].concat().into()
     }
 
     pub(crate) fn decode(mut context: &[u8]) -> Option<Self> {
-        let (time, version) = (
-            context.try_get_u64_le().ok()?,
-            context.try_get_u32_le().ok()?,
-        );
-        let passed = context.try_get_u64_le().unwrap_or(0);
         Some(Self {
-            time,
-            version,
-            passed,
+            time: context.try_get_u64_le().ok()?,
+            version: context.try_get_u32_le().ok()?,
+            passed: context.try_get_u64_le().unwrap_or(0),
         })
     }
 }

@@ -118,13 +118,15 @@ impl<M: Machine> Slot<M> {
         unknown: Option<String>,
     ) -> Result<Option<Box<Findings>>, ReplicaError> {
         let is_compared = self.replica.as_ref().is_some_and(|it| it.results.is_some());
-        if unknown.is_some() || !self.is_service && !is_compared {
-            return Ok(unknown.is_some().then(|| {
-                Box::new(Findings {
-                    unknown,
-                    ..Findings::default()
-                })
-            }));
+        if unknown.is_some() {
+            let findings = Findings {
+                unknown,
+                ..Findings::default()
+            };
+            return Ok(Some(Box::new(findings)));
+        }
+        if !self.is_service && !is_compared {
+            return Ok(None);
         }
         let (mut findings, is_service) = (Box::<Findings>::default(), self.is_service);
         self.change(|replica| {
@@ -147,6 +149,7 @@ impl<M: Machine> Slot<M> {
     ) -> Result<Summary, ReplicaError> {
         let findings = self.findings(has_results, unknown)?;
         let replica = self.replica.as_mut().ok_or_else(stopped)?;
+        let news = replica.take_group_news(self.id);
         Ok(Summary {
             last_applied: replica.last_applied(),
             members: Arc::clone(replica.members()),
@@ -154,9 +157,7 @@ impl<M: Machine> Slot<M> {
             roles: replica.roles(),
             directed: replica.directed(),
             findings,
-            groups: Some(replica.take_group_news(self.id))
-                .filter(|it| *it != GroupNews::default())
-                .map(Box::new),
+            groups: (news != GroupNews::default()).then(|| Box::new(news)),
         })
     }
 
@@ -164,11 +165,8 @@ impl<M: Machine> Slot<M> {
         &mut self,
         change: impl FnOnce(&mut Replica<M>) -> Result<(), ReplicaError>,
     ) -> Result<(), ReplicaError> {
-        let replica = self
-            .replica
-            .as_mut()
-            .filter(|_| self.is_intact)
-            .ok_or_else(stopped)?;
+        let replica = self.replica.as_mut().filter(|_| self.is_intact);
+        let replica = replica.ok_or_else(stopped)?;
         let changed = catch_unwind(AssertUnwindSafe(|| change(replica))).unwrap_or_else(|panic| {
             let mut message = panic_message(&*panic).to_owned();
             let place = match replica.pending_commands() {
@@ -201,9 +199,8 @@ fn stopped() -> io::Error {
 pub(crate) fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let message = panic_message(&*panic);
-        Err(io::Error::other(format!(
-            "the state machine has panicked: {message}"
-        )))
+        let text = format!("the state machine has panicked: {message}");
+        Err(io::Error::other(text))
     })
 }
 
@@ -287,31 +284,21 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     fn open(&self, mut opening: Opening) -> Result<(GroupStorage<AnyFiles>, Summary), OpenError> {
         opening.create_machine()?;
         self.slot.change(|slot| {
-            let machine = slot
-                .replica
-                .take()
-                .ok_or(OpenError::Stopped)?
-                .into_machine();
+            let machine = slot.replica.take().map(Replica::into_machine);
+            let machine = machine.ok_or(OpenError::Stopped)?;
             slot.id = opening.origin.replica;
             let opened = catch_unwind(AssertUnwindSafe(|| opening.open(machine)));
             let (replica, storage) = opened.map_err(|panic| {
-                let (place, message) = (
-                    "while the group was opened".to_owned(),
-                    panic_message(&*panic).to_owned(),
-                );
+                let place = "while the group was opened".to_owned();
+                let message = panic_message(&*panic).to_owned();
                 OpenError::State(ReplicaError::Panicked { place, message })
             })??;
             let rules = replica.machine().rules();
 
             (slot.replica, slot.is_service) = (Some(replica), rules.is_some());
-            let summary = slot.summary(false, None).map_err(OpenError::State)?;
-            Ok((
-                storage,
-                Summary {
-                    rules: rules.map(Box::new),
-                    ..summary
-                },
-            ))
+            let mut summary = slot.summary(false, None).map_err(OpenError::State)?;
+            summary.rules = rules.map(Box::new);
+            Ok((storage, summary))
         })
     }
 
@@ -369,15 +356,11 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         if is_old(&self.slot.read()) {
             let store =
                 |slot: &mut Slot<M>| is_old(slot).then(|| slot.change(Replica::store_position));
-            self.slot
-                .change(store)
-                .transpose()
-                .map_err(io::Error::other)?;
+            let stored = self.slot.change(store).transpose();
+            stored.map_err(io::Error::other)?;
         }
-        guarded(|| {
-            self.slot
-                .read_long(|slot| slot.get().ok_or_else(stopped)?.flush())
-        })
+        let flush = |slot: &Slot<M>| slot.get().ok_or_else(stopped)?.flush();
+        guarded(|| self.slot.read_long(flush))
     }
 
     fn copy(&self) -> io::Result<StateCopy> {

@@ -72,18 +72,6 @@ struct Extras {
     file: Option<Mark>,
 }
 
-/// Why a state cannot be read.
-pub(crate) enum StateError {
-    Io(io::Error),
-    UnknownFormat,
-}
-
-impl From<io::Error> for StateError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
 impl State {
     fn belongs_to_catalog(&self, group: GroupId) -> bool {
         let has_placement = self.roles.as_ref().is_some_and(|it| it.has_placement);
@@ -100,10 +88,8 @@ impl State {
 
     /// The engine notices new roles by the new address of the members.
     fn roles_mut(&mut self) -> (&mut Roles, &mut Members) {
-        (
-            Arc::make_mut(self.roles.get_or_insert_default()),
-            Arc::make_mut(&mut self.members),
-        )
+        let roles = Arc::make_mut(self.roles.get_or_insert_default());
+        (roles, Arc::make_mut(&mut self.members))
     }
 
     pub(crate) fn change_cluster(&mut self, change: ClusterChange) -> bool {
@@ -210,10 +196,8 @@ impl State {
             false => self.requests.encode(&mut requests),
         }
         let mut members = serde_json::to_vec(&*self.members).expect("all keys are text");
-        let groups = ids.created.iter();
-        let groups: BTreeMap<_, Vec<u64>> = groups
-            .map(|(id, voters)| (id, voters.iter().map(|it| it.get()).collect()))
-            .collect();
+        let numbers = |voters: &[NodeId]| Vec::from_iter(voters.iter().map(|it| it.get()));
+        let groups = BTreeMap::from_iter(ids.created.iter().map(|(id, it)| (id, numbers(it))));
         serde_json::to_writer(&mut members, &groups).expect("all keys are text");
         let extras = Extras {
             owner: self.owner,
@@ -226,28 +210,23 @@ impl State {
         if extras != Extras::default() {
             serde_json::to_writer(&mut members, &extras).expect("all keys are text");
         }
-        let mut header = MAGIC.to_vec();
         let LogId { term, index } = self.last_applied;
         let sizes = [requests.len() as u64, members.len() as u64];
-        for number in [version, term.0, index.0].into_iter().chain(sizes) {
-            header.extend_from_slice(&number.to_le_bytes());
-        }
-        header.append(&mut requests);
-        header.append(&mut members);
-        header
+        let numbers = [version, term.0, index.0, sizes[0], sizes[1]].map(u64::to_le_bytes);
+        [&MAGIC[..], numbers.as_flattened(), &requests, &members].concat()
     }
 
     /// Reads the data that [`to_bytes`](Self::to_bytes) has written.
-    pub(crate) fn read(&mut self, from: &mut impl Read) -> Result<(), StateError> {
-        self.read_position(from)?
-            .map_or(Ok(()), |_| Err(StateError::UnknownFormat))
+    pub(crate) fn read(&mut self, from: &mut impl Read) -> Result<(), ReplicaError> {
+        let mark = self.read_position(from)?;
+        mark.map_or(Ok(()), |_| Err(ReplicaError::UnknownSnapshot))
     }
 
     /// Reads the data of a position. Returns a mark if the list of groups still has to be read from its file.
     pub(super) fn read_position(
         &mut self,
         from: &mut impl Read,
-    ) -> Result<Option<Mark>, StateError> {
+    ) -> Result<Option<Mark>, ReplicaError> {
         let mut magic = MAGIC;
         from.read_exact(&mut magic)?;
         let mut number = || {
@@ -257,7 +236,7 @@ impl State {
         };
         let version = number()?;
         if magic != MAGIC || ![VERSION, VERSION_WITH_FILE].contains(&version) {
-            return Err(StateError::UnknownFormat);
+            return Err(ReplicaError::UnknownSnapshot);
         }
         let last_applied = LogId::new(number()?, number()?);
         let lengths = [number()?, number()?];
@@ -271,11 +250,11 @@ impl State {
             }
         };
         let requests = Requests::decode(part(lengths[0])?.into());
-        self.requests = requests.ok_or(StateError::UnknownFormat)?;
+        self.requests = requests.ok_or(ReplicaError::UnknownSnapshot)?;
         let (members, groups, extras) =
-            read_members(&part(lengths[1])?).map_err(|_| StateError::UnknownFormat)?;
+            read_members(&part(lengths[1])?).map_err(|_| ReplicaError::UnknownSnapshot)?;
         if extras.file.is_some() != (version == VERSION_WITH_FILE) {
-            return Err(StateError::UnknownFormat);
+            return Err(ReplicaError::UnknownSnapshot);
         }
         self.members = Arc::new(members);
         (self.owner, self.roles, self.directed) = (extras.owner, extras.roles, extras.directed);
@@ -306,13 +285,4 @@ fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
         Err(_) => Extras::deserialize(&mut json)?,
     };
     Ok((members, groups, extras))
-}
-
-impl From<StateError> for ReplicaError {
-    fn from(error: StateError) -> Self {
-        match error {
-            StateError::Io(error) => Self::Io(error),
-            StateError::UnknownFormat => Self::UnknownSnapshot,
-        }
-    }
 }

@@ -34,11 +34,9 @@ impl<M: Machine> Replica<M> {
         }
         let replicas = plan.conf_state();
         let voters = Arc::from(&*replicas.voters);
-        self.state
-            .groups
-            .rewrite()
-            .values_mut()
-            .for_each(|it| it.clone_from(&voters));
+        for first_voters in self.state.groups.rewrite().values_mut() {
+            first_voters.clone_from(&voters);
+        }
         self.continue_with(replicas);
     }
 
