@@ -6,6 +6,7 @@
 //! 2. The leader appends it with a stamp, which contains the time and the version of the group.
 //! 3. On each host, `served` decodes the command. If anything would be lost, the replica pauses before this entry.
 //! 4. `served` looks for the key in `keys`, calls [`Service::apply`], and encodes the reply.
+//! 5. `consistency` compares the replies with those of the other replicas. It also provides the stamps.
 
 pub(crate) mod consistency;
 mod depth;
@@ -16,12 +17,13 @@ mod served;
 
 use std::time::{Duration, SystemTime};
 
-pub(crate) use self::consistency::{CheckResult, Checks, Condition, Likeness, Moment};
-pub use self::envelope::{Key, REPEATED, decode_reply, encode_call};
-pub use self::served::Served;
 use almadia::LogIndex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+pub(crate) use self::consistency::{CheckResult, Checks, Condition, Likeness, Moment};
+pub use self::envelope::{Key, REPEATED, decode_reply, encode_call};
+pub use self::served::Served;
 
 /// A replicated service with typed commands. The host encodes commands, replies and snapshots with serde.
 ///
@@ -139,8 +141,7 @@ fn time_of(milliseconds: u64) -> SystemTime {
 
 /// Returns the first whole millisecond since 1970 that is not before `time`.
 fn milliseconds_of(time: SystemTime) -> u64 {
-    let since = time
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default();
-    u64::try_from(since.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+    let since = time.duration_since(SystemTime::UNIX_EPOCH);
+    let nanoseconds = since.unwrap_or_default().as_nanos();
+    u64::try_from(nanoseconds.div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

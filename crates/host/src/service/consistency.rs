@@ -187,17 +187,14 @@ impl Checks {
         applied: u64,
     ) -> Option<Self> {
         let divergence = Divergence::chosen(divergence, rules.is_some());
+        let max_offset = settings.max_clock_offset.as_millis();
         (rules.is_some() || divergence != Divergence::Ignore).then(|| Self {
             me,
             start,
             rules: rules.map(Box::new),
             schedule: None,
             divergence,
-            max_offset: settings
-                .max_clock_offset
-                .as_millis()
-                .try_into()
-                .unwrap_or(u64::MAX),
+            max_offset: max_offset.try_into().unwrap_or(u64::MAX),
             max_note_bytes: settings.max_message_bytes() as usize,
             peers: LiteMap::new(),
             streams: [&RESULT_LIMITS, &STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
@@ -219,9 +216,8 @@ impl Checks {
     }
 
     fn fresh(&self, id: NodeId, tick: u64) -> Option<&Peer> {
-        self.peers
-            .get(&id)
-            .filter(|it| tick - it.tick <= FRESH_STANDING_TICKS)
+        let peer = self.peers.get(&id)?;
+        (tick - peer.tick <= FRESH_STANDING_TICKS).then_some(peer)
     }
 
     fn send(&mut self, to: NodeId, note: &Note) {
@@ -229,7 +225,7 @@ impl Checks {
         self.outbox.push((to, bytes.into()));
     }
 
-    /// Adds the evidence up to the index `last`. `None` if this replica lacks it.
+    /// Adds the items up to the index `last`. `None` if this replica lacks them.
     pub(crate) fn add(&mut self, kind: CheckKind, items: Option<Items>, last: u64, tick: u64) {
         self.ask_soon();
         let stream = &mut self.streams[kind as usize];
@@ -267,10 +263,9 @@ impl Checks {
     ) -> bool {
         let asks_all = self.is_service() || own.is_verifying;
         self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(now.tick));
-        let usual = if own.is_idle {
-            IDLE_STANDING_TICKS
-        } else {
-            BUSY_STANDING_TICKS
+        let usual = match own.is_idle {
+            true => IDLE_STANDING_TICKS,
+            false => BUSY_STANDING_TICKS,
         };
         if asks_all {
             self.unanswered = 0;
@@ -298,10 +293,8 @@ impl Checks {
         let mut has_asked = asks_all;
         for to in others {
             let asks = asks_all || self.is_open(to) && !is_lost(to);
-            let is_asked = self
-                .peers
-                .get_mut(&to)
-                .is_some_and(|it| std::mem::take(&mut it.asks));
+            let peer = self.peers.get_mut(&to);
+            let is_asked = peer.is_some_and(|it| std::mem::take(&mut it.asks));
             if !asks && !is_asked {
                 continue;
             }
@@ -317,17 +310,15 @@ impl Checks {
             };
             self.send(to, &Note::Standing(Box::new(standing)));
         }
-        let agreed = self
-            .is_service()
-            .then(|| self.agreed_time(members, now))
-            .flatten();
-        if agreed.is_none_or(|it| it.abs_diff(now.clock) <= self.max_offset) {
+        let agreed = self.is_service().then(|| self.agreed_time(members, now));
+        let is_near = |time: u64| time.abs_diff(now.clock) <= self.max_offset;
+        if agreed.flatten().is_none_or(is_near) {
             self.clock_agreed = now.tick;
         }
         has_asked
     }
 
-    /// Returns whether evidence waits for its comparison with a replica, or has shown a difference.
+    /// Returns whether items wait for their comparison with a replica, or have shown a difference.
     pub(crate) fn is_open(&self, with: NodeId) -> bool {
         self.streams.iter().any(|it| it.is_open(with))
     }
@@ -348,11 +339,8 @@ impl Checks {
 
     /// Returns whether the group needs every tick, because a timer can become due, or because there is a problem to report.
     pub(crate) fn is_alert(&self, is_leader: bool, tick: u64) -> bool {
-        let has_timer = self
-            .agenda()
-            .timer
-            .as_ref()
-            .is_some_and(|it| is_leader || it.1.is_err());
+        let timer = self.agenda().timer.as_ref();
+        let has_timer = timer.is_some_and(|it| is_leader || it.1.is_err());
         has_timer || self.has_wrong_clock(tick) || self.differences().next().is_some()
     }
 
@@ -374,15 +362,9 @@ impl Checks {
         let mut check = None;
         match rmp_serde::from_slice(note).ok()? {
             Note::Standing(standing) => {
-                let is_new = self
-                    .peers
-                    .get(&from)
-                    .is_none_or(|it| it.start != standing.start);
-                let own = standing
-                    .verdicts
-                    .get(&self.me.get())
-                    .copied()
-                    .unwrap_or_default();
+                let is_new = self.start_of(from) != Some(standing.start);
+                let own = standing.verdicts.get(&self.me.get());
+                let own = own.copied().unwrap_or_default();
                 for (at, stream) in self.streams.iter_mut().enumerate() {
                     if is_new {
                         stream.forget(from);
@@ -417,21 +399,15 @@ impl Checks {
         check
     }
 
-    pub(crate) fn checked(
-        &mut self,
-        CheckResult {
-            case,
-            last,
-            difference,
-        }: CheckResult,
-        tick: u64,
-    ) {
-        if self
-            .peers
-            .get(&case.peer)
-            .is_some_and(|it| it.start == case.start)
-        {
-            self.streams[case.kind as usize].checked(case.peer, last, difference, tick);
+    fn start_of(&self, peer: NodeId) -> Option<u32> {
+        self.peers.get(&peer).map(|it| it.start)
+    }
+
+    pub(crate) fn checked(&mut self, result: CheckResult, tick: u64) {
+        let case = result.case;
+        if self.start_of(case.peer) == Some(case.start) {
+            let stream = &mut self.streams[case.kind as usize];
+            stream.checked(case.peer, result.last, result.difference, tick);
             self.advance(case.peer, tick);
         }
     }
@@ -439,48 +415,40 @@ impl Checks {
     /// Returns the replicas that differ from this one, and where.
     pub(crate) fn differences(&self) -> impl Iterator<Item = (NodeId, Span)> {
         let differs = |id| self.streams.iter().find_map(|it| it.verdict(id).differs);
-        self.peers
-            .keys()
-            .filter_map(move |&id| Some((id, differs(id)?)))
+        let peers = self.peers.keys();
+        peers.filter_map(move |&id| Some((id, differs(id)?)))
     }
 
     /// Returns where this replica differs from a majority of the voters, if these agree with each other.
     pub(crate) fn diverged(&self, members: &Membership) -> Option<Span> {
-        let mut cases = self
-            .peers
-            .iter()
-            .flat_map(|peer| (0..KINDS.len()).map(move |at| (peer, at)));
+        let peers = self.peers.iter();
+        let mut cases = peers.flat_map(|peer| (0..KINDS.len()).map(move |at| (peer, at)));
         cases.find_map(|((&witness, peer), at)| {
             let differs = |id| self.streams[at].verdict(id).differs;
             let span = differs(witness)?;
             let agrees = |id: NodeId| {
-                peer.agreed
-                    .iter()
-                    .any(|it| it.0 == id.get() && it.1[at] >= span.1)
+                let mut agreed = peer.agreed.iter();
+                agreed.any(|it| it.0 == id.get() && it.1[at] >= span.1)
             };
             planted!(ServiceOneWitness => return Some(span));
-            members
-                .has_quorum(|id| id == witness || differs(id).is_some() && agrees(id))
-                .then_some(span)
+            let is_witness = |id| id == witness || differs(id).is_some() && agrees(id);
+            members.has_quorum(is_witness).then_some(span)
         })
     }
 
     /// Returns how the state of a replica compares at an index. `None` while the comparison continues.
     pub(crate) fn likeness(&self, id: NodeId, index: u64, tick: u64) -> Option<Likeness> {
         let verdict = self.streams[CheckKind::States as usize].verdict(id);
+        let is_overdue = |since: u64| tick - since > FRESH_STANDING_TICKS;
         let is_away = match self.fresh(id, tick) {
             // A replica pauses as soon as it knows that it differs, and this one may need longer.
             Some(peer) => peer.is_paused && peer.last_state < index,
-            None => self
-                .asks_since
-                .is_some_and(|it| tick - it > FRESH_STANDING_TICKS),
+            None => self.asks_since.is_some_and(is_overdue),
         };
-        match verdict {
-            Verdict {
-                differs: Some(_), ..
-            } => Some(Likeness::Different),
-            Verdict { compared, .. } if compared >= index => Some(Likeness::Same),
-            Verdict { done, .. } => (done >= index || is_away).then_some(Likeness::Unknown),
+        match verdict.differs {
+            Some(_) => Some(Likeness::Different),
+            None if verdict.compared >= index => Some(Likeness::Same),
+            None => (verdict.done >= index || is_away).then_some(Likeness::Unknown),
         }
     }
 }

@@ -46,11 +46,8 @@ impl Keys {
 
     pub(super) fn result(&self, name: &[u8]) -> Option<Bytes> {
         let kept = &self.list[(self.numbers.get(name)? - self.first) as usize];
-        Some(
-            [&[REPEATED], kept.result.as_deref().unwrap_or_default()]
-                .concat()
-                .into(),
-        )
+        let result = kept.result.as_deref().unwrap_or_default();
+        Some([&[REPEATED], result].concat().into())
     }
 
     pub(super) fn expire(&mut self, now: u64) {
@@ -72,10 +69,8 @@ impl Keys {
         }
         while self.result_bytes > key.max_bytes / 2 {
             self.first_result = self.first_result.max(self.first);
-            let result = self.list[(self.first_result - self.first) as usize]
-                .result
-                .take();
-            self.result_bytes -= result.map_or(0, |it| it.len() as u64);
+            let kept = &mut self.list[(self.first_result - self.first) as usize];
+            self.result_bytes -= kept.result.take().map_or(0, |it| it.len() as u64);
             self.first_result += 1;
         }
     }

@@ -102,10 +102,8 @@ impl<S: Service> Served<S> {
             // The command in the entry may be outdated. It only shows whether this program knows such commands.
             Action::Apply(Kind::Timer, _) => {
                 let timer = self.due_timer(self.time);
-                (
-                    None,
-                    timer.filter(|it| S::needs_version(it) <= self.version),
-                )
+                let is_allowed = |it: &S::Command| S::needs_version(it) <= self.version;
+                (None, timer.filter(is_allowed))
             }
             Action::Apply(Kind::Call(key), command) => (key, Some(command)),
         };
@@ -116,9 +114,8 @@ impl<S: Service> Served<S> {
             return Bytes::from_static(NOTHING);
         };
         let context = Context::new(index, time_of(self.time), self.version);
-        let result = self
-            .replies
-            .encode_reply(&self.state.apply(command, &context));
+        let reply = self.state.apply(command, &context);
+        let result = self.replies.encode_reply(&reply);
         planted!(ServiceKeyForgotten => return result);
         if let Some(key) = key {
             self.keys.add(*key, result.clone(), self.passed);
@@ -138,13 +135,8 @@ impl<S: Service> Served<S> {
         Ok(out)
     }
 
-    fn is_same(
-        bytes_to_compare: CheckKind,
-        own: &[u8],
-        other: &[u8],
-        is_other_version: bool,
-    ) -> bool {
-        match (bytes_to_compare, own, other) {
+    fn is_same(kind: CheckKind, own: &[u8], other: &[u8], is_other_version: bool) -> bool {
+        match (kind, own, other) {
             (CheckKind::States, ..) => split(own)
                 .zip(split(other))
                 .is_some_and(|(own, other)| format::is_same::<S>(own.1, other.1, is_other_version)),
@@ -198,14 +190,12 @@ impl<S: Service> Machine for Served<S> {
     fn agenda(&self) -> Agenda {
         let timer = self.state.next_timer();
         let timer = timer.filter(|it| S::needs_version(&it.1) <= self.version);
-        let encode = |command| envelope::encode_timer::<S>(command).map_err(|it| it.to_string());
+        let encode = |it: &S::Command| envelope::encode_timer::<S>(it).map_err(|it| it.to_string());
         Agenda {
             time: self.time,
             version: self.version,
             passed: self.passed,
-            timer: timer
-                .as_ref()
-                .map(|(time, command)| (milliseconds_of(*time), encode(command))),
+            timer: timer.map(|(time, command)| (milliseconds_of(time), encode(&command))),
         }
     }
 
@@ -230,37 +220,26 @@ impl<S: Service> Machine for Served<S> {
             keys: self.keys.list(),
         };
         let state = self.state.clone();
-        Ok(Box::new(Lazy(
-            Some(move || Self::write_snapshot(&header, state)),
-            Cursor::default(),
-        )))
+        let encode = move || Self::write_snapshot(&header, state);
+        Ok(Box::new(Lazy(Some(encode), Cursor::default())))
     }
 
     fn load(&mut self, from: &mut dyn Read, _: &[u8]) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let other_kind = || {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                "it is not the snapshot of a `Service`",
-            )
+        let Some((header, state)) = split(&bytes) else {
+            let reason = "it is not the snapshot of a `Service`";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         };
-        let (header, state) = split(&bytes).ok_or_else(other_kind)?;
         let unknown = |reason| io::Error::new(io::ErrorKind::Unsupported, reason);
-        let Header {
-            writer,
-            version,
-            time,
-            passed,
-            keys,
-        } = format::decode(header).map_err(unknown)?;
-        Self::check_version(version).map_err(unknown)?;
-        let state = Self::decode(writer, state).map_err(unknown)?;
+        let header: Header = format::decode(header).map_err(unknown)?;
+        Self::check_version(header.version).map_err(unknown)?;
+        let state = Self::decode(header.writer, state).map_err(unknown)?;
         *self = Self {
-            time,
-            version,
-            passed,
-            keys: Keys::of(keys),
+            time: header.time,
+            version: header.version,
+            passed: header.passed,
+            keys: Keys::of(header.keys),
             ..Self::new(state)
         };
         Ok(())
@@ -273,12 +252,8 @@ struct Lazy<F>(Option<F>, Cursor<Vec<u8>>);
 impl<F: FnOnce() -> Result<Vec<u8>, String>> Read for Lazy<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some(encode) = self.0.take() {
-            let failed = |reason| {
-                io::Error::other(format!(
-                    "the state cannot be encoded and decoded again: {reason}"
-                ))
-            };
-            self.1 = Cursor::new(encode().map_err(failed)?);
+            let failed = |why| format!("the state cannot be encoded and decoded again: {why}");
+            self.1 = Cursor::new(encode().map_err(failed).map_err(io::Error::other)?);
         }
         self.1.read(buffer)
     }

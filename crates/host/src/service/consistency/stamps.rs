@@ -30,16 +30,11 @@ impl Checks {
         if !self.is_service() {
             return;
         }
-        let due = agenda
-            .timer
-            .as_ref()
-            .map(|it| it.0)
-            .filter(|&it| it <= agenda.time);
+        let time = agenda.timer.as_ref().map(|it| it.0);
+        let due = time.filter(|&it| it <= agenda.time);
         let schedule = self.schedule.get_or_insert_default();
-        let since = schedule
-            .overdue
-            .filter(|it| Some(it.0) == due)
-            .map_or(tick, |it| it.1);
+        let same = schedule.overdue.filter(|it| Some(it.0) == due);
+        let since = same.map_or(tick, |it| it.1);
         (schedule.overdue, schedule.agenda) = (due.map(|time| (time, since, tick)), agenda);
     }
 
@@ -64,13 +59,11 @@ impl Checks {
                 it.clock.saturating_add(passed.as_millis() as u64)
             }),
         };
-        let clocks = self
-            .peers
-            .keys()
-            .chain([&self.me])
-            .filter_map(|&id| clock(id));
-        clocks
-            .filter(|&time| members.has_quorum(|id| clock(id) >= Some(time)))
+        let replicas = self.peers.keys().chain([&self.me]);
+        let is_reached = |&time: &u64| members.has_quorum(|id| clock(id) >= Some(time));
+        replicas
+            .filter_map(|&id| clock(id))
+            .filter(is_reached)
             .max()
     }
 
@@ -111,11 +104,8 @@ impl Checks {
         let now = stamp.time.max(self.agenda().time);
         match &self.agenda().timer {
             Some((time, Ok(command))) if *time <= now => Some(command),
-            Some(_) | None => self
-                .rules
-                .as_ref()
-                .filter(|_| stamp.version > self.agenda().version)
-                .map(|it| &it.stamp_command),
+            _ if stamp.version > self.agenda().version => Some(&self.rules.as_ref()?.stamp_command),
+            Some(_) | None => None,
         }
     }
 }

@@ -75,7 +75,7 @@ struct Inquiry {
     last: u64,
     /// The beginning of a large item.
     pieces: Vec<u8>,
-    /// The tick of the next question. `None` while the doubts are being judged.
+    /// The tick of the next question. `None` while a job checks the doubts.
     asks_at: Option<u64>,
 }
 
@@ -83,10 +83,8 @@ impl Peer {
     fn question(&self) -> Option<Question> {
         let inquiry = self.inquiry.as_ref().filter(|it| it.asks_at.is_some())?;
         let span = (self.verdict.done, inquiry.last);
-        Some(Question {
-            span,
-            offset: inquiry.pieces.len() as u64,
-        })
+        let offset = inquiry.pieces.len() as u64;
+        Some(Question { span, offset })
     }
 }
 
@@ -130,10 +128,8 @@ impl Stream {
         let mut sum = self.sum_of(self.items.len());
         grow_queue(&mut self.items).extend(items.list.iter().map(|it| {
             sum = sum.wrapping_add(it.hash);
-            Item {
-                index: it.index,
-                sum,
-            }
+            let index = it.index;
+            Item { index, sum }
         }));
         if items.have_contents() {
             self.contents.get_or_insert_default().push(items);
@@ -171,32 +167,25 @@ impl Stream {
 
     /// Returns the index after which a peer still needs the items.
     fn needed_after(&self, by: NodeId) -> u64 {
-        self.peers
-            .get(&by)
-            .map_or(0, |it| it.acknowledged.min(it.verdict.done))
+        let peer = self.peers.get(&by);
+        peer.map_or(0, |it| it.acknowledged.min(it.verdict.done))
     }
 
     /// Returns whether items wait for their comparison with a peer, or have shown a difference.
     pub(super) fn is_open(&self, with: NodeId) -> bool {
-        self.items
-            .back()
-            .is_some_and(|it| it.index > self.needed_after(with))
-            || self.verdict(with).differs.is_some()
+        let is_needed = |it: &Item| it.index > self.needed_after(with);
+        self.items.back().is_some_and(is_needed) || self.verdict(with).differs.is_some()
     }
 
     /// Forgets former members, and the items that are old or that no member needs.
     pub(super) fn trim(&mut self, others: &[NodeId], tick: u64) {
         self.peers.retain(|id, _| others.contains(id));
-        let mut after = others
-            .iter()
-            .map(|&id| self.needed_after(id))
-            .min()
-            .unwrap_or(u64::MAX);
-        while let Some(&(_, last)) = self
-            .arrivals
-            .front()
-            .filter(|it| it.1 <= after || tick - it.0 > self.limits.1)
-        {
+        let needed = others.iter().map(|&id| self.needed_after(id));
+        let mut after = needed.min().unwrap_or(u64::MAX);
+        while let Some(&(arrived, last)) = self.arrivals.front() {
+            if last > after && tick - arrived <= self.limits.1 {
+                break;
+            }
             after = after.max(last);
             self.arrivals.pop_front();
         }
@@ -208,20 +197,17 @@ impl Stream {
 
     /// Returns the sum of the hashes before the item at this position.
     fn sum_of(&self, count: usize) -> u64 {
-        count
-            .checked_sub(1)
-            .map_or(self.base, |at| self.items[at].sum)
+        let previous = count.checked_sub(1);
+        previous.map_or(self.base, |at| self.items[at].sum)
     }
 
     /// Returns the content of the item at this position. Its hash stands for a content that is not kept.
     fn content(&self, at: usize) -> Bytes {
-        self.contents
-            .as_ref()
-            .and_then(|it| it.get(at))
-            .unwrap_or_else(|| {
-                let hash = self.sum_of(at + 1).wrapping_sub(self.sum_of(at));
-                Bytes::copy_from_slice(&hash.to_le_bytes())
-            })
+        let content = self.contents.as_ref().and_then(|it| it.get(at));
+        content.unwrap_or_else(|| {
+            let hash = self.sum_of(at + 1).wrapping_sub(self.sum_of(at));
+            Bytes::copy_from_slice(&hash.to_le_bytes())
+        })
     }
 
     /// Returns the number of items up to an index.
@@ -241,10 +227,8 @@ impl Stream {
     pub(super) fn offer(&self, to: NodeId) -> Offer {
         let acknowledged = self.peers.get(&to).map_or(0, |it| it.acknowledged);
         let span = (acknowledged.clamp(self.span.0, self.span.1), self.span.1);
-        Offer {
-            span,
-            digest: self.digest(span),
-        }
+        let digest = self.digest(span);
+        Offer { span, digest }
     }
 
     /// Forgets the comparisons with a replica that was started again.
@@ -277,25 +261,18 @@ impl Stream {
     /// Compares the waiting offer of a peer, and returns the question that is due.
     pub(super) fn advance(&mut self, with: NodeId, tick: u64) -> Option<Question> {
         let (start, end) = self.span;
-        let offer = self
-            .peers
-            .get_mut(&with)?
-            .offer
-            .take_if(|it| it.span.1 <= end);
-        let digest = offer.map(|it| self.digest(it.span));
         let peer = self.peers.get_mut(&with)?;
-        if let Some(Offer {
-            span: (after, last),
-            digest: offered,
-        }) = offer
-        {
+        let offer = peer.offer.take_if(|it| it.span.1 <= end);
+        let agrees = offer.is_some_and(|it| it.digest == self.digest(it.span));
+        let peer = self.peers.get_mut(&with)?;
+        if let Some((after, last)) = offer.map(|it| it.span) {
             let verdict = &mut peer.verdict;
             verdict.done = verdict.done.max(after).max(start);
             if verdict.differs.is_some() {
                 verdict.done = verdict.done.max(last);
             } else if last <= verdict.done || after < start {
                 // The next offer begins later.
-            } else if digest == Some(offered) || planted!(ServiceDigestIgnored) {
+            } else if agrees || planted!(ServiceDigestIgnored) {
                 (verdict.done, verdict.compared) = (last, last);
             } else {
                 peer.inquiry = Some(Box::new(Inquiry {
@@ -305,44 +282,28 @@ impl Stream {
                 }));
             }
         }
-        let asks_at = peer
-            .inquiry
-            .as_mut()?
-            .asks_at
-            .as_mut()
-            .filter(|it| **it <= tick)?;
+        let asks_at = peer.inquiry.as_mut()?.asks_at.as_mut();
+        let asks_at = asks_at.filter(|it| **it <= tick)?;
         *asks_at = tick + QUESTION_TICKS;
         peer.question()
     }
 
     /// Returns the first items that a question asks for, with about `max_bytes` bytes.
     pub(super) fn answer(&self, question: Question, max_bytes: usize) -> Answer {
-        let Question {
-            span: (after, last),
-            offset,
-        } = question;
+        let (after, last) = question.span;
+        let mut answer = Answer {
+            question,
+            last: Some(last),
+            items: Vec::new(),
+        };
         if after < self.span.0 || last > self.span.1 || last < after {
             // The items are gone.
-            let last = Some(if after < self.span.0 {
-                last.min(self.span.0)
-            } else {
-                last
-            });
-            return Answer {
-                question,
-                last,
-                items: Vec::new(),
-            };
+            if after < self.span.0 {
+                answer.last = Some(last.min(self.span.0));
+            }
+            return answer;
         }
-        let (mut answer, mut room) = (
-            Answer {
-                question,
-                last: Some(last),
-                items: Vec::new(),
-            },
-            max_bytes,
-        );
-        let mut skipped = offset as usize;
+        let (mut room, mut skipped) = (max_bytes, question.offset as usize);
         for at in self.position(after)..self.position(last) {
             let (item, content) = (&self.items[at], self.content(at));
             let bytes = content.slice(std::mem::take(&mut skipped).min(content.len())..);
@@ -366,17 +327,12 @@ impl Stream {
         mut answer: Answer,
         tick: u64,
     ) -> Option<Doubts> {
-        let peer = self
-            .peers
-            .get_mut(&from)
-            .filter(|it| it.question() == Some(answer.question))?;
+        let peer = self.peers.get_mut(&from);
+        let peer = peer.filter(|it| it.question() == Some(answer.question))?;
         let inquiry = peer.inquiry.as_mut()?;
         let mut pieces = std::mem::take(&mut inquiry.pieces);
-        if let Some((_, first)) = answer
-            .items
-            .first_mut()
-            .filter(|_| answer.last.is_none() || !pieces.is_empty())
-        {
+        let is_piece = answer.last.is_none() || !pieces.is_empty();
+        if let Some((_, first)) = answer.items.first_mut().filter(|_| is_piece) {
             pieces.extend_from_slice(first);
             if answer.last.is_none() {
                 (inquiry.pieces, inquiry.asks_at) = (pieces, Some(tick));
@@ -390,11 +346,8 @@ impl Stream {
             let at = self.position(index).checked_sub(1)?;
             (self.items[at].index == index).then(|| self.content(at))
         };
-        let mut pairs: Vec<_> = answer
-            .items
-            .into_iter()
-            .filter_map(|(index, other)| Some((index, own(index)?, other)))
-            .collect();
+        let with_own = |(index, other)| Some((index, own(index)?, other));
+        let mut pairs = Vec::from_iter(answer.items.into_iter().filter_map(with_own));
         let is_compared = !pairs.is_empty();
         pairs.retain(|(_, own, other)| own != other);
         if pairs.is_empty() {
@@ -415,10 +368,8 @@ impl Stream {
     }
 
     fn conclude(&mut self, with: NodeId, last: u64, is_compared: bool, tick: u64) {
-        if let Some(Peer {
-            verdict, inquiry, ..
-        }) = self.peers.get_mut(&with)
-        {
+        if let Some(peer) = self.peers.get_mut(&with) {
+            let (verdict, inquiry) = (&mut peer.verdict, &mut peer.inquiry);
             verdict.done = verdict.done.max(last);
             if is_compared {
                 verdict.compared = last;
