@@ -40,9 +40,9 @@ const JOB_THREAD: &str = "almadia-job";
 
 /// Returns whether a host has started the current thread, and may drop state machines on it.
 pub(crate) fn is_host_thread() -> bool {
-    thread::current()
-        .name()
-        .is_some_and(|it| [CORE_THREAD, JOB_THREAD, APPLY_THREAD].contains(&it))
+    let names = [CORE_THREAD, JOB_THREAD, APPLY_THREAD];
+    let current = thread::current();
+    current.name().is_some_and(|it| names.contains(&it))
 }
 
 /// Drives the engine until it has ended, on this thread and on a second one.
@@ -64,15 +64,14 @@ fn run_engine<'a>(driver: Driver<'a>, runtime: &Runtime, workers: &Workers) {
     };
     thread::scope(|threads| {
         // Without the second thread, the workers run all jobs.
-        drop(core_thread().spawn_scoped(threads, || take_turns(None)));
+        drop(named_thread(CORE_THREAD).spawn_scoped(threads, || take_turns(None)));
         take_turns(Some(driver));
     });
 }
 
-fn core_thread() -> thread::Builder {
-    thread::Builder::new()
-        .name(CORE_THREAD.to_owned())
-        .stack_size(STACK_BYTES)
+fn named_thread(name: &str) -> thread::Builder {
+    let thread = thread::Builder::new();
+    thread.name(name.to_owned()).stack_size(STACK_BYTES)
 }
 
 fn new_runtime() -> io::Result<Runtime> {
@@ -94,7 +93,7 @@ pub(crate) fn start(
 ) -> io::Result<JoinHandle<()>> {
     let (report, started) = sync_channel(1);
     // Tokio's runtime must be created and dropped on this thread, because the caller can be inside another runtime.
-    let thread = core_thread().spawn(move || {
+    let thread = named_thread(CORE_THREAD).spawn(move || {
         let parts = new_runtime().and_then(|runtime| {
             let workers = Workers::start(runtime.handle().clone(), mailbox.sender.clone())?;
             let network = Network::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
@@ -107,19 +106,13 @@ pub(crate) fn start(
         };
         drop(report.send(Ok(())));
         let mut events = mailbox.take_events();
-        run_engine(
-            Driver::new(&mut engine, &mut events, &network, &runtime),
-            &runtime,
-            &workers,
-        );
+        let driver = Driver::new(&mut engine, &mut events, &network, &runtime);
+        run_engine(driver, &runtime, &workers);
         // Each of these must have ended before the next one. `shutdown` returns when the mailbox is dropped.
         drop((events, network, workers, runtime, engine, lock, mailbox));
     })?;
-    match started
-        .recv()
-        .map_err(io::Error::other)
-        .and_then(|started| started)
-    {
+    let started = started.recv().map_err(io::Error::other);
+    match started.and_then(|started| started) {
         Ok(()) => Ok(thread),
         Err(error) => {
             drop(thread.join());
@@ -147,9 +140,8 @@ impl Environment for Blocking {
         };
         // The caller can be inside another runtime.
         let ran = thread::scope(|threads| {
-            thread::Builder::new()
-                .spawn_scoped(threads, run)
-                .map(|it| it.join())
+            let thread = thread::Builder::new().spawn_scoped(threads, run);
+            thread.map(|it| it.join())
         });
         ran.map_err(OpenError::Threads)?
             .map_err(|_| OpenError::Stopped)?
@@ -160,12 +152,9 @@ impl Environment for Blocking {
 /// Runs work of a state machine on a thread whose stack is as large as those of a host.
 pub(crate) fn with_large_stack(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
     thread::scope(|threads| {
-        let thread = thread::Builder::new()
-            .stack_size(STACK_BYTES)
-            .spawn_scoped(threads, work)?;
-        thread
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        let builder = thread::Builder::new().stack_size(STACK_BYTES);
+        let ended = builder.spawn_scoped(threads, work)?.join();
+        ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 

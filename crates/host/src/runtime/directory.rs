@@ -140,10 +140,8 @@ impl Files for Directory {
 
     fn space_bytes(&self) -> Option<(u64, u64)> {
         let disk = rustix::fs::fstatvfs(&self.0).ok()?;
-        Some((
-            disk.f_bavail.saturating_mul(disk.f_frsize),
-            disk.f_blocks.saturating_mul(disk.f_frsize),
-        ))
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+        Some((bytes(disk.f_bavail), bytes(disk.f_blocks)))
     }
 }
 

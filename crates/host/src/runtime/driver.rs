@@ -94,17 +94,17 @@ impl<'a> Driver<'a> {
             let more = std::iter::from_fn(|| self.events.try_recv().ok());
             more.take(MAX_EVENTS)
                 .for_each(|event| self.process.handle(now, event));
-            next = self
-                .process
-                .pause()
-                .and_then(|pause| match self.process.awake_until() {
-                    Some(end) => self.stay_awake(end),
-                    None => {
-                        // The pause is too short for a timer of Tokio.
-                        thread::sleep(pause);
-                        self.events.try_recv().ok()
-                    }
-                });
+            let Some(pause) = self.process.pause() else {
+                return;
+            };
+            next = match self.process.awake_until() {
+                Some(end) => self.stay_awake(end),
+                None => {
+                    // The pause is too short for a timer of Tokio.
+                    thread::sleep(pause);
+                    self.events.try_recv().ok()
+                }
+            };
         }
     }
 

@@ -178,15 +178,12 @@ impl Network {
                 shared.lock().stream = Some(stream);
                 poll_fn(|context| shared.lock().poll(context)).await
             };
-            let tls_error = served.await.err().filter(is_tls_error);
-            report(
-                &events,
-                NetEvent::Closed(id, tls_error.map(|it| it.to_string())),
-            );
+            let error = served.await.err().filter(is_tls_error);
+            let tls_error = error.map(|it| it.to_string());
+            report(&events, NetEvent::Closed(id, tls_error));
         });
-        self.connections
-            .lock()
-            .insert(id, (connection, task.abort_handle()));
+        let served = (connection, task.abort_handle());
+        self.connections.lock().insert(id, served);
     }
 
     fn with(&self, id: ConnectionId, change: impl FnOnce(&mut Connection)) {
@@ -210,20 +207,17 @@ impl Network {
                 connection.is_reading = is_reading;
                 connection.task.wake_by_ref();
             }),
-            NetEffect::Close(id) => self
-                .connections
-                .lock()
-                .remove(&id)
-                .into_iter()
-                .for_each(|(_, task)| task.abort()),
+            NetEffect::Close(id) => {
+                if let Some((_, task)) = self.connections.lock().remove(&id) {
+                    task.abort();
+                }
+            }
             NetEffect::ReloadCertificates => {
                 let (tls, events) = (self.tls.clone(), self.events.clone());
                 self.runtime.spawn_blocking(move || {
                     let reloaded = tls.as_ref().map_or(Ok(()), Tls::reload);
-                    report(
-                        &events,
-                        NetEvent::Certificates(reloaded.map_err(|it| it.to_string())),
-                    );
+                    let reloaded = reloaded.map_err(|it| it.to_string());
+                    report(&events, NetEvent::Certificates(reloaded));
                 });
             }
         }
@@ -234,19 +228,13 @@ impl Network {
         let (name, events) = (address.clone(), self.events.clone());
         let look_up = move || {
             let sockets = name.to_socket_addrs().map(Iterator::collect);
-            report(
-                &events,
-                NetEvent::Resolved(name, sockets.map_err(|it| it.to_string())),
-            );
+            let sockets = sockets.map_err(|it| it.to_string());
+            report(&events, NetEvent::Resolved(name, sockets));
         };
-        if let Err(error) = thread::Builder::new()
-            .name("almadia-dns".to_owned())
-            .spawn(look_up)
-        {
-            report(
-                &self.events,
-                NetEvent::Resolved(address, Err(error.to_string())),
-            );
+        let thread = thread::Builder::new().name("almadia-dns".to_owned());
+        if let Err(error) = thread.spawn(look_up) {
+            let failed = NetEvent::Resolved(address, Err(error.to_string()));
+            report(&self.events, failed);
         }
     }
 }

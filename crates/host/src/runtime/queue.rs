@@ -44,11 +44,8 @@ pub(super) fn channel<T>() -> (Sender<T>, Receiver<T>) {
 impl<T> Sender<T> {
     /// If all earlier jobs have ended, returns a guard that holds back all later ones.
     pub(super) fn claim(&self) -> Option<Turn<'_>> {
-        self.0
-            .turn
-            .try_lock()
-            .map(Turn)
-            .filter(|_| self.0.waiting.lock().0.is_empty())
+        let turn = Turn(self.0.turn.try_lock()?);
+        self.0.waiting.lock().0.is_empty().then_some(turn)
     }
 
     pub(super) fn send(&self, job: T) {

@@ -1,6 +1,6 @@
 //! Two threads that take turns at the engine.
 //!
-//! The active thread puts the engine aside while it runs a brief job. If the job takes long after all, the other thread takes the engine.
+//! The active thread puts the engine aside while it runs an inline job. If the job takes long after all, the other thread takes the engine.
 //! So neither a disk nor a state machine can stop the heartbeats.
 
 use parking_lot::{Condvar, Mutex};

@@ -82,11 +82,8 @@ impl Loaded {
         let key = PrivateKeyDer::from_pem_slice(&content[2]);
         let key = key.map_err(|error| error_in(&files.key, error))?;
 
-        let verifier = WebPkiClientVerifier::builder_with_provider(
-            Arc::clone(&authorities),
-            Arc::clone(&provider),
-        );
-        let verifier = verifier.build();
+        let roots = Arc::clone(&authorities);
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
         let verifier = verifier.map_err(|error| error_in(&files.authority, error))?;
         let refusal = verifier
             .verify_client_cert(&own[0], &own[1..], UnixTime::now())
@@ -170,11 +167,9 @@ fn error_in(path: &Path, error: impl ToString) -> TlsError {
 fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let certificates: Result<_, _> = CertificateDer::pem_slice_iter(pem).collect();
     let certificates: Vec<_> = certificates.map_err(|error| error_in(path, error))?;
+    let reason = "the file contains no certificate in the PEM format";
     match certificates.is_empty() {
-        true => Err(error_in(
-            path,
-            "the file contains no certificate in the PEM format",
-        )),
+        true => Err(error_in(path, reason)),
         false => Ok(certificates),
     }
 }

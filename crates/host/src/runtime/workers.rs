@@ -2,12 +2,13 @@
 
 use std::io;
 use std::num::NonZero;
-use std::thread::{Builder, JoinHandle, available_parallelism};
+use std::thread::{JoinHandle, available_parallelism};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 
+use super::named_thread;
 use super::queue::{self, Sender};
 use crate::jobs::Queue;
 use crate::node::event::{Event, Job, JobContext};
@@ -50,28 +51,20 @@ impl Workers {
             runtime,
             context: Context(events),
         };
-        let appliers = available_parallelism()
-            .map_or(1, NonZero::get)
-            .min(MAX_APPLIERS);
-        for name in ["almadia-log"]
-            .into_iter()
-            .chain([APPLY_THREAD].repeat(appliers))
-        {
+        let processors = available_parallelism().map_or(1, NonZero::get);
+        let appliers = [APPLY_THREAD].repeat(processors.min(MAX_APPLIERS));
+        for name in ["almadia-log"].into_iter().chain(appliers) {
             let ((sender, receiver), context) = (queue::channel::<Job>(), workers.context.clone());
             workers.queues.push(sender);
-            workers.threads.push(
-                Builder::new()
-                    .name(name.to_owned())
-                    .stack_size(STACK_BYTES)
-                    .spawn(move || receiver.serve(|job| (job.run)(&context)))?,
-            );
+            let serve = move || receiver.serve(|job| (job.run)(&context));
+            workers.threads.push(named_thread(name).spawn(serve)?);
         }
         // This starts the first thread of the pool, which then stays.
         workers.runtime.spawn_blocking(|| ());
         Ok(workers)
     }
 
-    /// Passes a job to its thread. But returns a brief job that the caller can run now, if `may_claim` agrees.
+    /// Passes a job to its thread. But returns an inline job that the caller can run now, if `may_claim` agrees.
     pub(super) fn start_or_claim<F: Fn() -> bool>(
         &self,
         job: Job,
@@ -83,11 +76,8 @@ impl Workers {
             Queue::Copy | Queue::Background => Err(Duration::ZERO),
             Queue::After(pause) => Err(pause),
         };
-        if let Some(claim) = queue
-            .ok()
-            .filter(|_| job.is_brief && may_claim())
-            .and_then(Sender::claim)
-        {
+        let inline = queue.ok().filter(|_| job.is_brief && may_claim());
+        if let Some(claim) = inline.and_then(Sender::claim) {
             return Some(move || claim.run(|| (job.run)(&self.context)));
         }
         match queue {
