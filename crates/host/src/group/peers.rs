@@ -1,7 +1,7 @@
 //! The information that the leader of a group has about the other replicas.
 //!
 //! Contains the time of the last message from each replica, and the replicas that ask to become members. The decisions that use
-//! this information are in `members.rs` and `group/leadership.rs`.
+//! this information are in `raft/membership.rs` and `raft/leadership.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,9 +30,7 @@ impl Peers {
 
     /// Records that a peer was there until the tick `until`, and has to answer again. It has been silent because it slept.
     pub(crate) fn doubt(&mut self, peer: NodeId, until: u64) {
-        if let Some(heard) = self.heard.get_mut(&peer) {
-            *heard = until;
-        }
+        self.heard(peer, until);
     }
 
     pub(crate) fn candidate(&mut self, replica: ReplicaId, member: Member, now: u64) {
@@ -41,13 +39,8 @@ impl Peers {
 
     /// Records the commit index at the tick `now`, and updates the list of members. Only the leader calls this.
     pub(crate) fn tick(&mut self, replicas: &ConfState, commit_index: LogIndex, now: u64) {
-        let ConfState {
-            voters,
-            learners,
-            voters_outgoing,
-            ..
-        } = replicas;
-        let members = || voters.iter().chain(learners).chain(voters_outgoing);
+        let voters = || replicas.voters.iter().chain(&replicas.voters_outgoing);
+        let members = || voters().chain(&replicas.learners);
         self.heard.retain(|id, _| members().any(|it| it == id));
         for &member in members() {
             self.heard.entry(member).or_insert(now);
@@ -85,20 +78,14 @@ impl Peers {
     /// Returns whether a replica that has all entries up to `match_index` has caught up. It may lack only entries that were
     /// committed within the last few ticks.
     pub(super) fn has_caught_up(&self, match_index: LogIndex) -> bool {
-        self.are_known()
-            && self
-                .commits
-                .front()
-                .is_some_and(|&commit| match_index >= commit)
+        self.are_known() && self.commits.front().is_some_and(|&it| match_index >= it)
     }
 
     /// Returns the replicas that have recently asked to become members.
     pub(crate) fn candidates(&mut self, now: u64) -> BTreeMap<ReplicaId, Member> {
         self.candidates
             .retain(|_, (_, asked)| now - *asked <= CANDIDATE_TICKS);
-        let candidates = self.candidates.iter();
-        candidates
-            .map(|(&id, (member, _))| (id, member.clone()))
-            .collect()
+        let recent = self.candidates.iter();
+        recent.map(|(&id, it)| (id, it.0.clone())).collect()
     }
 }

@@ -132,13 +132,12 @@ impl Pipeline {
         if self.unwritten.front()?.ready.number > number && !planted!(LaterWrite) {
             return None;
         }
-        let Unwritten {
-            mut ready, then, ..
-        } = self.unwritten.pop_front()?;
+        let mut done = self.unwritten.pop_front()?;
+        let ready = &mut done.ready;
         append(&mut work.messages, &mut ready.messages_after_persist);
         work.tasks.extend(ready.snapshot.take().map(Task::Restore));
-        work.tasks.extend(then);
-        Some(ready)
+        work.tasks.extend(done.then);
+        Some(done.ready)
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {

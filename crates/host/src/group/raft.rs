@@ -2,7 +2,7 @@
 //!
 //! This file passes ticks and messages to the Raft node, and collects its output. The submodules decide about requests, members,
 //! leadership, compaction and sleep. The state machine is not part of this code, because another thread applies the entries: see
-//! `replica.rs`.
+//! `machine/replica.rs`.
 
 mod compaction;
 mod leadership;
@@ -323,9 +323,8 @@ impl<F: Files> Group<F> {
     }
 
     fn has_lost_leader(&self, hosts: &Liveness) -> bool {
-        self.node
-            .leader()
-            .is_some_and(|it| it != self.node.id() && hosts.is_silent(it))
+        let leader = self.node.leader();
+        leader.is_some_and(|it| it != self.node.id() && hosts.is_silent(it))
     }
 
     /// Returns the number of ticks until [`tick`](Self::tick) has work, if the group is idle and nothing else happens.
@@ -360,10 +359,8 @@ impl<F: Files> Group<F> {
             // The leader sends these entries again.
             return Ok(());
         }
-        if !matches!(
-            message.body,
-            Body::Heartbeat(_) | Body::HeartbeatResponse(_)
-        ) {
+        let body = &message.body;
+        if !matches!(body, Body::Heartbeat(_) | Body::HeartbeatResponse(_)) {
             self.wake();
         }
         if matches!(message.body, Body::TransferLeader { transferee } if !self.can_pass_leadership(transferee))
@@ -478,9 +475,7 @@ impl<F: Files> Group<F> {
     }
 
     fn halted(&self) -> Result<(), Halted> {
-        self.node
-            .halted()
-            .map_or(Ok(()), |halted| Err(halted.clone()))
+        self.node.halted().cloned().map_or(Ok(()), Err)
     }
 
     /// Applies the membership changes among the committed entries. Returns whether there were any.
@@ -523,13 +518,9 @@ impl<F: Files> Group<F> {
         self.node.applied(index.max(self.node.last_applied()))?;
         self.applied = self.applied.max(index);
         self.past = Arc::clone(members);
-        let now = self.now;
-        let finished = writes
-            .into_iter()
-            .filter(|write| self.writes.finish(write.id, now).is_some());
-        Ok(finished
-            .map(|write| (write.id.number, write.result))
-            .collect())
+        let is_awaited = |write: &Applied| self.writes.finish(write.id, self.now).is_some();
+        let finished = writes.into_iter().filter(is_awaited);
+        Ok(finished.map(|it| (it.id.number, it.result)).collect())
     }
 }
 

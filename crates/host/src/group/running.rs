@@ -155,14 +155,8 @@ impl RunningGroup {
 
     /// Returns the last entry in the snapshot to which the log refers.
     pub(crate) fn last_snapshot(&self) -> Option<LogId> {
-        Some(
-            self.raft
-                .node()
-                .storage()
-                .last_snapshot()
-                .ok()??
-                .last_included,
-        )
+        let snapshot = self.raft.node().storage().last_snapshot().ok()??;
+        Some(snapshot.last_included)
     }
 
     /// Returns the leader, if it is another replica.
@@ -190,10 +184,9 @@ impl RunningGroup {
 
     /// Returns the numbers of the callers that wait for writes and for reads.
     pub(super) fn waiting_callers(&self) -> (usize, usize) {
-        let writes = if self.raft.has_writes() {
-            self.applier.callers.count()
-        } else {
-            0
+        let writes = match self.raft.has_writes() {
+            true => self.applier.callers.count(),
+            false => 0,
         };
         (writes + self.waiting.len(), self.readers.len())
     }
@@ -313,10 +306,8 @@ impl RunningGroup {
 
     /// Returns whether a state machine whose disk has failed has to get its task again now.
     pub(super) fn takes_retry(&mut self) -> bool {
-        let due = self
-            .apply_failure
-            .as_mut()
-            .filter(|it| self.raft.now() >= it.retry_at);
+        let failure = self.apply_failure.as_mut();
+        let due = failure.filter(|it| self.raft.now() >= it.retry_at);
         due.map(|failure| failure.retry_at = u64::MAX).is_some()
     }
 
@@ -327,10 +318,8 @@ impl RunningGroup {
     }
 
     pub(super) fn save_failed(&mut self, purpose: Purpose, operation: Operation, error: String) {
-        let (count, earlier) = self
-            .save_failure
-            .as_deref()
-            .map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
+        let last = self.save_failure.as_deref();
+        let (count, earlier) = last.map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
         // The first attempts follow at once, because the log grows meanwhile.
         let retry_at = self.raft.now() + ((1 << count.min(9)) / 8);
         let failure = Failure {
@@ -372,9 +361,8 @@ impl RunningGroup {
             reader.is_closed() || lacks_entries && now - since >= 2 * ELECTION_TICKS
         };
         if !self.readers.is_empty() && self.readers.values().any(is_over) {
-            let (over, others) = std::mem::take(&mut self.readers)
-                .into_iter()
-                .partition(|(_, it)| is_over(it));
+            let readers = std::mem::take(&mut self.readers).into_iter();
+            let (over, others) = readers.partition(|(_, it)| is_over(it));
             self.readers = others;
             over.into_values()
                 .for_each(|(reader, _)| reply(reader, Err(ReadError::DISK_FULL)));
@@ -393,10 +381,8 @@ impl RunningGroup {
         }
         self.read_failure
             .take_if(|it| now - it.1 > 2 * ELECTION_TICKS);
-        let cannot_save = self
-            .save_failure
-            .as_deref()
-            .is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
+        let save_failure = self.save_failure.as_deref();
+        let cannot_save = save_failure.is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
         let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || cannot_save;
         self.raft.set_unfit(is_unfit || !may_lead);
         if self.is_machine_stuck() {
@@ -433,50 +419,35 @@ impl RunningGroup {
             }
             (None, _) => id != node.id() && node.leader().is_none_or(|leader| leader == id),
         };
-        let voters = node.membership().voters().into_iter();
-        voters
-            .filter(is_awaited)
-            .filter_map(|id| self.raft.name(id))
-            .collect()
+        let awaited = node.membership().voters().into_iter().filter(is_awaited);
+        awaited.filter_map(|id| self.raft.name(id)).collect()
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
         let (group, now) = (self.id().0, self.raft.now());
-        let failures = self
-            .apply_failure
-            .as_deref()
-            .into_iter()
-            .chain(self.save_failure.iter().map(|it| &it.0));
-        let failures = failures.map(move |it| Problem::Machine {
+        let mut problems = self.problems_of_checks();
+        let save_failure = self.save_failure.as_deref().map(|it| &it.0);
+        let failures = [self.apply_failure.as_deref(), save_failure];
+        problems.extend(failures.into_iter().flatten().map(|it| Problem::Machine {
             group,
             operation: it.operation,
             error: it.error.clone(),
-        });
-        let unreadable = self.read_failure.as_deref().map(|(error, _)| Problem::Log {
-            error: error.clone(),
-        });
-        let slow = self
-            .transfers
-            .iter()
-            .filter(move |it| now - it.2 > 2 * ELECTION_TICKS);
-        let slow = slow.map(move |(to, ..)| Problem::LeadershipWaits {
-            group,
-            to: to.clone(),
-        });
-        let hanging = self
-            .is_machine_hanging()
-            .then_some(Problem::MachineHanging { group });
-        let members = (now - self.served > 2 * ELECTION_TICKS && !self.is_queued)
-            .then(|| self.awaited_members());
-        let waits = members
-            .filter(|it| !it.is_empty())
-            .map(|members| Problem::CallsWait { group, members });
-        self.problems_of_checks()
-            .into_iter()
-            .chain(failures)
-            .chain(unreadable)
-            .chain(slow)
-            .chain(hanging)
-            .chain(waits)
+        }));
+        if let Some((error, _)) = self.read_failure.as_deref().cloned() {
+            problems.push(Problem::Log { error });
+        }
+        let is_long = |since: u64| now - since > 2 * ELECTION_TICKS;
+        let slow = self.transfers.iter().filter(|it| is_long(it.2));
+        for to in slow.map(|it| it.0.clone()) {
+            problems.push(Problem::LeadershipWaits { group, to });
+        }
+        if self.is_machine_hanging() {
+            problems.push(Problem::MachineHanging { group });
+        }
+        let members = (is_long(self.served) && !self.is_queued).then(|| self.awaited_members());
+        if let Some(members) = members.filter(|it| !it.is_empty()) {
+            problems.push(Problem::CallsWait { group, members });
+        }
+        problems.into_iter()
     }
 }

@@ -121,10 +121,9 @@ impl<F: Files> Group<F> {
             // An idle leader receives too few messages to know which replicas run.
             self.wake();
         }
-        let others = voters
-            .into_iter()
-            .filter(|&it| it != leader && self.can_lead(it));
-        let there = others.filter(|&it| self.peers.is_there(it, self.now, MOMENT));
+        let is_there = |id| self.peers.is_there(id, self.now, MOMENT);
+        let others = voters.into_iter().filter(|&it| it != leader);
+        let there = others.filter(|&it| self.can_lead(it) && is_there(it));
         let best = there.max_by_key(|&it| self.node.progress(it).map(Progress::match_index));
         if let Some(best) = best {
             // A transfer that is under way already goes on.

@@ -36,11 +36,8 @@ impl<F: Files> Group<F> {
     /// Returns whether a replica votes, or follows the group as a member that is not meant to vote.
     pub(crate) fn takes_part(&self, id: NodeId) -> bool {
         let members = self.node.membership();
-        members.is_voter(id)
-            || members.contains(id)
-                && self
-                    .name(id)
-                    .is_some_and(|it| self.roles().learners.contains(&it))
+        let is_learner = |name: String| self.roles().learners.contains(&name);
+        members.is_voter(id) || members.contains(id) && self.name(id).is_some_and(is_learner)
     }
 
     /// Records that a replica is running and wants to be a member of the group.
@@ -67,11 +64,8 @@ impl<F: Files> Group<F> {
 
     /// Returns whether this replica is or was a member of the group, as far as it knows.
     pub(crate) fn was_member(&self) -> bool {
-        self.is_member()
-            || self
-                .past
-                .known
-                .contains_key(&ReplicaId(self.node.id().get()))
+        let me = ReplicaId(self.node.id().get());
+        self.is_member() || self.past.known.contains_key(&me)
     }
 
     /// Returns whether a wanted member with this name has no replica that takes part.
@@ -125,13 +119,12 @@ impl<F: Files> Group<F> {
     /// Returns whether the voters of the group are exactly the wanted members, so that no change is left to do.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        match &self.placed {
-            Some(placed) => self.is_in_place(placed),
-            None => self.members.is_complete_with(
-                &self.node.membership().to_conf_state(),
-                &self.roles().learners,
-            ),
+        if let Some(placed) = &self.placed {
+            return self.is_in_place(placed);
         }
+        let replicas = self.node.membership().to_conf_state();
+        self.members
+            .is_complete_with(&replicas, &self.roles().learners)
     }
 
     /// Starts the next step that is needed to reach the wanted members: a membership change, or a transfer of leadership.

@@ -26,6 +26,14 @@ pub(super) struct Placed {
     thaw: Option<Bytes>,
 }
 
+impl Placed {
+    /// Returns the target from the catalog, if the log of the group does not contain it yet.
+    fn unassigned(&self) -> Option<&Target> {
+        let target = self.target.as_ref();
+        target.filter(|it| self.directed.is_older_than(it))
+    }
+}
+
 impl<F: Files> Group<F> {
     pub(crate) const fn is_placed(&self) -> bool {
         self.placed.is_some()
@@ -65,11 +73,8 @@ impl<F: Files> Group<F> {
         if !self.is_placed() {
             return host;
         }
-        let mut replicas = self
-            .node
-            .leader()
-            .into_iter()
-            .chain(self.node.membership().members());
+        let members = self.node.membership().members();
+        let mut replicas = self.node.leader().into_iter().chain(members);
         replicas.find(|&it| host_node(it) == host).unwrap_or(host)
     }
 
@@ -84,44 +89,30 @@ impl<F: Files> Group<F> {
 
     /// Returns whether this replica would know even after a crash that the group has reached a target.
     pub(crate) fn has_reached(&self, target: &Target) -> bool {
-        let is_assigned = self
-            .placed
-            .as_ref()
-            .is_some_and(|it| !it.directed.is_older_than(target));
-        is_assigned
+        let placed = self.placed.as_ref();
+        placed.is_some_and(|it| !it.directed.is_older_than(target))
             && (self.has_only(target) || planted!(PlacedEarlyConfirm))
             && self.has_stored_members()
             && !self.pipeline.has_snapshot()
     }
 
     pub(super) fn is_in_place(&self, placed: &Placed) -> bool {
-        placed
-            .target
-            .as_ref()
-            .is_none_or(|it| !placed.directed.is_older_than(it))
-            && placed
-                .directed
-                .target
-                .as_ref()
-                .is_none_or(|it| self.has_only(&it.0))
+        placed.unassigned().is_none() && self.unreached(placed).is_none()
+    }
+
+    /// Returns the target in the log of the group and its index, if the members still differ from it.
+    fn unreached<'a>(&self, placed: &'a Placed) -> Option<&'a (Target, u64)> {
+        let target = placed.directed.target.as_ref();
+        target.filter(|it| !self.has_only(&it.0))
     }
 
     /// Returns whether this replica leads, and has applied all directives in its log.
     fn may_direct(&self) -> bool {
-        let term = self.node.current_term();
-        let applied = LogId {
-            term,
-            index: self.applied,
-        };
+        let (term, index) = (self.node.current_term(), self.applied);
+        let is_applied = |it: &Placed| it.last_directive <= LogId { term, index };
         self.node.role() == RoleKind::Leader
-            && self
-                .node
-                .term(self.applied)
-                .is_ok_and(|it| it == Some(term))
-            && self
-                .placed
-                .as_ref()
-                .is_some_and(|it| it.last_directive <= applied)
+            && self.node.term(index).is_ok_and(|it| it == Some(term))
+            && self.placed.as_deref().is_some_and(is_applied)
     }
 
     /// Appends a directive if this is possible now. Repeat the call until the state shows its effect.
@@ -164,27 +155,14 @@ impl<F: Files> Group<F> {
     /// Returns the next step to the target, or else to the wanted leader.
     pub(super) fn next_placed_step(&mut self) -> Option<Step> {
         let placed = self.placed.as_deref().filter(|_| self.may_direct())?;
-        if let Some(target) = placed
-            .target
-            .as_ref()
-            .filter(|it| placed.directed.is_older_than(it))
-        {
+        if let Some(target) = placed.unassigned() {
             self.direct(&Directive::Assign(target.clone()));
             return None;
         }
-        if let Some((target, index)) = placed
-            .directed
-            .target
-            .as_ref()
-            .filter(|it| !self.has_only(&it.0))
-        {
+        if let Some((target, index)) = self.unreached(placed) {
+            let voters = target.voters.iter().copied();
             let goal = Goal {
-                voters: target
-                    .voters
-                    .iter()
-                    .copied()
-                    .filter_map(NodeId::new)
-                    .collect(),
+                voters: voters.filter_map(NodeId::new).collect(),
                 leader: placed.leader,
                 ..Goal::default()
             };

@@ -74,9 +74,8 @@ impl Stamping {
         let Some(stamps) = &mut self.0 else {
             return node.propose(Bytes::new(), command.clone()).is_ok();
         };
-        let stamp = stamps
-            .next
-            .filter(|_| is_write(command) || is_thaw(command));
+        let takes_stamp = is_write(command) || is_thaw(command);
+        let stamp = stamps.next.filter(|_| takes_stamp);
         let context = stamp.map(Stamp::encode).unwrap_or_default();
         let is_appended = node.propose(context, command.clone()).is_ok();
         let used = stamps.next.take_if(|_| is_appended && stamp.is_some());
@@ -199,10 +198,8 @@ impl<F: Files> Group<F> {
             return;
         }
         // A command of a later release would stop every replica.
-        for (id, command) in commands
-            .into_iter()
-            .map_while(|it| Some((Decoded::of(&it)?.id, it)))
-        {
+        let with_id = |command: Bytes| Some((Decoded::of(&command)?.id, command));
+        for (id, command) in commands.into_iter().map_while(with_id) {
             if !is_write(&command) {
                 drop(self.node.propose("", command));
             } else if !self.is_disk_full {
@@ -262,11 +259,8 @@ impl<F: Files> Group<F> {
             if !self.stamping.waits() {
                 self.append_thaw();
             }
-            let room = if self.is_disk_full || self.stamping.waits() || self.frozen().is_some() {
-                &mut 0
-            } else {
-                room
-            };
+            let is_blocked = self.is_disk_full || self.stamping.waits() || self.frozen().is_some();
+            let room = if is_blocked { &mut 0 } else { room };
             let had_room = *room > 0;
             if self.forwarded.as_ref().is_some_and(|it| it.goes_first) {
                 self.append_forwarded(room);

@@ -54,17 +54,12 @@ impl<F: Files> Group<F> {
             && !self.is_asleep()
             && self.now >= self.awake_until
             && !self.has_to_yield();
-        let lull = self
-            .lull()
-            .filter(|it| is_calm && it.last == self.applied)?;
+        let lull = self.lull();
+        let lull = lull.filter(|it| is_calm && it.last == self.applied)?;
         let (me, members) = (self.node.id(), self.node.membership());
+        let replicas = members.incoming().iter().chain(members.learners());
         let mut supporters = Vec::new();
-        for &peer in members
-            .incoming()
-            .iter()
-            .chain(members.learners())
-            .filter(|&&it| it != me)
-        {
+        for &peer in replicas.filter(|&&it| it != me) {
             let has_all = self.node.progress(peer)?.match_index() == lull.last;
             if hosts.is_lost(peer) || self.peers.is_silent(peer, self.now, ABSENT_TICKS) {
                 continue;

@@ -25,9 +25,8 @@ pub(super) struct Retention {
 impl Retention {
     /// Beyond this size of the kept entries, the writes are almost as fast as the link, and another snapshot is cheaper.
     const fn affordable_bytes(&self, max_log_bytes: u64) -> u64 {
-        max_log_bytes
-            .saturating_mul(2)
-            .saturating_add(4 * self.size_bytes)
+        let of_log = max_log_bytes.saturating_mul(2);
+        of_log.saturating_add(4 * self.size_bytes)
     }
 
     const fn is_cheap(&self, kept_bytes: u64, max_log_bytes: u64) -> bool {
@@ -57,9 +56,8 @@ impl RunningGroup {
         transfer: &SnapshotTransfer,
         do_others_progress: bool,
     ) -> bool {
-        let Some(retention) =
-            NodeId::new(transfer.replica).and_then(|to| self.retentions.get_mut(&to))
-        else {
+        let to = NodeId::new(transfer.replica);
+        let Some(retention) = to.and_then(|to| self.retentions.get_mut(&to)) else {
             return false;
         };
         // A receiver that has restarted begins at zero again.
@@ -68,15 +66,13 @@ impl RunningGroup {
             done => done != std::mem::replace(&mut retention.done_bytes, done),
         };
         if has_progressed {
-            (retention.size_bytes, retention.progressed) = (
-                retention.size_bytes.max(transfer.size_bytes),
-                self.raft.now(),
-            );
+            retention.size_bytes = retention.size_bytes.max(transfer.size_bytes);
+            retention.progressed = self.raft.now();
         }
         has_progressed
     }
 
-    /// Ends the holds that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
+    /// Ends the retentions that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
     pub(crate) fn review_retentions(&mut self, kept_bytes: u64, max_log_bytes: u64) {
         let (node, now) = (self.raft.node(), self.raft.now());
         self.retentions.retain(|&to, retention| {
@@ -110,9 +106,8 @@ impl RunningGroup {
             let new = retention.committed.0 - earlier.0;
             let first = node.progress(to)?.next_index().max(retention.after.next());
             let is_paced = new > 0 && retention.is_cheap(kept_bytes, max_log_bytes);
-            let end = node
-                .storage()
-                .index_after(LogIndex(first.0 + new), settings.gain_bytes())?;
+            let from = LogIndex(first.0 + new);
+            let end = node.storage().index_after(from, settings.gain_bytes())?;
             is_paced.then_some((to, end))
         });
         let ends = ends.collect();
@@ -121,9 +116,8 @@ impl RunningGroup {
 
     /// Returns whether the writers may soon make another snapshot necessary.
     pub(crate) fn has_costly_retention(&self, kept_bytes: u64, max_log_bytes: u64) -> bool {
-        self.retentions
-            .values()
-            .any(|it| !it.is_cheap(kept_bytes, max_log_bytes))
+        let mut all = self.retentions.values();
+        all.any(|it| !it.is_cheap(kept_bytes, max_log_bytes))
     }
 
     pub(crate) fn is_retaining(&self) -> bool {

@@ -49,11 +49,10 @@ impl RunningGroup {
     }
 
     fn moment(&self, settings: &Settings, instant: Instant) -> Moment {
-        let (clock, tick) = ((settings.clock.0)(instant), self.raft.now());
         Moment {
             instant,
-            clock,
-            tick,
+            clock: (settings.clock.0)(instant),
+            tick: self.raft.now(),
         }
     }
 
@@ -129,17 +128,11 @@ impl RunningGroup {
 
     /// Returns `None` while the comparison at this index continues.
     fn verification(&self, index: u64) -> Option<Verification> {
-        let (node, at_once) = (
-            self.raft.node(),
-            self.is_paused().then_some(Likeness::Unknown),
-        );
+        let node = self.raft.node();
+        let at_once = self.is_paused().then_some(Likeness::Unknown);
         let [mut same, mut different, mut unknown] = [const { Vec::new() }; 3];
-        for id in node
-            .membership()
-            .members()
-            .into_iter()
-            .filter(|&it| it != node.id())
-        {
+        let members = node.membership().members();
+        for id in members.into_iter().filter(|&it| it != node.id()) {
             let likeness = self.checks.as_ref()?.likeness(id, index, self.raft.now());
             let names = match likeness.or(at_once)? {
                 Likeness::Same => &mut same,
@@ -150,9 +143,9 @@ impl RunningGroup {
         }
         Some(Verification {
             index,
-            same: same.into_iter().collect(),
-            different: different.into_iter().collect(),
-            unknown: unknown.into_iter().collect(),
+            same,
+            different,
+            unknown,
         })
     }
 
@@ -169,9 +162,8 @@ impl RunningGroup {
         let readers = std::mem::take(&mut self.readers).into_values();
         readers.for_each(|(reader, _)| reply(reader, Err(ReadError::PAUSED)));
         // A call with an index can still end: it reports the replicas that differ.
-        let (waiting, compared) = std::mem::take(&mut self.verifying)
-            .into_iter()
-            .partition(|it| it.index.is_none());
+        let calls = mem::take(&mut self.verifying).into_iter();
+        let (waiting, compared) = calls.partition(|it| it.index.is_none());
         self.verifying = compared;
         Vec::into_iter(waiting).for_each(|it| reply(it.caller, Err(WriteError::Paused)));
     }
@@ -190,10 +182,8 @@ impl RunningGroup {
     fn do_duty(&mut self, command: Bytes) {
         let tick = self.raft.now();
         let is_early = |it: &Duty| it.number.is_some() || it.tick == tick && it.command == command;
-        if !self.duty.as_deref().is_some_and(is_early)
-            && !self.is_paused()
-            && !self.raft.is_disk_full()
-        {
+        let is_able = !self.is_paused() && !self.raft.is_disk_full();
+        if is_able && !self.duty.as_deref().is_some_and(is_early) {
             let number = self.raft.write(&command);
             self.duty = Some(Box::new(Duty {
                 command,
@@ -239,24 +229,20 @@ impl RunningGroup {
             return problems;
         };
         let differences = checks.differences().filter(|_| self.diverged.is_none());
-        problems.extend(
-            differences.map(|(id, (after, last))| Problem::MemberDiffers {
+        for (id, (after, last)) in differences {
+            problems.push(Problem::MemberDiffers {
                 group,
                 name: self.raft.name(id).unwrap_or_default(),
                 first: after + 1,
                 last,
-            }),
-        );
-        problems.extend(
-            checks
-                .has_wrong_clock(self.raft.now())
-                .then_some(Problem::Clock),
-        );
-        problems.extend(
-            checks
-                .timer_fault()
-                .map(|error| Problem::Timer { group, error }),
-        );
+            });
+        }
+        if checks.has_wrong_clock(self.raft.now()) {
+            problems.push(Problem::Clock);
+        }
+        if let Some(error) = checks.timer_fault() {
+            problems.push(Problem::Timer { group, error });
+        }
         problems
     }
 }
