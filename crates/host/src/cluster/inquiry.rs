@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use almadia::{Body, Message, NodeId};
+use almadia::{Body, NodeId};
 use bytes::BytesMut;
 
 use crate::api::error::OpenError;
@@ -74,10 +74,8 @@ pub(crate) fn ask(
     addresses: impl Iterator<Item = String>,
     duration: Duration,
 ) -> Result<BTreeMap<String, Greeting>, OpenError> {
-    let mut asking = Asking(
-        Survey::new(addresses, duration),
-        Clock::new(network.time(), MAX_TRANSPORT_TICK, false),
-    );
+    let clock = Clock::new(network.time(), MAX_TRANSPORT_TICK, false);
+    let mut asking = Asking(Survey::new(addresses, duration), clock);
     if !asking.is_finished() {
         network.converse(&mut asking)?;
     }
@@ -107,17 +105,15 @@ struct Fetching<'a> {
 
 impl Fetching<'_> {
     fn take_reports(&mut self) {
-        while let Some(report) = self
-            .transport
-            .next_report(&|_| false)
-            .filter(|_| self.result.is_none())
-        {
+        while let Some(report) = self.transport.next_report(&|_| false) {
+            if self.result.is_some() {
+                return;
+            }
             if let Report::Fetched(is_open) = report {
                 self.silence = Duration::ZERO;
-                self.result = if is_open {
-                    self.take_entries().transpose()
-                } else {
-                    Some(Err(FetchError::Unreachable))
+                self.result = match is_open {
+                    true => self.take_entries().transpose(),
+                    false => Some(Err(FetchError::Unreachable)),
                 };
             } else if matches!(report, Report::Outdated) {
                 self.result = Some(Err(FetchError::Outdated));
@@ -128,24 +124,17 @@ impl Fetching<'_> {
     /// Writes the entries that have arrived to the log. Returns `None` if further ones follow.
     fn take_entries(&mut self) -> Result<Option<()>, FetchError> {
         loop {
-            let buffer = self
-                .transport
-                .buffer(self.link)
-                .ok_or(FetchError::Unreachable)?;
-            let frame =
-                match read_frame(buffer, MAX_FRAME_BYTES).map_err(|_| FetchError::Unreachable)? {
-                    None => return Ok(None),
-                    Some(frame) if frame.is_empty() => return Ok(Some(())),
-                    Some(frame) => Frame::decode(frame),
-                };
-            let Ok(Frame::Message(
-                group,
-                Message {
-                    body: Body::AppendEntries(entries),
-                    ..
-                },
-            )) = frame
-            else {
+            let buffer = self.transport.buffer(self.link);
+            let frame = read_frame(buffer.ok_or(FetchError::Unreachable)?, MAX_FRAME_BYTES);
+            let frame = match frame.map_err(|_| FetchError::Unreachable)? {
+                None => return Ok(None),
+                Some(frame) if frame.is_empty() => return Ok(Some(())),
+                Some(frame) => Frame::decode(frame),
+            };
+            let Ok(Frame::Message(group, message)) = frame else {
+                return Err(FetchError::Unreachable);
+            };
+            let Body::AppendEntries(entries) = message.body else {
                 return Err(FetchError::Unreachable);
             };
             let log = &mut self.directory.log;
@@ -196,10 +185,8 @@ pub(crate) fn fetch(
     transport.learn(members);
     let mut request = BytesMut::new();
     let reaches = reaches(&directory.log.group(FIRST_GROUP));
-    write_json(
-        &mut request,
-        &reaches.map_err(|error| FetchError::Other(error.into()))?,
-    );
+    let reaches = reaches.map_err(|error| FetchError::Other(error.into()))?;
+    write_json(&mut request, &reaches);
     let mut fetching = Fetching {
         link: transport.fetch(from, request.freeze()),
         directory,

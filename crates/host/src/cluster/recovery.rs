@@ -1,17 +1,17 @@
 //! The steps with which one host recovers a cluster that has lost its majority.
 //!
 //! The host checks that the old cluster cannot continue, completes its logs from the other remaining hosts, and then begins a new
-//! cluster. `parts/recovery.rs` decides which log each group continues with.
+//! cluster. `storage/reach.rs` decides which log each group continues with.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::NodeId;
 
 use super::inquiry::{FetchError, Network, ask, fetch};
-use super::start::{alone, begin_cluster, first_replica};
+use super::start::{alone, begin_cluster, first_owner, first_replica};
 use crate::api::error::OpenError;
 use crate::api::settings::Settings;
-use crate::machine::{Machine, Owner, Replica, look_ahead, replay};
+use crate::machine::{Machine, Replica, look_ahead, replay};
 use crate::membership::{FIRST_GROUP, Members, ReplicaId};
 use crate::node::tuning::ANSWER_TIME;
 use crate::storage::files::AnyFiles;
@@ -47,59 +47,38 @@ pub fn recover<M: Machine>(
     network: &mut dyn Network,
 ) -> Result<Vec<RecoveredGroup>, OpenError> {
     let mut directory = HostDirectory::open(files, &settings)?;
-    let (me, log) = (
-        directory.about.identity.replica,
-        directory.log.group(FIRST_GROUP),
-    );
-    let old = directory
-        .about
-        .identity
-        .plan
-        .clone()
-        .ok_or(OpenError::Identity)?;
+    let (log, identity) = (directory.log.group(FIRST_GROUP), &directory.about.identity);
+    let me = identity.replica;
+    let old = identity.plan.clone().ok_or(OpenError::Identity)?;
     let mut replica = first_replica(machine, old.cluster, &directory.about.former_clusters);
     let mut storage = GroupStorage::new(log.clone(), old.conf_state());
-    replica
-        .open(&mut storage, &directory.snapshots, Members::new(&old))
-        .map_err(OpenError::State)?;
+    let opened = replica.open(&mut storage, &directory.snapshots, Members::new(&old));
+    opened.map_err(OpenError::State)?;
     let (_, members) = look_ahead(&replica, &log)?;
-    settings
-        .cluster
-        .extend(members.known.values().map(|member| member.address.clone()));
+    let addresses = members.known.values().map(|member| member.address.clone());
+    settings.cluster.extend(addresses);
     let greetings = ask(network, settings.others().cloned(), ANSWER_TIME)?.into_values();
-    let answers = greetings
-        .map(|it| (it.identity.replica, it.has_leader))
-        .collect();
+    let answers = Answers::from_iter(greetings.map(|it| (it.identity.replica, it.has_leader)));
     for (id, name) in check(&replica, &log, &lost, &answers, me)? {
         let from = NodeId::new(id.0).ok_or(OpenError::Identity)?;
-        fetch(network, (&settings, &mut directory), (from, &members)).map_err(
-            |error| match error {
-                FetchError::Unreachable => OpenError::DoesNotAnswer(name),
-                FetchError::Outdated => OpenError::Outdated(settings.directory.clone()),
-                FetchError::Compacted => OpenError::LaterLog(name),
-                FetchError::Other(error) => error,
-            },
-        )?;
+        let fetched = fetch(network, (&settings, &mut directory), (from, &members));
+        fetched.map_err(|error| match error {
+            FetchError::Unreachable => OpenError::DoesNotAnswer(name),
+            FetchError::Outdated => OpenError::Outdated(settings.directory.clone()),
+            FetchError::Compacted => OpenError::LaterLog(name),
+            FetchError::Other(error) => error,
+        })?;
     }
     // The later log may contain other members.
     check(&replica, &log, &lost, &answers, me)?;
     let (_, members) = look_ahead(&replica, &log)?;
-    let plan = alone(
-        &settings,
-        &mut directory,
-        members.known.get(&me).map(|member| member.name.clone()),
-    )?;
+    let name = members.known.get(&me).map(|member| member.name.clone());
+    let plan = alone(&settings, &mut directory, name)?;
     // This must come last: if the cluster can go on, nothing may be applied.
     replay(&mut replica, &log).map_err(OpenError::State)?;
     let groups = continued_groups(&mut replica, &log)?;
     directory.about.former_clusters.push(old.cluster.0);
-    replica.set_owner(
-        Owner {
-            cluster: plan.cluster.0,
-            group: FIRST_GROUP.0,
-        },
-        &[],
-    );
+    replica.set_owner(first_owner(plan.cluster), &[]);
     begin_cluster(&mut directory, &mut replica, plan)?;
     Ok(groups)
 }
@@ -142,17 +121,9 @@ fn check<M: Machine>(
     if others.len() == voters {
         return Err(OpenError::Identity);
     }
-    let learners: Vec<_> = replicas
-        .learners
-        .iter()
-        .filter_map(|id| name(ReplicaId(id.get())))
-        .collect();
-    let is_unknown = |name: &&String| {
-        others
-            .iter()
-            .chain(&learners)
-            .all(|(_, other)| other != *name)
-    };
+    let learners = replicas.learners.iter().map(|id| ReplicaId(id.get()));
+    let learners = Vec::from_iter(learners.filter_map(name));
+    let is_unknown = |name: &&String| others.iter().chain(&learners).all(|it| it.1 != **name);
     if let Some(name) = lost.iter().find(is_unknown) {
         return Err(OpenError::UnknownMember(name.clone()));
     }

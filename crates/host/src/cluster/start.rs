@@ -11,7 +11,7 @@ use super::inquiry::{Network, ask};
 use crate::api::error::OpenError;
 use crate::api::settings::Settings;
 use crate::machine::{Backup, Machine, Owner, Replica, begin_with_state, replace_log};
-use crate::membership::{ClusterId, FIRST_GROUP, Identity, Member, Plan, ReplicaId};
+use crate::membership::{ClusterId, FIRST_GROUP, Greeting, Identity, Member, Plan, ReplicaId};
 use crate::storage::files::AnyFiles;
 use crate::storage::log::{Batch, GroupLog};
 use crate::storage::{
@@ -22,10 +22,8 @@ use crate::storage::{
 /// Opens the directory. A host without a list of other hosts forms a cluster with only itself.
 pub(crate) fn open(settings: &Settings, files: AnyFiles) -> Result<HostDirectory, OpenError> {
     let mut directory = HostDirectory::open(files, settings)?;
-    if settings.cluster.is_empty()
-        && !settings.only_joins
-        && directory.about.identity.plan.is_none()
-    {
+    let is_alone = settings.cluster.is_empty() && !settings.only_joins;
+    if is_alone && directory.about.identity.plan.is_none() {
         let plan = alone(settings, &mut directory, settings.name.clone())?;
         directory.about.is_alone = true;
         join(&mut directory, plan, Batch::default())?;
@@ -46,10 +44,8 @@ pub(crate) fn restore<M: Machine>(
     }
     let backup = backup()?;
     let greetings = ask(network, settings.others().cloned(), Duration::ZERO)?;
-    if let Some((address, _)) = greetings
-        .into_iter()
-        .find(|(_, it)| it.identity.has_started && !planted!(SecondCluster))
-    {
+    let has_cluster = |it: &Greeting| it.identity.has_started && !planted!(SecondCluster);
+    if let Some((address, _)) = greetings.into_iter().find(|it| has_cluster(&it.1)) {
         return Err(OpenError::OtherCluster(address));
     }
     let plan = alone(settings, &mut directory, settings.name.clone())?;
@@ -75,11 +71,8 @@ pub(crate) fn found<M: Machine>(
     }
     let mut replica = first_replica(machine, plan.cluster, &[]);
     replica.continue_in(&plan);
-    let batch = begin_with_state(
-        &mut replica,
-        &directory.log.group(FIRST_GROUP),
-        &directory.snapshots,
-    );
+    let log = directory.log.group(FIRST_GROUP);
+    let batch = begin_with_state(&mut replica, &log, &directory.snapshots);
     directory.about.identity.replica = me;
     join(&mut directory, plan, batch.map_err(OpenError::State)?)?;
     Ok((directory, replica.into_machine()))
@@ -96,16 +89,14 @@ pub fn find_cluster(
     network: &mut dyn Network,
 ) -> Result<Option<u64>, OpenError> {
     let greetings = ask(network, listed.iter().cloned(), Duration::ZERO)?;
-    let identities = listed
-        .iter()
-        .filter_map(|it| Some(&greetings.get(it)?.identity));
-    let mut plans = identities
-        .filter(|it| it.has_started)
-        .filter_map(|it| it.plan.as_ref());
+    let identities = listed.iter().filter_map(|it| greetings.get(it));
+    let started = identities
+        .map(|it| &it.identity)
+        .filter(|it| it.has_started);
+    let mut plans = started.filter_map(|it| it.plan.as_ref());
     let is_known = |plan: &&Plan| {
-        plan.members
-            .iter()
-            .any(|(id, member)| known.get(&id.0) == Some(&member.address))
+        let mut members = plan.members.iter();
+        members.any(|(id, member)| known.get(&id.0) == Some(&member.address))
     };
     Ok(plans.find(is_known).map(|plan| plan.cluster.0))
 }
@@ -116,14 +107,13 @@ pub(crate) fn first_replica<M: Machine>(
     former_clusters: &[u64],
 ) -> Replica<M> {
     let mut replica = Replica::new(machine);
-    replica.set_owner(
-        Owner {
-            cluster: cluster.0,
-            group: FIRST_GROUP.0,
-        },
-        former_clusters,
-    );
+    replica.set_owner(first_owner(cluster), former_clusters);
     replica
+}
+
+pub(super) const fn first_owner(ClusterId(cluster): ClusterId) -> Owner {
+    let group = FIRST_GROUP.0;
+    Owner { cluster, group }
 }
 
 /// Plans a new cluster with only this host.
@@ -132,19 +122,12 @@ pub(crate) fn alone(
     directory: &mut HostDirectory,
     name: Option<String>,
 ) -> Result<Plan, OpenError> {
-    let is_named = name.is_some() || settings.advertised.is_some();
-    if !is_named
-        && settings
-            .listening
-            .is_some_and(|it| it.ip().is_unspecified())
-    {
+    let address = settings.address();
+    if name.is_none() && address.is_none() && settings.listening.is_some() {
         return Err(OpenError::NoName);
     }
-    let address = settings
-        .advertised
-        .clone()
-        .or(settings.listening.map(|it| it.to_string()))
-        .unwrap_or_default();
+    let address = address.or(settings.listening.map(|it| it.to_string()));
+    let address = address.unwrap_or_default();
     let name = name.unwrap_or_else(|| address.clone());
     Ok(Plan {
         cluster: ClusterId(directory.random.id()),
@@ -170,25 +153,18 @@ pub(super) fn begin_cluster<M: Machine>(
     plan: Plan,
 ) -> Result<(), OpenError> {
     replica.continue_in(&plan);
-    let batch = replace_log(
-        replica,
-        &directory.log.group(FIRST_GROUP),
-        &directory.snapshots,
-    );
+    let log = &directory.log;
+    let batch = replace_log(replica, &log.group(FIRST_GROUP), &directory.snapshots);
     let mut batch = batch.map_err(OpenError::State)?;
-    for group in directory.log.groups() {
+    for group in log.groups() {
         // No majority is left from which this replica could differ.
-        if read_diverged(&directory.log.group(group)).is_some() {
+        if read_diverged(&log.group(group)).is_some() {
             write_diverged(&mut batch, group, None);
         }
     }
-    for group in directory
-        .log
-        .groups()
-        .into_iter()
-        .filter(|&it| it > FIRST_GROUP && !is_placed(&directory.log.group(it)))
-    {
-        if directory.log.group(group).last_index() == LogIndex::ZERO {
+    let others = log.groups().into_iter().filter(|&it| it > FIRST_GROUP);
+    for group in others.filter(|&it| !is_placed(&log.group(it))) {
+        if log.group(group).last_index() == LogIndex::ZERO {
             // The new cluster does not have this group, so this host must not list it.
             batch.remove(group);
             continue;
@@ -200,13 +176,12 @@ pub(super) fn begin_cluster<M: Machine>(
     directory.about.is_alone = false;
     join(directory, plan, batch)
 }
+
 /// Returns whether this log contains a membership change.
 pub(crate) fn has_changes(log: &GroupLog<AnyFiles>) -> Result<bool, OpenError> {
+    let is_change = |entry: &Entry| matches!(entry.payload, Payload::Change(_));
     for entries in entries_from(log, log.first_index()) {
-        if entries?
-            .iter()
-            .any(|entry: &Entry| matches!(entry.payload, Payload::Change(_)))
-        {
+        if entries?.iter().any(is_change) {
             return Ok(true);
         }
     }

@@ -48,20 +48,16 @@ pub enum Waiting {
 impl fmt::Display for Waiting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable(addresses) => {
-                write!(
-                    f,
-                    "no host answers at {}. Start it, or correct the list of the cluster",
-                    addresses.join(", ")
-                )
-            }
-            Self::ListsDiffer(addresses) => {
-                write!(
-                    f,
-                    "the hosts at {} have a different list of the cluster. Use the same list on all hosts",
-                    addresses.join(", ")
-                )
-            }
+            Self::Unreachable(addresses) => write!(
+                f,
+                "no host answers at {}. Start it, or correct the list of the cluster",
+                addresses.join(", ")
+            ),
+            Self::ListsDiffer(addresses) => write!(
+                f,
+                "the hosts at {} have a different list of the cluster. Use the same list on all hosts",
+                addresses.join(", ")
+            ),
             Self::SameName(name) => write!(
                 f,
                 "several hosts are named {name}. Give each host a different name"
@@ -148,14 +144,11 @@ impl Formation {
             return;
         }
         let replica = greeting.identity.replica;
-        let earlier = self
-            .greetings
-            .insert(address.to_owned(), (greeting, self.now));
+        let greetings = &mut self.greetings;
+        let earlier = greetings.insert(address.to_owned(), (greeting, self.now));
         self.doubtful.remove(address);
-        let same = self
-            .greetings
-            .iter()
-            .filter(|it| it.1.0.identity.replica == replica);
+        let all = greetings.iter();
+        let same = all.filter(|it| it.1.0.identity.replica == replica);
         if earlier.is_none_or(|it| it.0.identity.replica != replica) && same.clone().count() > 1 {
             self.doubtful.extend(same.map(|it| it.0.clone()));
         }
@@ -172,15 +165,12 @@ impl Formation {
             return Next::Start;
         }
         let me = self.greeting.identity.replica;
-        let others = self.hosts().filter(|(_, host)| host.identity.replica != me);
-        let others: Vec<(&str, &Identity)> = others
-            .map(|(address, host)| (address, &host.identity))
-            .collect();
+        let identities = self.hosts().map(|(at, host)| (at, &host.identity));
+        let others = Vec::from_iter(identities.filter(|(_, host)| host.replica != me));
         let plans = |has_started| {
-            let hosts = others
-                .iter()
-                .filter(move |(_, it)| it.has_started == has_started);
-            hosts.filter_map(|(_, host)| host.plan.as_ref())
+            let hosts = others.iter().map(|it| it.1);
+            let hosts = hosts.filter(move |it| it.has_started == has_started);
+            hosts.filter_map(|it| it.plan.as_ref())
         };
 
         if let Some(plan) = plans(true).min() {
@@ -203,35 +193,33 @@ impl Formation {
         if best.is_some() && best.as_ref() != own {
             return self.store(best, false);
         }
-        match best {
-            Some(plan) => {
-                let (holds, is_gone) = Self::support(&plan, me, &others);
-                if !plan.is_majority(plan.members.len() - is_gone) {
-                    // The planned cluster can never start.
-                    self.store(None, false)
-                } else if holds + is_gone == plan.members.len() || planted!(TwoClusters) {
-                    self.store(Some(plan), true)
-                } else {
-                    Next::Wait(self.waiting())
-                }
-            }
-            None => self.plan(),
+        let Some(plan) = best else {
+            return self.plan();
+        };
+        let (stored, gone) = Self::support(&plan, me, &others);
+        if !plan.is_majority(plan.members.len() - gone) {
+            // The planned cluster can never start.
+            self.store(None, false)
+        } else if stored + gone == plan.members.len() || planted!(TwoClusters) {
+            self.store(Some(plan), true)
+        } else {
+            Next::Wait(self.waiting())
         }
     }
 
     /// Returns two numbers: how many planned members have stored the plan, and how many are gone. A member is gone if another
     /// replica answers at its address, because the host has lost its directory.
     fn support(plan: &Plan, me: ReplicaId, others: &[(&str, &Identity)]) -> (usize, usize) {
-        let (mut holds, mut is_gone) = (0, 0);
+        let (mut stored, mut gone) = (0, 0);
         for (&member, Member { address, .. }) in &plan.members {
             let host = others.iter().find(|(_, host)| host.replica == member);
             if member == me || host.is_some_and(|(_, host)| host.plan.as_ref() == Some(plan)) {
-                holds += 1;
+                stored += 1;
             } else if host.is_none() && others.iter().any(|(at, _)| at == address) {
-                is_gone += 1;
+                gone += 1;
             }
         }
-        (holds, is_gone)
+        (stored, gone)
     }
 
     /// Plans a new cluster of all listed hosts, or returns the reason why this is not possible yet.
@@ -256,11 +244,8 @@ impl Formation {
         if let Some(member) = members.values().find(|it| !names.insert(&it.name)) {
             return Next::Wait(Waiting::SameName(member.name.clone()));
         }
-        let plan = Plan {
-            cluster: self.random,
-            members,
-        };
-        self.store(Some(plan), false)
+        let cluster = self.random;
+        self.store(Some(Plan { cluster, members }), false)
     }
 
     fn store(&mut self, plan: Option<Plan>, has_started: bool) -> Next {
@@ -281,18 +266,13 @@ impl Formation {
 
     fn waiting(&self) -> Waiting {
         let reachable: BTreeSet<&str> = self.hosts().map(|(address, _)| address).collect();
-        let missing = self
-            .greeting
-            .listed
-            .iter()
-            .filter(|it| !reachable.contains(&***it));
+        let listed = &self.greeting.listed;
+        let missing = listed.iter().filter(|it| !reachable.contains(it.as_str()));
         let missing: Vec<String> = missing.cloned().collect();
         if !missing.is_empty() {
             return Waiting::Unreachable(missing);
         }
-        let differing = self
-            .hosts()
-            .filter(|(_, host)| host.listed != self.greeting.listed);
+        let differing = self.hosts().filter(|(_, host)| host.listed != *listed);
         let differing: Vec<String> = differing.map(|(address, _)| address.to_owned()).collect();
         if !differing.is_empty() {
             return Waiting::ListsDiffer(differing);
