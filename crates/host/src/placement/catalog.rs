@@ -29,9 +29,8 @@ impl Roster {
 
     /// Returns whether a host is a member that is not being removed.
     pub(crate) fn stays(&self, host: u64) -> bool {
-        self.names
-            .get(&host)
-            .is_some_and(|it| !self.draining.contains_key(it))
+        let name = self.names.get(&host);
+        name.is_some_and(|it| !self.draining.contains_key(it))
     }
 }
 
@@ -130,10 +129,8 @@ impl Catalog {
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = (u64, &Record)> {
-        self.records
-            .iter()
-            .map(|(&id, it)| (id, &**it))
-            .filter(|it| !it.1.is_deleted())
+        let records = self.records.iter().map(|(&id, it)| (id, &**it));
+        records.filter(|it| !it.1.is_deleted())
     }
 
     pub(crate) fn set(&mut self, id: u64, record: Option<Arc<Record>>) {
@@ -164,6 +161,7 @@ impl Catalog {
     /// Returns the id of the group that a command has created or changed, or 0. Returns `None` if the command is no longer valid.
     pub(crate) fn apply(&mut self, change: Change) -> Option<u64> {
         let head = &mut self.head;
+        let stays = |&host: &u64| head.roster.stays(host);
         match change {
             Change::Roster(roster) => {
                 head.roster.is_before(roster.version).then_some(())?;
@@ -176,15 +174,9 @@ impl Catalog {
             }
             Change::Pause(is_paused) => head.is_paused = is_paused,
             Change::Create(about, hosts, ticket) => {
-                hosts
-                    .iter()
-                    .all(|&it| head.roster.stays(it))
-                    .then_some(())?;
-                let mut record = Record::new(
-                    about,
-                    hosts.get(..ticket.map_or(hosts.len(), |_| 1))?,
-                    false,
-                )?;
+                hosts.iter().all(stays).then_some(())?;
+                let founders = hosts.get(..ticket.map_or(hosts.len(), |_| 1))?;
+                let mut record = Record::new(about, founders, false)?;
                 if let Some(ticket) = ticket {
                     record.seed = Some(Box::new(Seed::Backup(ticket)));
                     record.retarget(&hosts, MoveReason::Operator)?;
@@ -192,11 +184,7 @@ impl Catalog {
                 return self.add(None, record);
             }
             Change::Adopt(about, id, [founders, voters, target]) => {
-                voters
-                    .iter()
-                    .chain(&target)
-                    .all(|&it| head.roster.stays(it))
-                    .then_some(())?;
+                voters.iter().chain(&target).all(stays).then_some(())?;
                 let mut record = Record::new(about, &voters, true)?;
                 record.founders = founders;
                 record.retarget(&target, MoveReason::Operator)?;
@@ -250,10 +238,8 @@ impl Catalog {
                     ..record.about.clone()
                 })?;
                 let mut child = Record::new(about, &hosts_of(&record.voters), false)?;
-                (child.leader, child.seed) = (
-                    record.leader,
-                    Some(Box::new(Seed::Split(Some(id), commands))),
-                );
+                child.leader = record.leader;
+                child.seed = Some(Box::new(Seed::Split(Some(id), commands)));
                 result = self.add(None, child)?;
                 record.child = Some(result);
             }
@@ -274,13 +260,8 @@ impl Catalog {
                 // Only the log of a parent shows whether its child has begun.
                 record.child.is_none().then_some(())?;
                 if let Some(parent) = record.parent() {
-                    return self
-                        .apply(Change::Group(
-                            parent,
-                            None,
-                            GroupChange::SplitEnded(id, false),
-                        ))
-                        .map(|_| id);
+                    let abort = Change::Group(parent, None, GroupChange::SplitEnded(id, false));
+                    return self.apply(abort).map(|_| id);
                 }
                 (record.replicas, record.is_adopting) = (Vec::new(), false);
             }

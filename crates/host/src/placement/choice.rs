@@ -22,26 +22,17 @@ pub(super) struct Choice<'a> {
 
 impl Choice<'_> {
     fn is_for_leader(&self, host: u64) -> bool {
-        self.policy
-            .leader_zone
-            .as_ref()
-            .is_none_or(|it| it == self.view.zone(host))
+        let zone = self.policy.leader_zone.as_ref();
+        zone.is_none_or(|it| it == self.view.zone(host))
     }
 
     /// Returns how badly a host fits to the other ones: the number of them in its zone, and whether the zone of the leader stays empty.
     pub(super) fn misfit(&self, host: u64, hosts: &[u64]) -> (usize, bool) {
         let zone = self.view.zone(host);
-        let neighbors = hosts
-            .iter()
-            .filter(|&&it| it != host && self.view.zone(it) == zone)
-            .count();
-        (
-            neighbors,
-            !hosts
-                .iter()
-                .chain([&host])
-                .any(|&it| self.is_for_leader(it)),
-        )
+        let is_neighbor = |&&it: &&u64| it != host && self.view.zone(it) == zone;
+        let mut all = hosts.iter().chain([&host]);
+        let lacks_leader = !all.any(|&it| self.is_for_leader(it));
+        (hosts.iter().filter(is_neighbor).count(), lacks_leader)
     }
 
     /// Returns the best further host. `cost` decides between those that fit equally well.
@@ -53,12 +44,8 @@ impl Choice<'_> {
     ) -> Option<u64> {
         let others = candidates.iter().copied().filter(|it| !hosts.contains(it));
         others.min_by_key(|&it| {
-            (
-                !self.view.is_well(it),
-                self.misfit(it, hosts),
-                cost(it),
-                shuffle(self.salt, it),
-            )
+            let (is_unwell, misfit) = (!self.view.is_well(it), self.misfit(it, hosts));
+            (is_unwell, misfit, cost(it), shuffle(self.salt, it))
         })
     }
 
@@ -93,17 +80,12 @@ impl Choice<'_> {
     pub(super) fn put_leader_first(&self, hosts: &mut [u64], current: Option<u64>) {
         hosts.sort_by_key(|&it| {
             let is_current = Some(it) == current;
-            let is_away = if is_current {
-                self.view.is_lost(it)
-            } else {
-                !self.view.is_well(it)
+            let is_away = match is_current {
+                true => self.view.is_lost(it),
+                false => !self.view.is_well(it),
             };
-            (
-                is_away,
-                !self.is_for_leader(it),
-                self.view.leaders(it) - isize::from(is_current),
-                Reverse(is_current),
-            )
+            let load = self.view.leaders(it) - isize::from(is_current);
+            (is_away, !self.is_for_leader(it), load, Reverse(is_current))
         });
     }
 }

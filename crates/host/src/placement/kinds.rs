@@ -55,10 +55,9 @@ impl Kinds {
         let open = Arc::new(open);
         let instance = move |group: GroupInfo| -> Instance {
             let (replica, open) = (Arc::new(SharedReplica::<M>::empty()), Arc::clone(&open));
-            (
-                replica.clone(),
-                Box::new(move || guarded(|| open(&group)).map(|it| replica.fill(it))),
-            )
+            let empty = Arc::clone(&replica);
+            let create = move || guarded(|| open(&group)).map(|it| empty.fill(it));
+            (replica, Box::new(create))
         };
         let kind = Kind {
             of: (TypeId::of::<M>(), type_name::<M>()),
@@ -92,11 +91,8 @@ impl Kind {
         question: &[u8],
     ) -> Option<Result<Bytes, String>> {
         let mut answer = None;
-        replica.inspect(&mut |machine| {
-            answer = Some(guarded(|| {
-                (self.answer)(machine, question).map_err(io::Error::other)
-            }))
-        });
+        let ask = |it: &dyn Any| (self.answer)(it, question).map_err(io::Error::other);
+        replica.inspect(&mut |machine| answer = Some(guarded(|| ask(machine))));
         Some(answer?.map_err(|error| error.to_string()))
     }
 

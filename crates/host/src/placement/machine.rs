@@ -61,9 +61,8 @@ impl CatalogMachine {
         let (mut updates, catalog) = (self.updates.lock(), &mut self.catalog);
         updates.head = Some(catalog.head.clone());
         for id in catalog.changed.drain(..) {
-            updates
-                .records
-                .insert(id, catalog.records.get(&id).cloned());
+            let record = catalog.records.get(&id).cloned();
+            updates.records.insert(id, record);
         }
     }
 }
@@ -83,10 +82,8 @@ impl StateMachine for CatalogMachine {
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-        Ok(Box::new(Cursor::new(encode(&(
-            &self.catalog.head,
-            &self.catalog.records,
-        )))))
+        let bytes = encode(&(&self.catalog.head, &self.catalog.records));
+        Ok(Box::new(Cursor::new(bytes)))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
@@ -95,16 +92,11 @@ impl StateMachine for CatalogMachine {
         let (head, new): (Head, BTreeMap<u64, Arc<Record>>) =
             decode(&bytes).ok_or(io::ErrorKind::Unsupported)?;
         let old = &self.catalog.records;
-        let changed = old
-            .keys()
-            .chain(new.keys())
-            .filter(|&id| old.get(id) != new.get(id));
+        let ids = old.keys().chain(new.keys());
+        let changed = ids.filter(|&id| old.get(id) != new.get(id));
         let records = changed.map(|id| (*id, new.get(id).cloned())).collect();
-        Updates {
-            head: Some(head),
-            records,
-        }
-        .apply_to(&mut self.catalog);
+        let head = Some(head);
+        Updates { head, records }.apply_to(&mut self.catalog);
         self.publish();
         Ok(())
     }

@@ -43,11 +43,8 @@ pub(crate) enum GroupOrder {
 
 impl ClusterView {
     pub(crate) fn find(&self, name: &str) -> Result<(u64, &Record), PlacementError> {
-        let found = self
-            .catalog
-            .names
-            .get(name)
-            .and_then(|&id| Some((id, &**self.catalog.get(id)?)));
+        let id = self.catalog.names.get(name);
+        let found = id.and_then(|&id| Some((id, &**self.catalog.get(id)?)));
         found.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))
     }
 
@@ -65,17 +62,13 @@ impl ClusterView {
                     return Err(PlacementError::Group(id.to_string(), "is placed already"));
                 }
                 if !voters.iter().all(|&it| self.catalog.head.roster.stays(it)) {
-                    return Err(PlacementError::Group(
-                        about.name,
-                        "is changing its members. Try again afterwards",
-                    ));
+                    let reason = "is changing its members. Try again afterwards";
+                    return Err(PlacementError::Group(about.name, reason));
                 }
                 // All voters have to open the group again before it can move.
                 if let Some(&host) = voters.iter().find(|&&it| self.lacks_kind(it, &about.kind)) {
-                    return Err(PlacementError::Member(
-                        self.name(host),
-                        "votes in the group, so it must register the kind first",
-                    ));
+                    let reason = "votes in the group, so it must register the kind first";
+                    return Err(PlacementError::Member(self.name(host), reason));
                 }
                 self.first_hosts(&about, None)?
                     .map(|it| Change::Adopt(about, id, [founders, voters, it]))
@@ -101,13 +94,8 @@ impl ClusterView {
     }
 
     fn check_policy(&self, policy: &Policy, usable: usize) -> Result<(), PlacementError> {
-        let is_unknown = |zone: &&String| {
-            self.catalog
-                .head
-                .profiles
-                .values()
-                .all(|it| it.zone != **zone)
-        };
+        let profiles = &self.catalog.head.profiles;
+        let is_unknown = |zone: &&String| profiles.values().all(|it| it.zone != **zone);
         match policy.leader_zone.as_ref().filter(is_unknown) {
             _ if !(1..=usable).contains(&policy.replicas) => Err(PlacementError::Replicas {
                 wanted: policy.replicas,
@@ -151,26 +139,20 @@ impl ClusterView {
         record: &Record,
         order: GroupOrder,
     ) -> Result<Option<GroupChange>, PlacementError> {
+        let refuse = |reason| Err(PlacementError::Group(record.about.name.clone(), reason));
         Ok(match order {
             GroupOrder::Recover(..) if record.parent().is_some() => {
-                return Err(PlacementError::Group(
-                    record.about.name.clone(),
-                    "is being split off. Recover its parent first",
-                ));
+                return refuse("is being split off. Recover its parent first");
             }
             GroupOrder::Delete if record.child.is_some() => {
-                return Err(PlacementError::Group(
-                    record.about.name.clone(),
-                    "is being split. Try again afterwards, or delete the new group first",
-                ));
+                let reason = "is being split. Try again afterwards, or delete the new group first";
+                return refuse(reason);
             }
             GroupOrder::Delete => Some(GroupChange::Delete),
             GroupOrder::Policy(policy) => {
-                let current = hosts_of(record.target())
-                    .into_iter()
-                    .filter(|&it| self.catalog.head.roster.stays(it));
-                let usable: BTreeSet<u64> =
-                    self.usable(&record.about.kind).chain(current).collect();
+                let mut hosts = hosts_of(record.target());
+                hosts.retain(|&it| self.catalog.head.roster.stays(it));
+                let usable = BTreeSet::from_iter(self.usable(&record.about.kind).chain(hosts));
                 self.check_policy(&policy, usable.len())?;
                 Some(GroupChange::Policy(policy))
             }
@@ -185,9 +167,7 @@ impl ClusterView {
                 if commands.iter().any(|it| it.len() > MAX_SPLIT_BYTES) {
                     return Err(PlacementError::TooLarge);
                 }
-                record
-                    .is_at_rest()
-                    .then_some(GroupChange::Split(name, commands))
+                Some(GroupChange::Split(name, commands)).filter(|_| record.is_at_rest())
             }
             GroupOrder::Recover(lost, sightings) => Some(GroupChange::Recover(
                 self.survivor(record, &lost, sightings)?,
@@ -197,18 +177,13 @@ impl ClusterView {
 
     /// This is a move without new replicas, because a paused catalog refuses the other changes of leaders.
     fn move_leader(&self, record: &Record, to: String) -> Result<GroupChange, PlacementError> {
-        let at = record
-            .target()
-            .iter()
-            .position(|&it| self.name(host_of(it)) == to && self.works(record, it));
+        let is_wanted = |&it: &u64| self.name(host_of(it)) == to && self.works(record, it);
+        let Some(at) = record.target().iter().position(is_wanted) else {
+            let reason = "has no running replica of the group";
+            return Err(PlacementError::Member(to, reason));
+        };
         let mut hosts = hosts_of(record.target());
-        hosts.swap(
-            0,
-            at.ok_or(PlacementError::Member(
-                to,
-                "has no running replica of the group",
-            ))?,
-        );
+        hosts.swap(0, at);
         Ok(GroupChange::Retarget(hosts, MoveReason::Operator))
     }
 
@@ -221,10 +196,8 @@ impl ClusterView {
         let mut hosts = hosts_of(record.target());
         hosts.sort_by_key(|&it| it != record.leader);
         if hosts.iter().any(|&it| self.name(it) == to) {
-            return Err(PlacementError::Member(
-                to,
-                "already has a replica of the group",
-            ));
+            let reason = "already has a replica of the group";
+            return Err(PlacementError::Member(to, reason));
         }
         let old = hosts.iter().position(|&it| self.name(it) == from);
         let old = old.ok_or(PlacementError::Member(from, "has no replica of the group"))?;
@@ -245,27 +218,16 @@ impl ClusterView {
     ) -> Result<u64, PlacementError> {
         sightings.retain(|it| record.replicas.contains(&it.replica));
         let answers = |replica: u64| sightings.iter().any(|it| it.replica == replica);
-        for &replica in record
-            .replicas
-            .iter()
-            .filter(|&&it| self.is_member(host_of(it)) && !record.broken.contains(&it))
-        {
+        let has_to_answer =
+            |&&it: &&u64| self.is_member(host_of(it)) && !record.broken.contains(&it);
+        for &replica in record.replicas.iter().filter(has_to_answer) {
             let name = self.name(host_of(replica));
-            match (answers(replica), lost.contains(&name)) {
-                (true, true) => {
-                    return Err(PlacementError::Member(
-                        name,
-                        "still answers. Remove it from the list of lost hosts",
-                    ));
-                }
-                (false, false) => {
-                    return Err(PlacementError::Member(
-                        name,
-                        "does not answer for the group. Start it, or list it as lost",
-                    ));
-                }
-                _ => {}
-            }
+            let reason = match (answers(replica), lost.contains(&name)) {
+                (true, true) => "still answers. Remove it from the list of lost hosts",
+                (false, false) => "does not answer for the group. Start it, or list it as lost",
+                _ => continue,
+            };
+            return Err(PlacementError::Member(name, reason));
         }
         let error = |text| PlacementError::Group(record.about.name.clone(), text);
         let logs: Vec<_> = sightings

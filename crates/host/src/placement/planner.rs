@@ -32,10 +32,8 @@ pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -
     records.retain(|(_, it)| !it.is_deleted() && !it.is_splitting());
     let kinds: BTreeSet<&String> = records.iter().map(|it| &it.1.about.kind).collect();
     let candidates = |kind: &String| {
-        (
-            kind.clone(),
-            view.usable(kind).filter(|&it| view.is_well(it)).collect(),
-        )
+        let hosts = view.usable(kind).filter(|&it| view.is_well(it));
+        (kind.clone(), hosts.collect())
     };
     let candidates = kinds.into_iter().map(candidates).collect();
     let mut planner = Planner {
@@ -55,15 +53,14 @@ pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -
         MoveReason::Policy,
         MoveReason::Zones,
     ];
-    for reason in reasons
-        .into_iter()
-        .chain(may_balance.then_some(MoveReason::Balance))
-    {
+    let balance = may_balance.then_some(MoveReason::Balance);
+    for reason in reasons.into_iter().chain(balance) {
         records.retain(|(id, record)| {
-            let change = planner.retarget(*id, record, reason);
-            change
-                .map(|it| changes.push(Change::Group(*id, Some(record.epoch), it)))
-                .is_none()
+            let Some(change) = planner.retarget(*id, record, reason) else {
+                return true;
+            };
+            changes.push(Change::Group(*id, Some(record.epoch), change));
+            false
         });
     }
     let leaders = records
@@ -83,9 +80,8 @@ impl Planner {
     }
 
     fn is_busy(&self, host: u64) -> bool {
-        self.moves
-            .get(&host)
-            .is_some_and(|&it| it >= self.max_moves)
+        let moves = self.moves.get(&host);
+        moves.is_some_and(|&it| it >= self.max_moves)
     }
 
     /// Returns the running hosts that gain or lose a replica.
@@ -112,11 +108,8 @@ impl Planner {
         };
         let mut hosts = self.candidates[&record.about.kind].clone();
         // A voter that was about to leave can stay, even on a nearly full disk.
-        hosts.extend(
-            hosts_of(&record.voters)
-                .into_iter()
-                .filter(|&it| self.view.is_well(it) && self.view.catalog.head.roster.stays(it)),
-        );
+        let can_stay = |&it: &u64| self.view.is_well(it) && self.view.catalog.head.roster.stays(it);
+        hosts.extend(hosts_of(&record.voters).into_iter().filter(can_stay));
         hosts.retain(is_possible);
         hosts
     }
@@ -134,14 +127,10 @@ impl Planner {
 
     fn retarget(&mut self, id: u64, record: &Record, reason: MoveReason) -> Option<GroupChange> {
         let (target, wanted) = (record.target(), record.about.policy.replicas);
-        let has_fault = || {
-            target
-                .iter()
-                .any(|&it| self.fault(record, it) == Some(reason))
-        };
+        let is_faulty = |&replica: &u64| self.fault(record, replica) == Some(reason);
         let mut hosts = match reason {
             MoveReason::Repair if target.len() < wanted => self.mend(id, record, reason)?,
-            MoveReason::Repair | MoveReason::Drain if has_fault() => {
+            MoveReason::Repair | MoveReason::Drain if target.iter().any(is_faulty) => {
                 self.mend(id, record, reason)?
             }
             MoveReason::Policy if target.len() > wanted => self.mend(id, record, reason)?,
@@ -151,12 +140,8 @@ impl Planner {
             }
         };
         // A group that moves already has its place in the limits.
-        if record.moving.is_none()
-            && self
-                .involved(record, &hosts)
-                .into_iter()
-                .any(|it| self.is_busy(it))
-        {
+        let is_busy = |&host: &u64| self.is_busy(host);
+        if record.moving.is_none() && self.involved(record, &hosts).iter().any(is_busy) {
             return None;
         }
         self.count_move(record, &hosts);
@@ -177,32 +162,24 @@ impl Planner {
         if record.moving.is_none() && !view.has_majority(record) {
             return None;
         }
-        let (sound, mut faulty): (Vec<u64>, Vec<u64>) = target
-            .iter()
-            .partition(|&&it| self.fault(record, it).is_none());
+        let is_sound = |&&replica: &&u64| self.fault(record, replica).is_none();
+        let (sound, mut faulty): (Vec<u64>, Vec<u64>) = target.iter().partition(is_sound);
         let mut hosts = hosts_of(&sound);
         // A repair does not wait for the emptiest host.
         let cost = |it| {
-            (
-                record.replica_on(it).is_none(),
-                reason == MoveReason::Repair && self.is_busy(it),
-                view.replicas(it),
-                self.is_busy(it),
-            )
+            let (is_new, is_busy) = (record.replica_on(it).is_none(), self.is_busy(it));
+            let delays_repair = reason == MoveReason::Repair && is_busy;
+            (is_new, delays_repair, view.replicas(it), is_busy)
         };
         self.choice(id, record)
             .resize(&mut hosts, &self.candidates(record), cost);
-        // Without a replacement, a voter stays if it works or may come back. A broken one makes room for a new stay on its host.
+        // Without a replacement, a voter stays if it works or may come back. A broken one makes room for a new incarnation on its host.
         let may_return = |it| {
             !record.broken.contains(&it)
                 && (view.catalog.head.roster.stays(host_of(it)) || !view.is_lost(host_of(it)))
         };
-        faulty.extend(
-            record
-                .voters
-                .iter()
-                .filter(|&&it| !target.contains(&it) && !hosts.contains(&host_of(it))),
-        );
+        let is_leaving = |&&it: &&u64| !target.contains(&it) && !hosts.contains(&host_of(it));
+        faulty.extend(record.voters.iter().filter(is_leaving));
         faulty.retain(|&it| may_return(it));
         faulty.sort_by_key(|&it| !view.works(record, it));
         hosts.extend(hosts_of(&faulty));
@@ -219,11 +196,8 @@ impl Planner {
 
     /// Exchanges one host of a healthy group.
     fn improve(&self, id: u64, record: &Record, reason: MoveReason) -> Option<Vec<u64>> {
-        let (view, choice, hosts) = (
-            &self.view,
-            self.choice(id, record),
-            hosts_of(&record.voters),
-        );
+        let (view, choice) = (&self.view, self.choice(id, record));
+        let hosts = hosts_of(&record.voters);
         let is_healthy = |&it: &u64| self.fault(record, it).is_none() && view.is_well(host_of(it));
         if !record.is_at_rest()
             || hosts.len() != record.about.policy.replicas
@@ -232,12 +206,8 @@ impl Planner {
             return None;
         }
         let is_for_zones = reason == MoveReason::Zones;
-        if is_for_zones
-            && hosts
-                .iter()
-                .all(|&it| choice.misfit(it, &hosts) == (0, false))
-            || hosts.iter().all(|&it| self.is_busy(it))
-        {
+        let fits = |&host: &u64| choice.misfit(host, &hosts) == (0, false);
+        if is_for_zones && hosts.iter().all(fits) || hosts.iter().all(|&it| self.is_busy(it)) {
             return None;
         }
         let mut candidates = self.candidates(record);
@@ -245,34 +215,28 @@ impl Planner {
         let exchange = |&old: &u64| {
             let mut others = hosts.clone();
             others.retain(|&it| it != old);
-            let new = choice.best(&others, &candidates, |it| {
-                (view.replicas(it), self.is_busy(it))
-            })?;
+            let cost = |it| (view.replicas(it), self.is_busy(it));
+            let new = choice.best(&others, &candidates, cost)?;
             let (before, after) = (choice.misfit(old, &others), choice.misfit(new, &others));
             let gain = view.replicas(old) - view.replicas(new);
-            let is_better = if is_for_zones {
-                after < before
-            } else {
-                after == before && gain > 1
+            let is_better = match is_for_zones {
+                true => after < before,
+                false => after == before && gain > 1,
             };
             others.push(new);
             is_better.then_some(((gain, Reverse(self.is_busy(old))), others))
         };
-        hosts
-            .iter()
-            .filter_map(exchange)
-            .max_by_key(|it| it.0)
-            .map(|it| it.1)
+        let best = hosts.iter().filter_map(exchange).max_by_key(|it| it.0);
+        best.map(|it| it.1)
     }
 
     fn lead(&mut self, id: u64, record: &Record) -> Option<GroupChange> {
         let mut hosts = hosts_of(record.target());
         self.choice(id, record)
             .put_leader_first(&mut hosts, Some(record.leader));
-        let leader = hosts
-            .first()
-            .copied()
-            .filter(|&it| it != record.leader && record.is_at_rest() && self.view.is_well(it))?;
+        let is_new =
+            |&it: &u64| it != record.leader && record.is_at_rest() && self.view.is_well(it);
+        let leader = hosts.first().copied().filter(is_new)?;
         self.count_change(record, &hosts);
         Some(GroupChange::Lead(leader))
     }

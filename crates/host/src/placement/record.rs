@@ -28,7 +28,7 @@ pub(crate) struct Record {
     pub(super) broken: Vec<u64>,
     /// The host that should lead.
     pub(crate) leader: u64,
-    /// The last stay on each host.
+    /// The last incarnation on each host.
     incarnations: LiteMap<u64, u16>,
     pub(crate) moving: Option<Box<Move>>,
     pub(crate) seed: Option<Box<Seed>>,
@@ -36,7 +36,7 @@ pub(crate) struct Record {
     pub(crate) child: Option<u64>,
     /// The former id of the only founder, which continues with the data of that replica.
     pub(super) recovered_from: Option<u64>,
-    /// Whether the group was on all hosts before its current move. Any host may then have a voter with stay 0.
+    /// Whether the group was on all hosts before its current move. Any host may then have a voter with incarnation 0.
     pub(crate) is_adopting: bool,
 }
 
@@ -95,17 +95,14 @@ impl Record {
     }
 
     pub(crate) fn replica_on(&self, host: u64) -> Option<u64> {
-        self.replicas
-            .iter()
-            .copied()
-            .find(|&it| host_of(it) == host)
+        let mut replicas = self.replicas.iter().copied();
+        replicas.find(|&it| host_of(it) == host)
     }
 
     /// Returns the voters that the group has, or will have after its move.
     pub(crate) fn target(&self) -> &[u64] {
-        self.moving
-            .as_ref()
-            .map_or(&self.voters, |it| &it.target.voters)
+        let moving = self.moving.as_ref();
+        moving.map_or(&self.voters, |it| &it.target.voters)
     }
 
     pub(crate) fn parent(&self) -> Option<u64> {
@@ -159,12 +156,8 @@ impl Record {
 
     /// Completes the move when all its voters have confirmed it. A voter that does not know the new members would still need the old ones.
     pub(super) fn confirm(&mut self, replica: u64, epoch: u64) -> Option<()> {
-        let Move {
-            target, confirmed, ..
-        } = self
-            .moving
-            .as_deref_mut()
-            .filter(|it| it.target.epoch == epoch)?;
+        let moving = self.moving.as_mut().filter(|it| it.target.epoch == epoch)?;
+        let (target, confirmed) = (&moving.target, &mut moving.confirmed);
         confirmed.push(replica);
         if target.voters.iter().all(|it| confirmed.contains(it)) || planted!(PlacedFirstConfirms) {
             self.voters = self.moving.take()?.target.voters;

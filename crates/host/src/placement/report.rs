@@ -93,27 +93,21 @@ pub struct MoveReport {
 impl ClusterView {
     pub(crate) fn report(self, mut sightings: Vec<Sighting>, is_current: bool) -> PlacementReport {
         sightings.retain(|it| {
-            self.catalog
-                .get(it.group)
-                .is_some_and(|record| record.replicas.contains(&it.replica))
+            let record = self.catalog.get(it.group);
+            record.is_some_and(|record| record.replicas.contains(&it.replica))
         });
         sightings.sort_by_key(|it| it.term);
         let leaders: BTreeMap<u64, &Sighting> = sightings.iter().map(|it| (it.group, it)).collect();
-        let mut groups: Vec<_> = self
-            .catalog
-            .groups()
-            .map(|(id, it)| self.describe(id, it, leaders.get(&id).copied()))
-            .collect();
+        let describe = |(id, record)| self.describe(id, record, leaders.get(&id).copied());
+        let mut groups = Vec::from_iter(self.catalog.groups().map(describe));
         groups.sort_by(|first, second| first.name.cmp(&second.name));
         let head = &self.catalog.head;
+        let leading = || leaders.values().map(|it| host_of(it.replica));
         let describe = |(&host, name): (&u64, &String)| HostReport {
             name: name.clone(),
             zone: self.zone(host).to_owned(),
             replicas: self.catalog.loads.of(host).stored.unsigned_abs(),
-            leaders: leaders
-                .values()
-                .filter(|it| host_of(it.replica) == host)
-                .count(),
+            leaders: leading().filter(|&it| it == host).count(),
             is_reachable: self.is_running(host),
             is_draining: !head.roster.stays(host),
             is_nearly_full: self.profile(host).is_some_and(|it| it.is_nearly_full),
@@ -126,10 +120,8 @@ impl ClusterView {
             });
             it.is_at_rest() && is_led
         };
-        let (is_paused, is_calm) = (
-            head.is_paused,
-            self.has_profiles() && self.catalog.groups().all(is_calm),
-        );
+        let is_paused = head.is_paused;
+        let is_calm = self.has_profiles() && self.catalog.groups().all(is_calm);
         let is_at_rest =
             is_calm && (is_paused || self.health.is_settled() && plan(self, 1, true).is_empty());
         PlacementReport {
@@ -143,11 +135,8 @@ impl ClusterView {
 
     /// Returns the names of the hosts of those `replicas` that are not among the `others`.
     fn names_without(&self, replicas: &[u64], others: &[u64]) -> Vec<String> {
-        let mut names: Vec<_> = replicas
-            .iter()
-            .filter(|it| !others.contains(it))
-            .map(|&it| self.name(host_of(it)))
-            .collect();
+        let replicas = replicas.iter().filter(|it| !others.contains(it));
+        let mut names = Vec::from_iter(replicas.map(|&it| self.name(host_of(it))));
         names.sort();
         names
     }
@@ -155,9 +144,8 @@ impl ClusterView {
     fn describe(&self, id: u64, record: &Record, leader: Option<&Sighting>) -> GroupReport {
         let percent = |replica: &u64| {
             let learner = leader?.learners.iter().find(|it| it.0 == *replica);
-            learner
-                .map(|it| it.1)
-                .or(leader?.voters[0].contains(replica).then_some(100))
+            let as_voter = leader?.voters[0].contains(replica).then_some(100);
+            learner.map(|it| it.1).or(as_voter)
         };
         let (voters, target) = (&record.voters, record.target());
         GroupReport {
@@ -182,10 +170,8 @@ impl ClusterView {
 }
 
 fn remarks<const N: usize>(all: [(bool, &str); N]) -> String {
-    all.iter()
-        .filter(|it| it.0)
-        .flat_map(|it| [", ", it.1])
-        .collect()
+    let remarks = all.iter().filter(|it| it.0);
+    remarks.flat_map(|it| [", ", it.1]).collect()
 }
 
 impl fmt::Display for PlacementReport {
@@ -204,22 +190,15 @@ impl fmt::Display for PlacementReport {
                 (it.is_draining, "being drained"),
                 (it.is_nearly_full, "nearly full"),
             ];
-            write!(
-                f,
-                "\nhost {}: {} replicas, {} leaders{}",
-                it.name,
-                it.replicas,
-                it.leaders,
-                remarks(state)
-            )?;
+            let (name, replicas, leaders) = (&it.name, it.replicas, it.leaders);
+            write!(f, "\nhost {name}: {replicas} replicas, {leaders} leaders")?;
+            f.write_str(&remarks(state))?;
         }
         for it in &self.groups {
             let missing = format!("lacks {} of {} replicas", it.missing, it.policy.replicas);
             let moving = it.moving.as_ref().map(|it| {
-                format!(
-                    "moves from {:?} to {:?} ({}, {} %)",
-                    it.from, it.to, it.reason, it.percent
-                )
+                let (from, to, reason, percent) = (&it.from, &it.to, it.reason, it.percent);
+                format!("moves from {from:?} to {to:?} ({reason}, {percent} %)")
             });
             let state = remarks([
                 (it.leader.is_none(), "no leader"),

@@ -95,10 +95,8 @@ impl ClusterView {
     /// Returns whether all running members have reported their zones and their kinds.
     pub(crate) fn has_profiles(&self) -> bool {
         let names = &self.catalog.head.roster.names;
-        !names.is_empty()
-            && names
-                .keys()
-                .all(|&it| !self.is_well(it) || self.profile(it).is_some())
+        let is_known = |&host: &u64| !self.is_well(host) || self.profile(host).is_some();
+        !names.is_empty() && names.keys().all(is_known)
     }
 
     pub(super) fn works(&self, record: &Record, replica: u64) -> bool {
@@ -111,20 +109,14 @@ impl ClusterView {
     }
 
     fn working(&self, record: &Record) -> usize {
-        record
-            .voters
-            .iter()
-            .filter(|&&it| self.works(record, it))
-            .count()
+        let voters = record.voters.iter();
+        voters.filter(|&&it| self.works(record, it)).count()
     }
 
     /// Returns the number of running voters that a group lacks for its policy.
     pub(crate) fn missing(&self, record: &Record) -> usize {
-        record
-            .about
-            .policy
-            .replicas
-            .saturating_sub(self.working(record))
+        let wanted = record.about.policy.replicas;
+        wanted.saturating_sub(self.working(record))
     }
 
     pub(super) fn has_majority(&self, record: &Record) -> bool {
@@ -133,12 +125,8 @@ impl ClusterView {
 
     /// Returns whether a group needs an operator, because no majority is left that could repair it.
     pub(super) fn is_stranded(&self, record: &Record) -> bool {
-        record
-            .voters
-            .iter()
-            .filter(|&&it| !self.is_gone(record, it))
-            .count()
-            <= record.voters.len() / 2
+        let remains = |&&replica: &&u64| !self.is_gone(record, replica);
+        record.voters.iter().filter(remains).count() <= record.voters.len() / 2
     }
 
     /// Returns whether a group on the member `name` would lack hosts of its kind among the `remaining` members.
@@ -148,23 +136,17 @@ impl ClusterView {
             let is_unable = |&(&host, name): &(&u64, &String)| {
                 remaining.contains(name) && self.lacks_kind(host, &record.about.kind)
             };
-            let is_here = record
-                .target()
-                .iter()
-                .any(|&it| names.get(&host_of(it)).is_some_and(|it| it == name));
-            is_here
-                && record.about.policy.replicas + names.iter().filter(is_unable).count()
-                    > remaining.len()
+            let is_here = |&it: &u64| names.get(&host_of(it)).is_some_and(|it| it == name);
+            let needed = || record.about.policy.replicas + names.iter().filter(is_unable).count();
+            record.target().iter().any(is_here) && needed() > remaining.len()
         })
     }
 
     /// Returns the hosts that may receive a replica of a kind. Some of them may be down for the moment.
     pub(super) fn usable(&self, kind: &str) -> impl Iterator<Item = u64> {
         let head = &self.catalog.head;
-        let able = head
-            .profiles
-            .iter()
-            .filter(move |(_, it)| !it.is_nearly_full && it.kinds.contains(kind));
+        let is_able = move |it: &Profile| !it.is_nearly_full && it.kinds.contains(kind);
+        let able = head.profiles.iter().filter(move |(_, it)| is_able(it));
         able.map(|it| *it.0)
             .filter(|&it| head.roster.stays(it) && !self.is_lost(it))
     }
