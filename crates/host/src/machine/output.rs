@@ -210,7 +210,6 @@ fn untagged(bytes: &Bytes) -> Option<(u8, Bytes)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::depth::check;
 
     #[test]
     fn results_come_back_from_bytes() {

@@ -1,5 +1,7 @@
 //! A log store with one group, as the storage suite uses it.
 
+#![expect(deprecated, reason = "only this path of `GroupStorage` is public")]
+
 use almadia::{
     ConfState, Entries, EntriesRequest, InitialState, LogId, LogIndex, NodeId, Snapshot, Storage,
     StorageError, Term,

@@ -67,9 +67,9 @@ fn groups_lose_their_entries_only_after_they_have_saved_one_after_the_other() {
     assert_eq!(log_starts(&parts), [0, 0]);
 
     assert_eq!(save(&mut parts, &mut compaction), 1);
-    assert!(matches!(log_starts(&parts), [1.., 0]));
+    assert_eq!(log_starts(&parts).map(|it| it > 0), [true, false]);
     assert_eq!(save(&mut parts, &mut compaction), 1);
-    assert!(matches!(log_starts(&parts), [1.., 1..]));
+    assert_eq!(log_starts(&parts).map(|it| it > 0), [true, true]);
     assert_eq!(save(&mut parts, &mut compaction), 0);
 }
 
