@@ -23,7 +23,7 @@ mod running;
 mod writes;
 
 pub(crate) use self::compaction::{Compaction, CompactionDone};
-pub(crate) use self::groups::{Finished, GroupDone, Groups};
+pub(crate) use self::groups::{GroupDone, Groups};
 pub(crate) use self::life_cycle::{LifeCycle, LifeDone, LifeEvent, OpenRequest, Opened};
 pub(crate) use self::proposals::Proposals;
 pub(crate) use self::raft::Group;

@@ -86,29 +86,18 @@ impl Engine {
         now: Instant,
     ) -> Self {
         let (transport, tick) = (Transport::new(&settings, &directory), settings.tick());
-        let HostDirectory {
-            log,
-            snapshots,
-            about,
-            random,
-            ..
-        } = directory;
+        let (log, snapshots, about) = (directory.log, directory.snapshots, directory.about);
         let storage = Storage::new(log, snapshots, about, settings.limits.kept_bytes);
         let published = Arc::new(Published::new(storage.me(), settings.key_limits, now));
-        let settings = Arc::new(settings);
+        let (settings, shown) = (Arc::new(settings), Arc::clone(&published));
         Self {
-            random,
+            random: directory.random,
             clock: Clock::new(now, tick, settings.has_leases),
             transport_clock: (tick > MAX_TRANSPORT_TICK)
                 .then(|| Clock::new(now, MAX_TRANSPORT_TICK, false)),
             transport,
             groups: Groups::new(settings.clone(), now),
-            life_cycle: LifeCycle::new(
-                settings.clone(),
-                published.clone(),
-                first_replica,
-                &storage,
-            ),
+            life_cycle: LifeCycle::new(settings.clone(), shown, first_replica, &storage),
             compaction: Compaction::new(settings.clone()),
             bootstrap: None,
             backlog: None,
@@ -137,12 +126,8 @@ impl Engine {
         }
         self.resume_placement();
         let plan = self.join().ok_or(OpenError::Identity)?;
-        self.life_cycle.open_first_now(
-            &plan,
-            &mut self.groups,
-            &mut self.storage,
-            &mut self.random,
-        )?;
+        let (life_cycle, random) = (&mut self.life_cycle, &mut self.random);
+        life_cycle.open_first_now(&plan, &mut self.groups, &mut self.storage, random)?;
         self.follow_up();
         Ok(())
     }
@@ -156,20 +141,13 @@ impl Engine {
     }
 
     fn advance_bootstrap(&mut self) {
-        match self
-            .bootstrap
-            .as_mut()
-            .map(|it| it.advance(&mut self.storage, &self.transport))
-        {
+        let bootstrap = self.bootstrap.as_mut();
+        match bootstrap.map(|it| it.advance(&mut self.storage, &self.transport)) {
             Some(Ok(true)) => {
                 self.bootstrap = None;
                 if let Some(plan) = self.join() {
-                    self.life_cycle.open_first(
-                        &plan,
-                        self.groups.instant,
-                        &self.storage,
-                        &mut self.random,
-                    );
+                    let (life_cycle, now) = (&mut self.life_cycle, self.groups.instant);
+                    life_cycle.open_first(&plan, now, &self.storage, &mut self.random);
                 }
             }
             Some(Err(reason)) => self.reporter.publish_waiting(reason),
@@ -261,17 +239,14 @@ impl Process for Engine {
 
     fn next_deadline(&self) -> Instant {
         let transport_tick = self.transport_clock.as_ref().map(|it| it.next);
-        transport_tick
-            .into_iter()
-            .chain(self.groups.deadline())
-            .fold(self.clock.next, Instant::min)
+        let others = transport_tick.into_iter().chain(self.groups.deadline());
+        others.fold(self.clock.next, Instant::min)
     }
 
     fn pause(&self) -> Option<Duration> {
         // The time of a stopped engine does not advance.
-        self.linger
-            .pause(self.groups.instant)
-            .filter(|_| !self.is_stopped)
+        let pause = self.linger.pause(self.groups.instant);
+        pause.filter(|_| !self.is_stopped)
     }
 
     fn awake_until(&self) -> Option<Instant> {

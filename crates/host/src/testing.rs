@@ -66,11 +66,8 @@ pub(crate) fn run<R>(jobs: impl IntoIterator<Item = TypedJob<R>>) -> Vec<R> {
 
 /// Opens the directory of a host that forms a cluster with only itself.
 pub(crate) fn directory(folder: &TempDir, seed: u64) -> (Settings, HostDirectory) {
-    let settings = Settings {
-        seed,
-        max_log_bytes: 1 << 20,
-        ..Settings::new(folder.path().into())
-    };
+    let mut settings = Settings::new(folder.path().into());
+    (settings.seed, settings.max_log_bytes) = (seed, 1 << 20);
     let files = AnyFiles::new(Directory::open(folder.path()).unwrap());
     let directory = start::open(&settings, files).unwrap();
     (settings, directory)

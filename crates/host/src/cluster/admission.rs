@@ -32,16 +32,11 @@ pub(crate) fn asked(
     }
     // A voter only lacks a heartbeat. It asks for one in the group itself.
     let leader_of = |it: &RunningGroup| (it.id(), it.other_leader());
-    let leaders: BTreeMap<_, _> = match groups
-        .get(FIRST_GROUP)
-        .filter(|it| it.raft.takes_part(node))
-    {
+    let first = groups.get(FIRST_GROUP);
+    let on_all_hosts = || groups.all().filter(|it| !it.raft.is_placed());
+    let leaders: BTreeMap<_, _> = match first.filter(|it| it.raft.takes_part(node)) {
         Some(first) => groups.irregular().chain([first]).map(leader_of).collect(),
-        None => groups
-            .all()
-            .filter(|it| !it.raft.is_placed())
-            .map(leader_of)
-            .collect(),
+        None => on_all_hosts().map(leader_of).collect(),
     };
     for (id, leader) in leaders {
         match leader {

@@ -74,10 +74,8 @@ impl Neighbors {
         now: u64,
         transport: &Transport,
     ) {
-        let cluster = identity
-            .plan
-            .filter(|_| identity.has_started)
-            .map(|it| it.cluster);
+        let plan = identity.plan.filter(|_| identity.has_started);
+        let cluster = plan.map(|it| it.cluster);
         let other = cluster.filter(|&it| transport.cluster.is_some_and(|own| own != it));
         match other.filter(|_| transport.greeting.listed.contains(&address)) {
             Some(cluster) => self.strangers.insert(address, (cluster.0, now)),
@@ -130,11 +128,8 @@ impl Neighbors {
             is_disk_full: storage.is_disk_full(),
             is_unfit: groups.is_leaving() || storage.is_failing(),
         };
-        for other in groups
-            .member_ids()
-            .into_iter()
-            .filter(|it| it.get() != self.me)
-        {
+        let members = groups.member_ids().into_iter();
+        for other in members.filter(|it| it.get() != self.me) {
             transport.send(other, Frame::Alive(life));
             transport.send(other, Frame::Epoch(transport.epoch(other)));
         }
@@ -145,10 +140,8 @@ impl Neighbors {
             .retain(|_, (_, since)| groups.now() - *since <= STRANGER_TICKS);
         let members = groups.member_ids();
         for listed in self.settings.others() {
-            if members
-                .iter()
-                .all(|&id| transport.address(id) != Some(listed))
-            {
+            let is_there = |&id: &NodeId| transport.address(id) == Some(listed);
+            if !members.iter().any(is_there) {
                 transport.call(listed.clone());
             }
         }
@@ -156,11 +149,8 @@ impl Neighbors {
 
     /// Updates what the statuses of all groups show about the other hosts.
     pub(crate) fn describe(&self, contacts: &mut BTreeMap<u64, Contact>, transport: &Transport) {
-        for id in transport
-            .addresses()
-            .map(|it| it.0)
-            .chain(NodeId::new(self.me))
-        {
+        let others = transport.addresses().map(|it| it.0);
+        for id in others.chain(NodeId::new(self.me)) {
             let (contact, address) = (contacts.entry(id.get()).or_default(), transport.address(id));
             address.inspect(|&it| contact.address.clone_from(it));
             contact.is_reachable = self.is_reachable(id);
@@ -174,30 +164,20 @@ impl Neighbors {
         groups: &Groups,
         transport: &Transport,
     ) -> impl Iterator<Item = Problem> {
-        let strangers = self
-            .strangers
-            .iter()
-            .map(|(address, it)| Problem::OtherCluster {
-                address: address.clone(),
-                cluster: it.0,
-            });
+        let other = |(address, (cluster, _))| Problem::OtherCluster { address, cluster };
+        let strangers = self.strangers.clone().into_iter().map(other);
         let first = groups
             .first()
             .filter(|it| it.is_member() && it.now() >= REACHABLE_TICKS);
-        let silent = groups
-            .member_ids()
-            .into_iter()
-            .filter(|&id| !self.is_reachable(id));
+        let members = groups.member_ids().into_iter();
+        let silent = members.filter(|&id| !self.is_reachable(id));
         strangers.chain(silent.filter_map(move |id| {
-            let (name, address) = (
-                first?.name(id)?,
-                transport.address(id).cloned().unwrap_or_default(),
-            );
+            let address = transport.address(id).cloned().unwrap_or_default();
             // A host with a wrong certificate does not have to be started.
-            transport
-                .problem(&address)
-                .is_none()
-                .then_some(Problem::Unreachable { name, address })
+            let name = first
+                .filter(|_| transport.problem(&address).is_none())?
+                .name(id)?;
+            Some(Problem::Unreachable { name, address })
         }))
     }
 }

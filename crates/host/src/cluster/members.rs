@@ -87,9 +87,7 @@ fn refusal(change: &NamesChange, wanted: &Wanted, placed: &dyn PlacedGroups) -> 
         Some(new) => (new != old && wanted.stays(new)).then_some(WriteError::AlreadyMember),
         None => {
             let remaining = wanted.staying().filter(|it| *it != old).collect();
-            placed
-                .needs(old, &remaining)
-                .then_some(WriteError::TooFewHosts)
+            Some(WriteError::TooFewHosts).filter(|_| placed.needs(old, &remaining))
         }
     }
 }
@@ -175,10 +173,8 @@ impl MemberChanges {
                 None => return,
             }
         }
-        if groups
-            .get(FIRST_GROUP)
-            .is_some_and(|it| !it.raft.is_removed() && !it.is_paused())
-        {
+        let first = groups.get(FIRST_GROUP);
+        if first.is_some_and(|it| !it.raft.is_removed() && !it.is_paused()) {
             let send = |it: &OwnRequest| it.send_to(&mut groups.touch(FIRST_GROUP)?.raft);
             return self.requests.send(MAX_OWN_REQUESTS, send);
         }
@@ -228,11 +224,9 @@ impl MemberChanges {
                 }
                 OwnRequest::Role(role, caller) => {
                     let (add, remove) = (Some(role.name), None);
-                    self.calls.push(MemberCall::new(
-                        NamesChange { add, remove },
-                        role.is_learner,
-                        caller,
-                    ));
+                    let call =
+                        MemberCall::new(NamesChange { add, remove }, role.is_learner, caller);
+                    self.calls.push(call);
                 }
                 OwnRequest::Enable(answer) => answer(!is_refused),
                 OwnRequest::Cluster(change) => drop(self.unfinished.remove(&change)),
@@ -271,15 +265,10 @@ impl MemberChanges {
 
     /// Asserts that no request is taken for unfinished after its end, and that the wanted members include a voter.
     pub(crate) fn check_invariants(&self, wanted: &Wanted) {
-        assert!(
-            self.unfinished.len() <= self.requests.len(),
-            "a request is never repeated"
-        );
+        let are_sent = self.unfinished.len() <= self.requests.len();
+        assert!(are_sent, "a request is never repeated");
         let (names, learners) = (&wanted.members.wanted, &wanted.roles().learners);
         assert!(learners.is_subset(names), "a learner is no member");
-        assert!(
-            names.is_empty() || names.len() > learners.len(),
-            "no member votes"
-        );
+        assert!(names.is_empty() || names != learners, "no member votes");
     }
 }

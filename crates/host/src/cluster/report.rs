@@ -68,10 +68,8 @@ impl Reporter {
 
     /// Publishes a status, records its metrics, and logs new and solved problems.
     pub(crate) fn publish(&mut self, status: HostStatus) {
-        let (old, new) = (
-            mem::replace(&mut self.logged, status.problems.clone()),
-            &status.problems,
-        );
+        let new = &status.problems;
+        let old = mem::replace(&mut self.logged, new.clone());
         let lacks = |list: &[Problem], problem| !list.iter().any(|it| is_same(it, problem));
         for problem in new.iter().filter(|it| lacks(&old, it)) {
             let is_severe = matches!(

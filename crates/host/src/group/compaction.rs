@@ -24,7 +24,6 @@ use almadia::{Body, LogId, LogIndex, SnapshotStatus};
 use self::room::Room;
 use self::saves::Saves;
 use super::groups::{GroupOutput, Groups};
-use super::running::RunningGroup;
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
 use crate::jobs::{Jobs, TypedJob};
@@ -95,11 +94,9 @@ impl Compaction {
     /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if other groups need the room.
     pub(crate) fn stuck(&self, now: u64, can_wait: bool) -> BTreeSet<GroupId> {
         let is_awaited = |id| can_wait && self.saves.is_worth_waiting(id, now);
-        let stuck = self
-            .demands
-            .iter()
-            .filter(|(id, it)| it.is_stuck(now) && !is_awaited(**id));
-        let all = stuck.map(|(id, _)| id).chain(&self.retaining);
+        let stuck = self.demands.iter().filter(|it| it.1.is_stuck(now));
+        let moved = stuck.map(|it| it.0).filter(|&&id| !is_awaited(id));
+        let all = moved.chain(&self.retaining);
         all.copied().filter(|_| self.may_keep).collect()
     }
 
@@ -164,10 +161,8 @@ impl Compaction {
     /// Lets placed replicas on a disk make their data durable after a transfer. Its file would otherwise double their size.
     fn release_snapshots(&mut self, groups: &Groups, transport: &Transport) {
         let in_use: BTreeSet<u64> = transport.transfers().map(|it| it.group).collect();
-        for group in groups
-            .all()
-            .filter(|it| it.raft.is_placed() && it.applier.replica.has_disk())
-        {
+        let placed = groups.all().filter(|it| it.raft.is_placed());
+        for group in placed.filter(|it| it.applier.replica.has_disk()) {
             let is_applied = group
                 .last_snapshot()
                 .is_some_and(|it| it.index <= group.applied);
@@ -231,15 +226,11 @@ impl Compaction {
             let demand = self.demands.entry(group).or_insert_with(|| {
                 let start = storage.log(group).begins_after().index;
                 let unmet = earlier.get(&group).filter(|it| start < it.first_goal);
-                let new = Demand {
-                    first_goal: last,
-                    since: now,
-                    kept_bytes: 0,
-                    retained_bytes: 0,
-                };
                 Demand {
+                    first_goal: unmet.map_or(last, |it| it.first_goal),
+                    since: unmet.map_or(now, |it| it.since),
                     kept_bytes: 0,
-                    ..*unmet.unwrap_or(&new)
+                    retained_bytes: unmet.map_or(0, |it| it.retained_bytes),
                 }
             });
             demand.kept_bytes += kept_bytes;
@@ -285,10 +276,8 @@ impl Compaction {
             CompactionDone::Missing(missing) => {
                 for (id, last) in missing {
                     // The group may have replaced the missing file meanwhile.
-                    if let Some(group) = groups
-                        .get_mut(id)
-                        .filter(|it| it.last_snapshot() == Some(last))
-                    {
+                    let group = groups.get_mut(id);
+                    if let Some(group) = group.filter(|it| it.last_snapshot() == Some(last)) {
                         tracing::warn!(group = %id, "the snapshot file is missing, so the host writes a new one");
                         group.has_bad_snapshot = true;
                         groups.wake(id);
@@ -333,10 +322,8 @@ impl Compaction {
 
     pub(crate) fn problems(&self, now: u64) -> impl Iterator<Item = Problem> {
         let groups = || self.demands.keys().take(16).map(|it| it.0).collect();
-        let full = self
-            .room
-            .is_lacking(now)
-            .then(|| Problem::LogFull { groups: groups() });
+        let is_full = self.room.is_lacking(now);
+        let full = is_full.then(|| Problem::LogFull { groups: groups() });
         let hanging = self.saves.hanging(now);
         full.into_iter()
             .chain(hanging.map(|id| Problem::MachineHanging { group: id.0 }))
@@ -345,15 +332,9 @@ impl Compaction {
     /// Asserts that each request to save waits in the queue, and that the log keeps what leaders retain.
     pub(crate) fn check_invariants(&self, groups: &Groups) {
         self.saves.check_invariants(groups);
-        for id in groups
-            .all()
-            .filter(|it| it.is_retaining())
-            .map(RunningGroup::id)
-        {
-            assert!(
-                self.may_keep && self.retaining.contains(&id),
-                "group {id} retains entries in the shared log"
-            );
+        for group in groups.all().filter(|it| it.is_retaining()) {
+            let is_kept = self.may_keep && self.retaining.contains(&group.id());
+            assert!(is_kept, "a group retains entries in the shared log");
         }
     }
 }

@@ -24,7 +24,7 @@ use std::time::Instant;
 use almadia::NodeId;
 
 use self::applying::Collected;
-pub(crate) use self::applying::Finished;
+
 pub(crate) use self::messages::GroupOutput;
 use self::timetable::Timetable;
 use super::raft::Group;
@@ -134,9 +134,8 @@ impl Groups {
 
     /// Returns the replicas of the first group, including this one.
     pub(crate) fn member_ids(&self) -> Vec<NodeId> {
-        self.first()
-            .map(|it| it.node().membership().members())
-            .unwrap_or_default()
+        let members = self.first().map(|it| it.node().membership().members());
+        members.unwrap_or_default()
     }
 
     /// Returns whether all members have announced a feature. Until then, this host does not use it.
@@ -262,10 +261,8 @@ impl Groups {
 
     /// Asserts that each group gets the ticks that it needs, and that no state machine is ahead of its log.
     pub(crate) fn check_invariants(&self) {
-        assert!(
-            self.awake().count() == self.timetable.awake.len(),
-            "a group that has ended gets ticks"
-        );
+        let all_run = self.awake().count() == self.timetable.awake.len();
+        assert!(all_run, "a group that has ended gets ticks");
         // All groups then wake up at the next tick.
         let has_new_members = self.timetable.conditions.member_changes != self.member_changes;
         for (id, group) in &self.running {
@@ -273,10 +270,8 @@ impl Groups {
             let is_planned =
                 self.timetable.is_planned(group) && (is_due || group.may_stay_asleep());
             assert!(is_planned, "group {id} lacks the ticks that it needs");
-            assert!(
-                group.handed <= group.raft.node().commit_index(),
-                "group {id} applies entries before their commit"
-            );
+            let is_committed = group.handed <= group.raft.node().commit_index();
+            assert!(is_committed, "group {id} applies uncommitted entries");
         }
     }
 }

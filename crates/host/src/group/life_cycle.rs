@@ -29,8 +29,9 @@ use self::attempts::Attempts;
 pub(crate) use self::attempts::{OpenRequest, Opened};
 use self::removal::Removals;
 use super::groups::Groups;
+use super::opener::OpenResult;
 use super::running::RunningGroup;
-use crate::api::error::{OUTDATED, OpenError};
+use crate::api::error::OUTDATED;
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
 use crate::api::status::State;
@@ -57,7 +58,7 @@ pub(crate) enum LifeEvent {
 
 /// The result of a job.
 pub(crate) enum LifeDone {
-    Opened(ReplicaKey, Result<(Box<RunningGroup>, Summary), OpenError>),
+    Opened(ReplicaKey, OpenResult),
     /// The state machines of refused openings were dropped.
     Refused(Vec<GroupId>),
     /// The state machine of a group that has ended was dropped.
@@ -103,10 +104,8 @@ impl LifeCycle {
         first_replica: Arc<dyn AnyReplica>,
         storage: &Storage,
     ) -> Self {
-        let stored = storage
-            .logged_groups()
-            .into_iter()
-            .filter(|&it| it > FIRST_GROUP && !planted!(GroupsUnlisted));
+        let logged = storage.logged_groups().into_iter();
+        let stored = logged.filter(|&it| it > FIRST_GROUP && !planted!(GroupsUnlisted));
         published.groups.lock().extend(stored.map(|it| it.0));
         Self {
             settings,
@@ -147,10 +146,8 @@ impl LifeCycle {
 
     /// Returns whether a group runs, or still has a state machine or a job.
     pub(crate) fn is_using(&self, id: GroupId, groups: &Groups) -> bool {
-        groups.contains(id)
-            || groups.is_pinned(id)
-            || self.has_ended(id)
-            || self.attempts.is_using(id)
+        let has_machine = groups.contains(id) || self.has_ended(id) || self.attempts.is_using(id);
+        has_machine || groups.is_pinned(id)
     }
 
     pub(crate) fn has_placement(&self) -> bool {
@@ -167,9 +164,8 @@ impl LifeCycle {
 
     /// Returns whether only the catalog may open, close and delete this group.
     pub(crate) fn belongs_to_catalog(&self, id: GroupId) -> bool {
-        self.has_placement() && RESERVED.contains(&id.0)
-            || self.placed.contains(&id)
-            || self.is_adopted(id)
+        let is_reserved = self.has_placement() && RESERVED.contains(&id.0);
+        is_reserved || self.placed.contains(&id) || self.is_adopted(id)
     }
 
     /// Records whether this host has a placed replica of a group.
@@ -220,15 +216,12 @@ impl LifeCycle {
             let mut others = node.membership().members();
             others.retain(|&it| id != FIRST_GROUP && it != node.id());
             self.events.push_back(LifeEvent::Ended(id, others));
-            let (status, applier) = (Arc::clone(&group.status), group.end(state));
-            self.ended.insert(
-                id,
-                Ended {
-                    applier,
-                    status,
-                    is_released: false,
-                },
-            );
+            let ended = Ended {
+                status: Arc::clone(&group.status),
+                applier: group.end(state),
+                is_released: false,
+            };
+            self.ended.insert(id, ended);
         }
     }
 
@@ -355,10 +348,8 @@ impl LifeCycle {
     /// Drops all state machines, even if handles still exist. So the user can open their data again.
     pub(crate) fn release_all(&self) {
         let ended = self.ended.values().map(|it| &it.applier.replica);
-        let all = [&self.first_replica]
-            .into_iter()
-            .chain(ended)
-            .chain(self.attempts.replicas());
+        let all = ended.chain(self.attempts.replicas());
+        self.first_replica.release();
         all.for_each(|it| it.release());
     }
 
@@ -380,10 +371,8 @@ impl LifeCycle {
     /// Asserts that a group has at most one state machine, and that no deleted group runs.
     pub(crate) fn check_invariants(&self, groups: &Groups) {
         for id in groups.all().map(RunningGroup::id) {
-            assert!(
-                !self.has_ended(id) && !self.attempts.contains(id),
-                "group {id} is open twice"
-            );
+            let has_other = self.has_ended(id) || self.attempts.contains(id);
+            assert!(!has_other, "group {id} is open twice");
             assert!(!self.is_deleted(id), "the deleted group {id} runs");
         }
         assert!(

@@ -17,6 +17,8 @@ use crate::membership::{FIRST_GROUP, ReplicaKey};
 use crate::node::tuning::ELECTION_TICKS;
 use crate::service::Checks;
 
+pub(crate) type OpenResult = Result<(Box<RunningGroup>, Summary), OpenError>;
+
 /// One group that has to be opened.
 pub(crate) struct Opener {
     pub(crate) key: ReplicaKey,
@@ -26,17 +28,8 @@ pub(crate) struct Opener {
 }
 
 impl Opener {
-    pub(crate) fn open(
-        self,
-        settings: &Settings,
-        status: GroupStatus,
-    ) -> Result<(Box<RunningGroup>, Summary), OpenError> {
-        let Self {
-            key,
-            replica,
-            mut opening,
-            seed,
-        } = self;
+    pub(crate) fn open(self, settings: &Settings, status: GroupStatus) -> OpenResult {
+        let (key, replica, mut opening) = (self.key, self.replica, self.opening);
         let placed = opening.beginning.placed();
         let campaigns = placed.map(|it| it.campaigns);
         if let Some(placed) = placed {
@@ -45,14 +38,11 @@ impl Opener {
         let is_derived = matches!(opening.beginning, Beginning::Derived(_));
         let is_catalog = matches!(opening.beginning, Beginning::Catalog);
         let is_to_lead = campaigns.unwrap_or_else(|| is_to_lead(&opening));
-        let (origin, divergence, snapshots) = (
-            opening.origin,
-            opening.divergence,
-            Arc::clone(&opening.snapshots),
-        );
+        let (origin, divergence) = (opening.origin, opening.divergence);
+        let snapshots = Arc::clone(&opening.snapshots);
 
         let (storage, mut summary) = replica.open(opening)?;
-        let config = config(settings, origin, summary.last_applied, seed)?;
+        let config = config(settings, origin, summary.last_applied, self.seed)?;
         let (me, members) = (config.id(), Arc::clone(&summary.members));
         let mut raft = Group::open(config, storage, origin, members, settings.replace_ticks())?;
         if key.group != FIRST_GROUP && !settings.has_leases {
@@ -76,13 +66,8 @@ impl Opener {
         let mut group = RunningGroup::new(raft, applier, Arc::new(Mutex::new(status)));
         let rules = summary.rules.take().map(|it| *it);
         group.is_service = rules.is_some();
-        group.checks = Checks::new(
-            (me, key.start),
-            rules,
-            (settings, divergence),
-            summary.last_applied.index.0,
-        )
-        .map(Box::new);
+        let (own, applied) = ((me, key.start), summary.last_applied.index.0);
+        group.checks = Checks::new(own, rules, (settings, divergence), applied).map(Box::new);
         group.is_checking = group.checks.is_some();
         Ok((Box::new(group), summary))
     }
@@ -114,7 +99,5 @@ fn config(
 fn is_to_lead(opening: &Opening) -> bool {
     let voters = &opening.voters.voters;
     let position = opening.log.id().0.wrapping_sub(FIRST_GROUP.0) as usize % voters.len().max(1);
-    voters
-        .get(position)
-        .is_some_and(|it| it.get() == opening.origin.replica)
+    voters.get(position).map(|it| it.get()) == Some(opening.origin.replica)
 }

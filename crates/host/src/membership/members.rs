@@ -134,13 +134,9 @@ impl Members {
         for name in &self.wanted {
             let [old, new] = [&voting, &following]
                 .map(|all| Vec::from_iter(all.iter().filter(|it| it.1 == name).map(|it| it.0)));
-            let candidate =
-                candidates
-                    .iter()
-                    .filter(|it| it.1.name == *name)
-                    .find_map(|(id, member)| {
-                        Some((NodeId::new(id.0).filter(|&it| !now.contains(it))?, member))
-                    });
+            let outsider = |id: &ReplicaId| NodeId::new(id.0).filter(|&it| !now.contains(it));
+            let mut asking = candidates.iter().filter(|it| it.1.name == *name);
+            let candidate = asking.find_map(|(id, member)| Some((outsider(id)?, member)));
             goal.names
                 .extend(candidate.map(|(id, member)| (id, member.clone())));
             let candidate = candidate.map(|it| it.0);

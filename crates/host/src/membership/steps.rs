@@ -54,10 +54,8 @@ impl Mover<'_> {
         let learners = || self.members.learners().iter().copied();
         let add = |new: &[NodeId]| {
             let &id = new.iter().find(|&&it| !self.members.contains(it))?;
-            let named = goal
-                .names
-                .get(&id)
-                .and_then(|it| naming(MemberChange::AddLearner, id, it));
+            let member = goal.names.get(&id);
+            let named = member.and_then(|it| naming(MemberChange::AddLearner, id, it));
             Some(named.unwrap_or_else(|| change([MemberChange::AddLearner(id)])))
         };
         if self.members.is_joint() {
@@ -118,9 +116,8 @@ impl Mover<'_> {
     fn transfer(&self, goal: &Goal) -> Option<Step> {
         let voters = self.members.incoming().iter().copied();
         let ready = voters.filter(|&it| goal.voters.contains(&it) && self.is_ready(it));
-        ready
-            .min_by_key(|&it| (!(self.can_lead)(it), it.get() != goal.leader))
-            .map(Step::Transfer)
+        let best = ready.min_by_key(|&it| (!(self.can_lead)(it), it.get() != goal.leader));
+        best.map(Step::Transfer)
     }
 }
 

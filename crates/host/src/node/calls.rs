@@ -4,7 +4,6 @@ use tokio::sync::oneshot::Sender;
 
 use super::Engine;
 use super::event::{Destination, Request};
-use super::placement::PlacementParts;
 use crate::api::error::WriteError;
 use crate::jobs::reply;
 use crate::membership::{FIRST_GROUP, Features};
@@ -22,18 +21,11 @@ impl Engine {
         if let Some(backlog) = self.backlog.as_mut().filter(|_| needs_cluster) {
             return backlog.push(request);
         }
-        let Self {
-            groups,
-            life_cycle,
-            members,
-            transport,
-            ..
-        } = self;
+        let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
+        let (members, transport) = (&mut self.members, &mut self.transport);
         match request {
             Request::Write(Destination::Placed(id), command, caller) => {
-                let PlacementParts {
-                    router, catalog, ..
-                } = &mut self.placement;
+                let (router, catalog) = (&mut self.placement.router, &self.placement.catalog);
                 router.write(id, command, caller, catalog, groups.now());
             }
             Request::Write(Destination::Local(target), command, caller) => {

@@ -11,23 +11,15 @@ use crate::transport::{Frame, Report, Sign};
 impl Engine {
     pub(super) fn take_reports(&mut self) {
         while let Some(report) = self.transport.next_report(&|id| self.groups.contains(id)) {
-            let Self {
-                groups,
-                storage,
-                transport,
-                ..
-            } = self;
+            let (groups, storage) = (&mut self.groups, &mut self.storage);
+            let transport = &mut self.transport;
             match report {
                 Report::Frame(from, frame) => self.receive(from, frame),
                 Report::Greeted(address, greeting) => {
+                    let (neighbors, identity) = (&mut self.neighbors, greeting.identity.clone());
                     match &mut self.bootstrap {
                         Some(bootstrap) => bootstrap.greeted(&address, *greeting, transport),
-                        None => self.neighbors.greeted(
-                            address,
-                            greeting.identity,
-                            groups.now(),
-                            transport,
-                        ),
+                        None => neighbors.greeted(address, identity, groups.now(), transport),
                     }
                     self.advance_bootstrap();
                 }
@@ -63,14 +55,9 @@ impl Engine {
                 self.doubt(from);
             }
         }
-        let Self {
-            groups,
-            storage,
-            transport,
-            life_cycle,
-            neighbors,
-            ..
-        } = self;
+        let (groups, storage) = (&mut self.groups, &mut self.storage);
+        let (transport, life_cycle) = (&mut self.transport, &mut self.life_cycle);
+        let neighbors = &mut self.neighbors;
         match frame {
             // A removed host does not learn from the first group that it no longer needs this one.
             Frame::Message(id, message)

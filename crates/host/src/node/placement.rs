@@ -80,15 +80,9 @@ impl Engine {
     }
 
     pub(super) fn place(&mut self, request: PlacementRequest) {
-        let PlacementParts {
-            catalog,
-            reconciler,
-            router,
-            surveys,
-            outbox,
-            ..
-        } = &mut self.placement;
-        let (now, groups) = (self.groups.now(), &mut self.groups);
+        let (now, groups, parts) = (self.groups.now(), &mut self.groups, &mut self.placement);
+        let (catalog, reconciler) = (&mut parts.catalog, &mut parts.reconciler);
+        let (router, surveys, outbox) = (&mut parts.router, &mut parts.surveys, &mut parts.outbox);
         match request {
             PlacementRequest::Enable(caller) if groups.wanted().roles().has_placement => {
                 reply(caller, Ok(()))
@@ -96,12 +90,8 @@ impl Engine {
             PlacementRequest::Enable(caller)
                 if groups.all_members_have(Features::PLACEMENT, &self.transport) =>
             {
-                let answer = |is_enabled: bool| {
-                    reply(
-                        caller,
-                        is_enabled.then_some(()).ok_or(PlacementError::IdsInUse),
-                    )
-                };
+                let refusal = PlacementError::IdsInUse;
+                let answer = |is_done: bool| reply(caller, is_done.then_some(()).ok_or(refusal));
                 self.members.request(OwnRequest::Enable(Box::new(answer)));
             }
             PlacementRequest::Enable(caller) => reply(caller, Err(PlacementError::NeedsUpgrade)),
@@ -141,38 +131,24 @@ impl Engine {
     }
 
     fn relayed(&mut self, from: u64, id: GroupId, relay: Relay) {
-        let PlacementParts {
-            reconciler,
-            router,
-            server,
-            surveys,
-            outbox,
-            ..
-        } = &mut self.placement;
-        let groups = &mut self.groups;
+        let (parts, groups, hosts) = (&mut self.placement, &mut self.groups, &self.neighbors.hosts);
+        let (reconciler, surveys) = (&parts.reconciler, &mut parts.surveys);
         match relay {
             Relay::Calls(replica, commands, questions) => {
-                server.serve(
+                let (to, calls, server) = (
                     (from, id, replica),
                     (commands, questions),
-                    reconciler,
-                    groups,
-                    outbox,
+                    &mut parts.server,
                 );
+                server.serve(to, calls, reconciler, groups, &mut parts.outbox);
             }
             Relay::Survey(ticket) => {
                 let survey = (from, ticket, self.storage.log(id));
-                surveys.answer(
-                    survey,
-                    reconciler,
-                    groups,
-                    &self.neighbors.hosts,
-                    &self.transport,
-                );
+                surveys.answer(survey, reconciler, groups, hosts, &self.transport);
             }
             Relay::Sightings(ticket, sightings) => surveys.receive(from, ticket, sightings),
             Relay::Leads(_) | Relay::Dropped(_) | Relay::Results(_) | Relay::Answer(..) => {
-                router.receive(id, relay, groups.now())
+                parts.router.receive(id, relay, groups.now())
             }
         }
     }
@@ -196,13 +172,8 @@ impl Engine {
 
     /// The part of a round before the groups work.
     pub(super) fn placement_round(&mut self) {
-        let PlacementParts {
-            catalog,
-            reconciler,
-            router,
-            outbox,
-            ..
-        } = &mut self.placement;
+        let parts = &mut self.placement;
+        let (catalog, reconciler) = (&mut parts.catalog, &mut parts.reconciler);
         let (groups, life_cycle, storage) =
             (&mut self.groups, &mut self.life_cycle, &mut self.storage);
         reconciler.review(&mut Local {
@@ -211,17 +182,12 @@ impl Engine {
             life_cycle,
             storage,
         });
-        reconciler
-            .requests
-            .drain(..)
-            .for_each(|it| self.members.request_once(it));
+        for change in reconciler.requests.drain(..) {
+            self.members.request_once(change);
+        }
         catalog.send(groups);
-        router.send(
-            catalog,
-            self.settings.max_message_bytes(),
-            groups.now(),
-            outbox,
-        );
+        let (size, now) = (self.settings.max_message_bytes(), groups.now());
+        parts.router.send(catalog, size, now, &mut parts.outbox);
         self.follow_up();
         while let Some((id, relay)) = self.placement.loopback.pop_front() {
             self.relayed(self.storage.me(), id, relay);
@@ -229,36 +195,24 @@ impl Engine {
     }
 
     pub(super) fn tick_placement(&mut self) {
-        let PlacementParts {
-            catalog,
-            coordinator,
-            reconciler,
-            router,
-            server,
-            surveys,
-            ..
-        } = &mut self.placement;
-        let (groups, storage, hosts, now) = (
-            &self.groups,
-            &mut self.storage,
-            &self.neighbors.hosts,
-            self.groups.now(),
-        );
+        let (parts, groups, storage) = (&mut self.placement, &self.groups, &mut self.storage);
+        let (catalog, hosts, now) = (&mut parts.catalog, &self.neighbors.hosts, groups.now());
         if catalog.is_enabled() {
             if let Some(request) = catalog.next_opening(now) {
                 self.life_cycle.open(request, groups, storage);
             }
-            for change in coordinator.tick(catalog, &reconciler.kinds, hosts, groups, storage) {
+            let (coordinator, kinds) = (&mut parts.coordinator, &parts.reconciler.kinds);
+            for change in coordinator.tick(catalog, kinds, hosts, groups, storage) {
                 self.members.request_once(change);
             }
-            reconciler.tick(groups);
+            parts.reconciler.tick(groups);
             let is_full = |host| match host == storage.me() {
                 true => storage.is_disk_full(),
                 false => NodeId::new(host).is_some_and(|it| hosts.is_full(it)),
             };
-            router.tick(catalog, is_full, now);
-            server.tick(now);
-            surveys.tick(now);
+            parts.router.tick(catalog, is_full, now);
+            parts.server.tick(now);
+            parts.surveys.tick(now);
         }
         catalog.run_watchers(groups);
     }

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use super::Engine;
 use super::event::Outcome;
-use super::placement::PlacementParts;
 use crate::api::status::State;
 use crate::cluster::OwnRequest;
-use crate::group::{Finished, GroupDone, LifeEvent};
+use crate::group::{GroupDone, LifeEvent};
 use crate::machine::{MachineReport, Summary};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
 use crate::placement::send_results;
@@ -19,9 +18,7 @@ use crate::transport::{Frame, Sign};
 
 impl Engine {
     pub(super) fn done(&mut self, outcome: Outcome) {
-        let Self {
-            groups, storage, ..
-        } = self;
+        let (groups, storage) = (&mut self.groups, &mut self.storage);
         match outcome {
             Outcome::Log(report) => self.log_done(*report),
             Outcome::Transport(result) => self.transport.finished(*result),
@@ -29,12 +26,10 @@ impl Engine {
             Outcome::LifeCycle(done) => self.life_cycle.done(*done, groups, storage),
             Outcome::Compaction(done) => self.compaction.done(*done, groups, storage),
             Outcome::Coordinator(done) => {
-                let PlacementParts {
-                    coordinator,
-                    catalog,
-                    ..
-                } = &mut self.placement;
-                coordinator.done(*done, catalog, &self.settings, groups.now());
+                let (parts, settings) = (&mut self.placement, &self.settings);
+                parts
+                    .coordinator
+                    .done(*done, &mut parts.catalog, settings, groups.now());
             }
             Outcome::Relay(outgoing) => self.placement.outbox.push_back(*outgoing),
         }
@@ -46,27 +41,23 @@ impl Engine {
         if self.storage.is_disk_full() != was_full {
             self.groups.set_disk_full(!was_full);
         }
+        let (groups, storage) = (&mut self.groups, &mut self.storage);
         match consequence {
             Consequence::Written(all) => all.into_iter().for_each(|it| self.written(it)),
             Consequence::Cleaned(blocking, kept) => {
-                self.compaction
-                    .cleaned(&blocking, &kept, &mut self.groups, &mut self.storage)
+                self.compaction.cleaned(&blocking, &kept, groups, storage)
             }
-            Consequence::Lost(error) => self
-                .life_cycle
-                .fail_all(&State::Failed(error.to_string()), &mut self.groups),
+            Consequence::Lost(error) => {
+                let state = State::Failed(error.to_string());
+                self.life_cycle.fail_all(&state, groups);
+            }
             Consequence::Nothing => {}
         }
     }
 
     fn written(&mut self, written: Written) {
-        let Self {
-            groups,
-            storage,
-            transport,
-            life_cycle,
-            ..
-        } = self;
+        let (groups, storage) = (&mut self.groups, &mut self.storage);
+        let (transport, life_cycle) = (&mut self.transport, &mut self.life_cycle);
         match written {
             Written::Ready(key, number) => groups.written(key, number),
             Written::Compaction(id, snapshot) => {
@@ -91,38 +82,24 @@ impl Engine {
     }
 
     fn group_done(&mut self, done: GroupDone) {
-        let Self {
-            groups,
-            storage,
-            transport,
-            placement,
-            ..
-        } = self;
+        let (groups, storage) = (&mut self.groups, &mut self.storage);
+        let (transport, placement) = (&mut self.transport, &mut self.placement);
         if let GroupDone::Machine(key, MachineReport::Applied(writes, ..)) = &done {
             send_results(key.group, writes, groups, &mut placement.outbox);
         }
-        let Some(Finished {
-            id,
-            results,
-            summary,
-            has_split_changed,
-        }) = groups.done(done, storage, transport)
-        else {
+        let Some(finished) = groups.done(done, storage, transport) else {
             return;
         };
-        if has_split_changed {
+        let (id, results) = (finished.id, finished.results);
+        if finished.has_split_changed {
             placement.reconciler.split_changed(id, groups);
             placement.server.dismiss(id, groups, &mut placement.outbox);
         }
         self.linger.answered(results.len(), groups.instant);
         if id == FIRST_GROUP {
-            self.learn(summary);
-            self.members.finished(
-                results,
-                &self.groups,
-                &mut self.life_cycle,
-                &self.placement.catalog,
-            );
+            self.learn(finished.summary);
+            let (members, catalog) = (&mut self.members, &self.placement.catalog);
+            members.finished(results, &self.groups, &mut self.life_cycle, catalog);
         } else if id == CATALOG {
             placement.catalog.follow(results);
         }
@@ -130,12 +107,7 @@ impl Engine {
 
     /// Passes the members and the groups in the state of the first group to the other parts.
     fn learn(&mut self, summary: Summary) {
-        let Summary {
-            members,
-            roles,
-            groups,
-            ..
-        } = summary;
+        let (members, roles) = (summary.members, summary.roles);
         if !Arc::ptr_eq(&self.groups.wanted().members, &members) {
             self.transport.learn(&members);
             self.groups.set_wanted(Wanted { members, roles });
@@ -145,11 +117,9 @@ impl Engine {
             }
             self.publish_hosts();
         }
-        if let Some(news) = groups {
-            self.placement
-                .reconciler
-                .due
-                .extend(news.adopted.iter().copied().map(GroupId));
+        if let Some(news) = summary.groups {
+            let adopted = news.adopted.iter().copied().map(GroupId);
+            self.placement.reconciler.due.extend(adopted);
             self.life_cycle.learn(*news);
         }
     }
@@ -157,9 +127,7 @@ impl Engine {
     /// Passes on what the parts have left for each other, until nothing is left.
     pub(super) fn follow_up(&mut self) {
         while !self.is_stopped {
-            let Self {
-                groups, life_cycle, ..
-            } = self;
+            let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
             while let Some((id, error)) = groups.failed.pop_first() {
                 let state = State::Failed(error);
                 self.placement
@@ -181,18 +149,15 @@ impl Engine {
     }
 
     fn life_event(&mut self, event: LifeEvent) {
-        let (placement, now) = (&mut self.placement, self.groups.now());
+        let (parts, groups, storage) = (&mut self.placement, &self.groups, &mut self.storage);
         match event {
             LifeEvent::FirstOpened(summary) => {
                 summary.into_iter().for_each(|it| self.learn(it));
                 self.allow_kept_files();
                 self.life_cycle.begin();
                 // These calls end with an error if the group could not be opened.
-                self.backlog
-                    .take()
-                    .into_iter()
-                    .flatten()
-                    .for_each(|it| self.call(it));
+                let backlog = self.backlog.take().unwrap_or_default();
+                backlog.into_iter().for_each(|it| self.call(it));
             }
             LifeEvent::NeedsVoters(id) => self.members.request(OwnRequest::Create(id)),
             LifeEvent::Ended(id, others) => {
@@ -200,25 +165,18 @@ impl Engine {
                 for to in others {
                     self.transport.send(to, Frame::Sign(id, Sign::NotLeading));
                 }
-                placement
-                    .server
-                    .dismiss(id, &self.groups, &mut placement.outbox);
+                parts.server.dismiss(id, groups, &mut parts.outbox);
             }
             LifeEvent::FilesRemoved(id, result) => {
-                placement
-                    .reconciler
-                    .cleared(id, result, now, &mut self.storage)
+                parts.reconciler.cleared(id, result, groups.now(), storage)
             }
         }
     }
 
     /// This is never taken back. Otherwise a new member with unknown features, or a failure of the first group, would lift the limit.
     pub(super) fn allow_kept_files(&mut self) {
-        if !self.compaction.may_keep
-            && self
-                .groups
-                .all_members_have(Features::KEPT_FILES, &self.transport)
-        {
+        let (groups, transport) = (&self.groups, &self.transport);
+        if !self.compaction.may_keep && groups.all_members_have(Features::KEPT_FILES, transport) {
             self.compaction.may_keep = true;
             self.life_cycle.allow_group_file();
         }

@@ -34,14 +34,9 @@ impl Engine {
 
     /// Collects the output of a group.
     pub(super) fn work_of(&mut self, id: GroupId) {
-        let Self {
-            groups,
-            storage,
-            transport,
-            compaction,
-            placement,
-            ..
-        } = self;
+        let (groups, storage) = (&mut self.groups, &mut self.storage);
+        let (transport, compaction) = (&mut self.transport, &mut self.compaction);
+        let placement = &mut self.placement;
         let room = compaction.room_to_append(id, groups, storage);
         if let Some(output) = groups.work(id, room, &self.neighbors.hosts, storage, transport) {
             placement
@@ -82,12 +77,10 @@ impl Engine {
             job.is_brief &= is_alone;
             self.effects.push_back(Effect::Run(job));
         }
-        self.effects.extend(inline.map(|it| {
-            Effect::Run(Job {
-                is_brief: true,
-                ..it
-            })
-        }));
+        if let Some(mut job) = inline {
+            job.is_brief = true;
+            self.effects.push_back(Effect::Run(job));
+        }
     }
 
     /// Takes the jobs of all parts, except those of the log. Those that drop a state machine follow those that use it.
@@ -102,10 +95,7 @@ impl Engine {
         take(&mut placement.coordinator.jobs, Outcome::Coordinator, jobs);
         take(&mut self.compaction.jobs, Outcome::Compaction, jobs);
         take(&mut self.life_cycle.jobs, Outcome::LifeCycle, jobs);
-        jobs.extend(
-            self.transport
-                .jobs()
-                .map(|it| Job::of(it, Outcome::Transport)),
-        );
+        let transfers = self.transport.jobs();
+        jobs.extend(transfers.map(|it| Job::of(it, Outcome::Transport)));
     }
 }

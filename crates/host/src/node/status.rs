@@ -34,13 +34,8 @@ impl Engine {
     }
 
     pub(super) fn publish_host(&mut self) {
-        let Self {
-            groups,
-            storage,
-            life_cycle,
-            neighbors,
-            ..
-        } = &*self;
+        let (groups, storage) = (&self.groups, &self.storage);
+        let (life_cycle, neighbors) = (&self.life_cycle, &self.neighbors);
         let (wanted, catalog) = (groups.wanted(), &self.placement.catalog);
         let mut transfers: Vec<_> = self.transport.transfers().collect();
         if catalog.is_enabled() {

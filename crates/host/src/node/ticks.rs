@@ -7,6 +7,7 @@ use super::event::Request;
 use super::tuning::DETAILS_TICKS;
 use crate::api::status::State;
 use crate::cluster::Bootstrap;
+use crate::group::RunningGroup;
 use crate::jobs::reply;
 use crate::membership::FIRST_GROUP;
 use crate::storage::log::GroupId;
@@ -38,11 +39,8 @@ impl Engine {
     }
 
     fn tick(&mut self, ticks: u32) {
-        let is_voter = self
-            .groups
-            .all()
-            .any(|it| it.raft.takes_part(it.raft.node().id()));
-        self.storage.tick(is_voter);
+        let takes_part = |it: &RunningGroup| it.raft.takes_part(it.raft.node().id());
+        self.storage.tick(self.groups.all().any(takes_part));
         self.tick_groups(ticks);
         let now = self.groups.now();
         self.life_cycle.tick(now, &self.storage, &self.transport);
@@ -50,14 +48,11 @@ impl Engine {
         self.tick_placement();
         self.tick_members();
         self.allow_kept_files();
-        self.compaction
-            .tick(&mut self.groups, &mut self.storage, &self.transport);
-        let stage = (
-            self.bootstrap.is_some(),
-            self.placement.catalog.is_enabled(),
-        );
-        self.neighbors
-            .tick(stage, &self.groups, &mut self.storage, &mut self.transport);
+        let (groups, storage, transport) =
+            (&mut self.groups, &mut self.storage, &mut self.transport);
+        self.compaction.tick(groups, storage, transport);
+        let stage = (self.bootstrap.is_some(), self.life_cycle.has_placement());
+        self.neighbors.tick(stage, groups, storage, transport);
         self.bootstrap.iter_mut().for_each(Bootstrap::tick);
         self.advance_bootstrap();
         if let Some(backlog) = &mut self.backlog {
@@ -88,10 +83,8 @@ impl Engine {
         let knows_members = first.is_some_and(|it| !it.raft.is_removed() && !it.is_machine_stuck())
             && !catalog.is_lost();
         let may_lead = knows_members && !self.storage.is_disk_full() && !self.storage.is_hanging();
-        for id in self
-            .groups
-            .begin_tick(may_lead, catalog.is_enabled(), &self.transport)
-        {
+        let (has_placement, transport) = (catalog.is_enabled(), &self.transport);
+        for id in self.groups.begin_tick(may_lead, has_placement, transport) {
             self.tick_group(id, ticks, knows_members);
         }
         // This advances the clocks of all groups, so they must have had their tick.
@@ -101,21 +94,11 @@ impl Engine {
     }
 
     fn tick_group(&mut self, id: GroupId, ticks: u32, knows_members: bool) {
-        let Self {
-            groups,
-            storage,
-            transport,
-            compaction,
-            ..
-        } = self;
+        let (groups, storage) = (&mut self.groups, &mut self.storage);
+        let (transport, compaction) = (&mut self.transport, &mut self.compaction);
         let may_lead = knows_members && !compaction.is_hanging(id, groups.now());
-        let Some(ticked) = groups.tick(
-            id,
-            (ticks, may_lead),
-            &self.neighbors.hosts,
-            storage,
-            transport,
-        ) else {
+        let hosts = &self.neighbors.hosts;
+        let Some(ticked) = groups.tick(id, (ticks, may_lead), hosts, storage, transport) else {
             return;
         };
         if let Some((purpose, group)) = ticked.unsaved.and_then(|it| Some((it, groups.get(id)?))) {
@@ -131,27 +114,20 @@ impl Engine {
     }
 
     fn tick_members(&mut self) {
-        let results =
-            self.members
-                .tick(&mut self.groups, &self.life_cycle, &self.placement.catalog);
+        let (groups, catalog) = (&mut self.groups, &self.placement.catalog);
+        let results = self.members.tick(groups, &self.life_cycle, catalog);
         if !results.is_empty() {
             // The callers may look at the status next.
-            self.groups
-                .all()
-                .for_each(|it| self.groups.publish(it.id()));
+            groups.all().for_each(|it| groups.publish(it.id()));
             self.publish_hosts();
             self.publish_host();
         }
         results
             .into_iter()
             .for_each(|(caller, result)| reply(caller, result));
-        let name = self.settings.name.as_ref();
-        if let Some(error) = self
-            .members
-            .check_name(name, &mut self.groups, &self.transport)
-        {
-            self.life_cycle
-                .fail_all(&State::Failed(error), &mut self.groups);
+        let (name, groups) = (self.settings.name.as_ref(), &mut self.groups);
+        if let Some(error) = self.members.check_name(name, groups, &self.transport) {
+            self.life_cycle.fail_all(&State::Failed(error), groups);
         }
     }
 }

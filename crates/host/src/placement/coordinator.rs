@@ -46,13 +46,10 @@ pub(crate) struct Coordinator {
 
 fn health(roster: &Roster, hosts: &Liveness, groups: &Groups, storage: &Storage) -> Health {
     let silent_for = |ticks| {
-        let others = roster
-            .names
-            .keys()
-            .copied()
-            .filter(|&it| it != storage.me());
-        others
-            .filter(|&it| NodeId::new(it).is_some_and(|it| hosts.silence(it) >= ticks))
+        let is_silent = |it| NodeId::new(it).is_some_and(|it| hosts.silence(it) >= ticks);
+        let members = roster.names.keys().copied();
+        members
+            .filter(|&it| it != storage.me() && is_silent(it))
             .collect()
     };
     let mut unfit: BTreeSet<u64> = hosts.unable_to_lead().map(NodeId::get).collect();
@@ -73,10 +70,8 @@ fn new_roster(view: &ClusterView, groups: &Groups, storage: &Storage) -> Option<
         .filter(|it| it.applied == it.raft.node().commit_index())?;
     let (version, wanted) = ((storage.cluster(), first.applied.0), groups.wanted());
     let known = Some(&view.catalog.head.roster).filter(|it| it.is_before(version))?;
-    let named = groups
-        .member_ids()
-        .into_iter()
-        .filter_map(|id| Some((id.get(), first.raft.name(id)?)));
+    let members = groups.member_ids().into_iter();
+    let named = members.filter_map(|id| Some((id.get(), first.raft.name(id)?)));
     let mut names: BTreeMap<u64, String> = named
         .filter(|(id, name)| wanted.members.wanted.contains(name) && host_of(*id) == *id)
         .collect();
@@ -100,10 +95,8 @@ fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
     let mut draining = catalog.view.catalog.head.roster.draining.clone();
     draining.retain(|name, index| wanted.roles().draining.get(name) == Some(index));
     draining.retain(|name, _| catalog.replicas_of(name, &wanted.members) == 0);
-    draining
-        .into_iter()
-        .map(|(name, index)| ClusterChange::Release(name, index))
-        .collect()
+    let release = |(name, index)| ClusterChange::Release(name, index);
+    draining.into_iter().map(release).collect()
 }
 
 impl Coordinator {
@@ -190,9 +183,8 @@ impl Coordinator {
         match done {
             CoordinatorDone::Space(space) => {
                 let is_nearly_full = space.is_some_and(|(free, size)| {
-                    let least = settings
-                        .min_free_bytes
-                        .unwrap_or(AMPLE_BYTES.min(size / 10));
+                    let default = AMPLE_BYTES.min(size / 10);
+                    let least = settings.min_free_bytes.unwrap_or(default);
                     // Otherwise the same replica would come and go.
                     let margin = u64::from(self.is_nearly_full == Some(true)) * (least / 4);
                     free < least.saturating_add(margin)

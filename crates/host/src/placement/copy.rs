@@ -217,10 +217,8 @@ impl CatalogCopy {
 
     pub(crate) fn adopt(&mut self, about: Description, group: &RunningGroup, caller: Orderer) {
         let node = group.raft.node();
-        let lists = [
-            node.storage().first_members().voters.clone(),
-            node.membership().voters(),
-        ];
+        let founders = node.storage().first_members().voters.clone();
+        let lists = [founders, node.membership().voters()];
         let lists = lists.map(|it| it.into_iter().map(NodeId::get).collect());
         self.order(Order::Adopt(about, group.id().0, lists), caller);
     }
@@ -239,12 +237,11 @@ impl CatalogCopy {
 
     /// Runs a watcher that has begun at the tick `since`, and keeps it unless it is done.
     pub(crate) fn watch(&mut self, mut watcher: Watcher, since: u64, groups: &Groups) {
+        let replica = groups.get(CATALOG);
         let outlook = Outlook {
             view: &self.view,
             is_enabled: self.is_enabled,
-            has_leader: groups
-                .get(CATALOG)
-                .is_some_and(|it| it.raft.node().leader().is_some()),
+            has_leader: replica.is_some_and(|it| it.raft.node().leader().is_some()),
             waited: groups.now() - since,
         };
         let is_done = self.is_lost || (!self.is_enabled || self.is_usable()) && watcher(&outlook);
@@ -271,21 +268,15 @@ impl CatalogCopy {
 
     /// Asserts that no author waits for a command that has ended, and that each group has at most one replica on a host.
     pub(crate) fn check_invariants(&self) {
-        assert!(
-            self.authors.len() <= self.proposals.len(),
-            "an author never decides again"
-        );
+        let are_sent = self.authors.len() <= self.proposals.len();
+        assert!(are_sent, "an author never decides again");
         for (id, record) in self.view.catalog.groups() {
             let hosts = BTreeSet::from_iter(hosts_of(&record.replicas));
-            assert!(
-                hosts.len() == record.replicas.len(),
-                "group {id} has two replicas on one host"
-            );
+            let are_apart = hosts.len() == record.replicas.len();
+            assert!(are_apart, "group {id} has two replicas on one host");
             let mut needed = record.voters.iter().chain(record.target());
-            assert!(
-                needed.all(|it| record.replicas.contains(it)),
-                "group {id} lets a voter be destroyed"
-            );
+            let are_kept = needed.all(|it| record.replicas.contains(it));
+            assert!(are_kept, "group {id} lets a voter be destroyed");
         }
     }
 }
@@ -299,10 +290,8 @@ impl PlacedGroups for CatalogCopy {
         let catalog = &self.view.catalog;
         let hosts = members.known.iter().filter(|it| it.1.name == name);
         let stored: isize = hosts.map(|(id, _)| catalog.loads.of(id.0).stored).sum();
-        let adoptions = catalog
-            .moving
-            .iter()
-            .filter(|id| catalog.records[id].is_adopting);
+        let moving = catalog.moving.iter();
+        let adoptions = moving.filter(|id| catalog.records[id].is_adopting);
         planted!(PlacedUndrained => return adoptions.count());
         stored.unsigned_abs().max(adoptions.count())
     }
@@ -311,15 +300,10 @@ impl PlacedGroups for CatalogCopy {
         let Head {
             roster, profiles, ..
         } = &self.view.catalog.head;
-        let is_known = |name| {
-            roster
-                .names
-                .iter()
-                .any(|it| it.1 == name && profiles.contains_key(it.0))
-        };
+        let registered = || roster.names.iter().filter(|it| profiles.contains_key(it.0));
+        let is_known = |name| registered().any(|it| it.1 == name);
         let is_drained = |name: &String| self.replicas_of(name, members) == 0;
-        !self.is_enabled
-            || self.is_lost
-            || change.add.iter().all(is_known) && change.remove.iter().all(is_drained)
+        let is_ready = change.add.iter().all(is_known) && change.remove.iter().all(is_drained);
+        !self.is_enabled || self.is_lost || is_ready
     }
 }

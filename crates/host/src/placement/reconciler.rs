@@ -118,15 +118,13 @@ impl Reconciler {
 
     fn add(&mut self, id: GroupId, mark: Mark, stage: Stage, life_cycle: &mut LifeCycle) {
         life_cycle.set_placed(id, true);
-        self.incarnations.insert(
-            id,
-            Incarnation {
-                mark,
-                stage,
-                has_leftovers: false,
-                frozen_since: None,
-            },
-        );
+        let incarnation = Incarnation {
+            mark,
+            stage,
+            has_leftovers: false,
+            frozen_since: None,
+        };
+        self.incarnations.insert(id, incarnation);
     }
 
     fn enter(&mut self, id: GroupId, stage: Stage) {
@@ -163,14 +161,12 @@ impl Reconciler {
         if self.incarnations.contains_key(&id) {
             let since = self.failures.get(&id).map_or(now, |it| it.since);
             let retry_at = now + (now - since).clamp(2, MAX_REOPEN_TICKS);
-            self.failures.insert(
-                id,
-                Failure {
-                    error,
-                    since,
-                    retry_at,
-                },
-            );
+            let failure = Failure {
+                error,
+                since,
+                retry_at,
+            };
+            self.failures.insert(id, failure);
             self.waiting.insert(id);
         }
     }
@@ -213,10 +209,10 @@ impl Reconciler {
             });
         };
         let own = mark.replica;
-        match (
-            stage,
-            record.filter(|it| it.is_adopting || it.replicas.contains(&own)),
-        ) {
+        let wanted = record.filter(|it| it.is_adopting || it.replicas.contains(&own));
+        let recovered =
+            assigned.filter(|(new, it)| it.recovered_from == Some(own) && it.founders == [*new]);
+        match (stage, wanted) {
             (Stage::Marking | Stage::Condemning | Stage::Clearing | Stage::Forgetting, _) => {
                 return false;
             }
@@ -237,9 +233,7 @@ impl Reconciler {
                     self.open(id, record, local);
                 }
             }
-            (Stage::Closed, None) => match assigned
-                .filter(|(new, it)| it.recovered_from == Some(own) && it.founders == [*new])
-            {
+            (Stage::Closed, None) => match recovered {
                 Some((new, record)) => {
                     if !self.mark(id, new, record, local) {
                         write_to_recover(&mut local.storage.batch, id, true);

@@ -31,11 +31,9 @@ pub(crate) struct Router {
 
 impl Router {
     pub(crate) const fn new(me: u64, start: u32) -> Self {
+        let replica = replica_id(me, ROUTE);
         Self {
-            origin: Origin {
-                replica: replica_id(me, ROUTE),
-                start,
-            },
+            origin: Origin { replica, start },
             routes: BTreeMap::new(),
             touched: BTreeSet::new(),
             calls: 0,
@@ -50,9 +48,8 @@ impl Router {
         self.calls += 1;
         self.touched.insert(id);
         self.routes.entry(id).or_insert_with(|| {
-            let record = catalog
-                .record(id)
-                .filter(|it| catalog.view.is_running(it.leader));
+            let is_led = |it: &&Record| catalog.view.is_running(it.leader);
+            let record = catalog.record(id).filter(is_led);
             let leader = record.and_then(|it| it.replica_on(it.leader));
             let first = self.calls * u64::from(!planted!(PlacedNumbers));
             Route::new(Writes::new(self.origin, first), leader, now)
@@ -156,35 +153,22 @@ impl Router {
         catalog: &CatalogCopy,
         now: u64,
     ) -> impl Iterator<Item = Problem> {
-        let waiting = self
-            .routes
-            .iter()
-            .filter(move |it| it.1.waited(now) > CALL_WAITING_TICKS);
+        let routes = self.routes.iter();
+        let waiting = routes.filter(move |it| it.1.waited(now) > CALL_WAITING_TICKS);
         waiting.filter_map(|(&id, _)| {
             let (record, view) = (catalog.record(id)?, &catalog.view);
-            let (working, absent): (Vec<u64>, _) = record
-                .voters
-                .iter()
-                .partition(|&&it| view.works(record, it));
+            let voters = record.voters.iter();
+            let (working, absent): (Vec<u64>, _) = voters.partition(|&&it| view.works(record, it));
             let awaited = if absent.is_empty() { working } else { absent };
-            let members = awaited
-                .into_iter()
-                .map(|it| view.name(host_of(it)))
-                .collect();
-            Some(Problem::CallsWait {
-                group: id.0,
-                members,
-            })
+            let names = awaited.into_iter().map(|it| view.name(host_of(it)));
+            let (group, members) = (id.0, names.collect());
+            Some(Problem::CallsWait { group, members })
         })
     }
 
     /// Asserts that a later route to the same group cannot use the number of a write again.
     pub(crate) fn check_invariants(&self) {
-        assert!(
-            self.routes
-                .values()
-                .all(|it| it.writes.numbers().end <= self.calls + 1),
-            "the number of a write can be used twice"
-        );
+        let end = self.routes.values().map(|it| it.writes.numbers().end).max();
+        assert!(end <= Some(self.calls + 1), "a number can be used twice");
     }
 }

@@ -96,10 +96,8 @@ pub(crate) fn send_results(id: GroupId, writes: &[Applied], groups: &Groups, out
             let result = result.clone().filter(|it| it.len() <= MAX_RESULT_BYTES);
             ((id.origin.start, id.number), result)
         });
-        let (to, max_bytes) = (
-            host_of(run[0].id.origin.replica),
-            groups.settings.max_message_bytes(),
-        );
+        let to = host_of(run[0].id.origin.replica);
+        let max_bytes = groups.settings.max_message_bytes();
         for part in in_parts(results, max_bytes, |it| it.1.as_ref().map_or(0, Bytes::len)) {
             outbox.push_back((to, id, Relay::Results(part)));
         }
@@ -179,11 +177,8 @@ impl Server {
             guests.copies.retain(|_, _| guests.term.is_some());
             for &host in guests.hosts.keys() {
                 outbox.push_back((host, id, Relay::Dropped(guests.replica)));
-                outbox.extend(
-                    guests
-                        .term
-                        .map(|_| (host, id, Relay::Leads(guests.replica))),
-                );
+                let leads = (host, id, Relay::Leads(guests.replica));
+                outbox.extend(guests.term.map(|_| leads));
             }
         }
     }
@@ -232,11 +227,8 @@ impl Guests {
             }
         }
         let (id, replica) = (group.id(), Arc::clone(&group.applier.replica));
-        let (copies, own, size) = (
-            self.copies.clone(),
-            self.replica,
-            groups.settings.max_message_bytes(),
-        );
+        let (copies, own) = (self.copies.clone(), self.replica);
+        let size = groups.settings.max_message_bytes();
         // The state machine is dropped in the same queue, and so only afterwards.
         TypedJob::new(Queue::Apply(id.0), move |worker| {
             for (ticket, question) in waiting.questions {

@@ -38,25 +38,22 @@ pub(crate) struct Surveys {
 fn sighting(group: &RunningGroup, hosts: &Liveness, transport: &Transport) -> Sighting {
     let (node, members) = (group.raft.node(), group.raft.node().membership());
     let percent = |&learner: &NodeId| {
+        let name = (group.id().0, learner.get());
         let transfer = transport
             .transfers()
-            .find(|it| (it.group, it.replica) == (group.id().0, learner.get()));
+            .find(|it| (it.group, it.replica) == name);
         let stored = node.progress(learner).map_or(0, |it| it.match_index().0);
         let (done, all) = transfer.map_or((stored, node.last_log().index.0), |it| {
             (it.done_bytes, it.size_bytes)
         });
-        (
-            learner.get(),
-            (100.0 * done as f64 / all.max(1) as f64) as u8,
-        )
+        (name.1, (100.0 * done as f64 / all.max(1) as f64) as u8)
     };
+    let is_there = |leader| group.is_leader() || !hosts.is_lost(leader);
     Sighting {
         group: group.id().0,
         replica: node.id().get(),
         term: node.current_term().0,
-        has_leader: node
-            .leader()
-            .is_some_and(|it| group.is_leader() || !hosts.is_lost(it)),
+        has_leader: node.leader().is_some_and(is_there),
         voters: [members.incoming(), members.outgoing()]
             .map(|it| it.iter().map(|it| it.get()).collect()),
         learners: members.learners().iter().map(percent).collect(),
@@ -85,20 +82,16 @@ impl Surveys {
         self.last.1 += 1;
         let members = catalog.view.catalog.head.roster.names.keys().copied();
         let awaited: BTreeSet<u64> = members.filter(|&it| catalog.view.is_running(it)).collect();
-        outbox.extend(
-            awaited
-                .iter()
-                .map(|&host| (host, id, Relay::Survey(self.last))),
-        );
-        self.running.insert(
-            self.last,
-            Survey {
-                awaited,
-                sightings: Vec::new(),
-                since: now,
-                caller,
-            },
-        );
+        for &host in &awaited {
+            outbox.push_back((host, id, Relay::Survey(self.last)));
+        }
+        let survey = Survey {
+            awaited,
+            sightings: Vec::new(),
+            since: now,
+            caller,
+        };
+        self.running.insert(self.last, survey);
     }
 
     pub(crate) fn receive(&mut self, from: u64, ticket: Ticket, sightings: Vec<Sighting>) {
@@ -113,11 +106,8 @@ impl Surveys {
     }
 
     pub(crate) fn tick(&mut self, now: u64) {
-        while let Some(late) = self
-            .running
-            .first_entry()
-            .filter(|it| now - it.get().since > SURVEY_TICKS)
-        {
+        let is_late = |it: &Survey| now - it.since > SURVEY_TICKS;
+        while let Some(late) = self.running.first_entry().filter(|it| is_late(it.get())) {
             let survey = late.remove();
             reply(survey.caller, survey.sightings);
         }
@@ -133,10 +123,8 @@ impl Surveys {
         transport: &Transport,
     ) {
         let (of, mut replicas) = (log.id(), Vec::new());
-        for (mark, group) in reconciler
-            .running(of, groups)
-            .filter(|it| of != CATALOG || it.1.is_leader())
-        {
+        let running = reconciler.running(of, groups);
+        for (mark, group) in running.filter(|it| of != CATALOG || it.1.is_leader()) {
             let (kind, replica) = (reconciler.kind_of(mark), Arc::clone(&group.applier.replica));
             replicas.push((sighting(group, hosts, transport), kind, replica));
         }
@@ -183,16 +171,15 @@ pub(crate) fn placed_replicas<'a>(
     groups: &'a Groups,
     storage: &'a Storage,
 ) -> impl Iterator<Item = PlacedReplica> {
-    reconciler
-        .running(of.map_or(CATALOG, GroupId), groups)
-        .map(|(mark, group)| PlacedReplica {
-            group: group.id().0,
-            replica: mark.replica,
-            host: storage.me(),
-            is_leader: group.is_leader(),
-            members: group.raft.node().membership().to_conf_state(),
-            handed: group.handed.0,
-            hard_state: storage.log(group.id()).hard_state(),
-            last_index: storage.log(group.id()).last_index().0,
-        })
+    let running = reconciler.running(of.map_or(CATALOG, GroupId), groups);
+    running.map(|(mark, group)| PlacedReplica {
+        group: group.id().0,
+        replica: mark.replica,
+        host: storage.me(),
+        is_leader: group.is_leader(),
+        members: group.raft.node().membership().to_conf_state(),
+        handed: group.handed.0,
+        hard_state: storage.log(group.id()).hard_state(),
+        last_index: storage.log(group.id()).last_index().0,
+    })
 }

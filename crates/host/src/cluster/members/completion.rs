@@ -64,11 +64,8 @@ impl MemberCall {
         let mut known = groups.wanted().members.known.values();
         let concerns_groups = self.change.add.is_some()
             || known.any(|it| Some(&it.name) == self.change.remove.as_ref());
-        let others = life_cycle
-            .listed()
-            .clone()
-            .into_iter()
-            .filter(|_| concerns_groups);
+        let listed = life_cycle.listed().clone();
+        let others = listed.into_iter().filter(|_| concerns_groups);
         let (mut closed, mut incomplete, mut has_no_news) = (Vec::new(), Vec::new(), false);
         for id in [FIRST_GROUP].into_iter().chain(others.map(GroupId)) {
             let Some(group) = groups.get_mut(id) else {
@@ -119,11 +116,8 @@ impl MemberCall {
             true => members.learners(),
             false => members.incoming(),
         };
-        let is_added = |name| {
-            replicas
-                .iter()
-                .any(|&id| raft.name(id).as_ref() == Some(name))
-        };
+        let has_name = |id, name| raft.name(id).as_ref() == Some(name);
+        let is_added = |name| replicas.iter().any(|&id| has_name(id, name));
         let is_other = |id, name: &String| raft.name(id).is_some_and(|it| it != *name);
         let is_gone = |name| members.members().into_iter().all(|id| is_other(id, name));
         let is_final = !members.is_joint() && raft.has_stored_members();

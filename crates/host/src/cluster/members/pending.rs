@@ -42,18 +42,13 @@ impl MemberChanges {
             let added = call.change.add.iter().map(|it| (it, true));
             for (name, is_addition) in added.chain(call.change.remove.iter().map(|it| (it, false)))
             {
-                further.extend(
-                    call.obstacle
-                        .clone()
-                        .map(|it| pending(name, is_addition, it)),
-                );
+                let obstacle = call.obstacle.clone();
+                further.extend(obstacle.map(|it| pending(name, is_addition, it)));
             }
         }
-        further.extend(
-            first
-                .into_iter()
-                .flat_map(|it| of_other_groups(it, groups, life_cycle, storage)),
-        );
+        if let Some(first) = first {
+            further.extend(of_other_groups(first, groups, life_cycle, storage));
+        }
         for change in further {
             if all.iter().all(|it| it.name != change.name) {
                 all.push(change);
@@ -98,17 +93,13 @@ fn of_other_groups(
     let closed =
         (!closed.is_empty()).then(|| ((!first.is_removed(), me), Obstacle::ClosedGroups(closed)));
     // The addition of a new replica stands for the removal of the lost one with the same name.
-    let open = differences
+    let open = differences.into_iter().rev();
+    let all = closed
         .into_iter()
-        .rev()
-        .map(|(key, ids)| (key, Obstacle::Groups(ids)));
+        .chain(open.map(|it| (it.0, Obstacle::Groups(it.1))));
     let describe =
         |((is_addition, id), obstacle)| Some(pending(&first.name(id)?, is_addition, obstacle));
-    closed
-        .into_iter()
-        .chain(open)
-        .filter_map(describe)
-        .collect()
+    all.filter_map(describe).collect()
 }
 
 fn of_first_group(
@@ -117,15 +108,9 @@ fn of_first_group(
     neighbors: &Neighbors,
     placed: &dyn PlacedGroups,
 ) -> Vec<PendingChange> {
-    let (roles, members, mut all) = (
-        wanted.roles(),
-        first.node().membership().members(),
-        Vec::new(),
-    );
-    let joined: BTreeSet<String> = members
-        .into_iter()
-        .filter_map(|id| first.name(id))
-        .collect();
+    let (roles, mut all) = (wanted.roles(), Vec::new());
+    let members = first.node().membership().members().into_iter();
+    let joined: BTreeSet<String> = members.filter_map(|id| first.name(id)).collect();
     for name in roles.draining.keys() {
         let replicas = placed.replicas_of(name, &wanted.members);
         all.push(pending(name, false, Obstacle::Replicas(replicas)));

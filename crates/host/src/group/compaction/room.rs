@@ -58,9 +58,8 @@ impl Compaction {
     /// Returns the number of bytes that the log still accepts for the writes of this group.
     fn room_of(&self, id: GroupId, now: u64, storage: &Storage) -> u64 {
         let stuck = self.demands.get(&id).filter(|it| it.is_stuck(now));
-        storage
-            .room()
-            .saturating_sub(stuck.map_or(0, |_| self.charged_bytes(id)))
+        let charged = stuck.map_or(0, |_| self.charged_bytes(id));
+        storage.room().saturating_sub(charged)
     }
 
     /// Returns the number of bytes that a leader may append. Probes end when its entries are close to twice the limit.
@@ -106,10 +105,8 @@ impl Compaction {
         self.room.queued.front()?;
         let has_room = |&id| self.room_of(id, groups.now(), storage) > 0;
         let position = (storage.room() > 0).then(|| self.room.queued.iter().position(has_room));
-        let Some(id) = position
-            .flatten()
-            .and_then(|at| self.room.queued.remove(at))
-        else {
+        let queued = &mut self.room.queued;
+        let Some(id) = position.flatten().and_then(|at| queued.remove(at)) else {
             self.room.note_wait(groups.now());
             return None;
         };

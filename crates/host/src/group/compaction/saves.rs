@@ -62,61 +62,45 @@ impl Saves {
     }
 
     pub(super) fn hanging(&self, now: u64) -> impl Iterator<Item = GroupId> {
-        self.running
-            .iter()
-            .filter(move |it| it.1.is_hanging(now))
-            .map(|it| *it.0)
+        let hanging = self.running.iter().filter(move |it| it.1.is_hanging(now));
+        hanging.map(|it| *it.0)
     }
 
     /// Removes and returns the next group that may begin to save.
     fn next(&mut self, now: u64) -> Option<GroupId> {
-        let position = self
-            .order
-            .iter()
-            .position(|id| !self.running.contains_key(id))?;
-        let may_begin = self.running.len() < MAX_HANGING_SAVES
-            && self.running.len() - self.hanging(now).count() < MAX_SAVES
-            && self
-                .running
-                .values()
-                .all(|it| now - it.since >= STUCK_TICKS);
+        let running = &self.running;
+        let position = self.order.iter().position(|id| !running.contains_key(id))?;
+        let may_begin = running.len() < MAX_HANGING_SAVES
+            && running.len() - self.hanging(now).count() < MAX_SAVES
+            && running.values().all(|it| now - it.since >= STUCK_TICKS);
         may_begin.then(|| self.order.remove(position))?
     }
 
     pub(super) fn check_invariants(&self, groups: &Groups) {
         let queued = BTreeSet::from_iter(&self.order);
-        assert!(
-            self.wanted.keys().all(|id| queued.contains(id)),
-            "a request to save is lost"
-        );
-        assert!(
-            self.running.keys().all(|&id| groups.is_pinned(id)),
-            "a state machine can be dropped while it is saved"
-        );
+        let are_queued = self.wanted.keys().all(|id| queued.contains(id));
+        assert!(are_queued, "a request to save is lost");
+        let are_pinned = self.running.keys().all(|&id| groups.is_pinned(id));
+        assert!(are_pinned, "a state machine can be dropped during a save");
     }
 }
 
 impl Compaction {
     pub(crate) fn is_hanging(&self, id: GroupId, now: u64) -> bool {
-        self.saves
-            .running
-            .get(&id)
-            .is_some_and(|it| it.is_hanging(now))
+        let save = self.saves.running.get(&id);
+        save.is_some_and(|it| it.is_hanging(now))
     }
 
     /// Requests that a group saves its state, unless it pauses after a failure.
     pub(crate) fn want(&mut self, group: &RunningGroup, purpose: Purpose) {
-        let Saves {
-            order,
-            wanted,
-            running,
-        } = &mut self.saves;
-        let is_running = running
-            .get(&group.id())
+        let (id, saves) = (group.id(), &mut self.saves);
+        let is_running = saves
+            .running
+            .get(&id)
             .is_some_and(|it| it.purpose >= purpose);
         if group.may_save() && !is_running {
-            let wanted = wanted.entry(group.id()).or_insert_with(|| {
-                order.push_back(group.id());
+            let wanted = saves.wanted.entry(id).or_insert_with(|| {
+                saves.order.push_back(id);
                 purpose
             });
             *wanted = purpose.max(*wanted);
@@ -185,11 +169,8 @@ impl Compaction {
         storage: &mut Storage,
     ) {
         let id = key.group;
-        let purpose = self
-            .saves
-            .running
-            .remove(&id)
-            .map_or(Purpose::Log, |it| it.purpose);
+        let save = self.saves.running.remove(&id);
+        let purpose = save.map_or(Purpose::Log, |it| it.purpose);
         groups.unpin(id);
         counter!("almadia_snapshots_saved", "outcome" => if saved.is_ok() { "ok" } else { "failed" }).increment(1);
         let Some(group) = groups.get_mut(id).filter(|it| it.key() == key) else {
@@ -200,11 +181,8 @@ impl Compaction {
             Ok(Saved::File(file)) => {
                 // The file also serves the requests that came meanwhile.
                 self.saves.wanted.remove(&id);
-                let is_log_full = purpose == Purpose::Log;
-                (
-                    group.raft.compact(batch, file, is_log_full),
-                    file.last_included,
-                )
+                let compacted = group.raft.compact(batch, file, purpose == Purpose::Log);
+                (compacted, file.last_included)
             }
             Ok(Saved::OnDisk(position)) => {
                 let last = match group.raft.is_placed() {

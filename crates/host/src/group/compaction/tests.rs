@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
 use super::Compaction;
-use crate::log::{GroupId, Need};
 use crate::node::tuning::STUCK_TICKS;
+use crate::storage::log::{GroupId, Need};
 use crate::testing::{Parts, Probe, run};
 use crate::{Operation, Problem};
 

@@ -41,9 +41,8 @@ pub(crate) struct Finished {
 pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> TypedJob<GroupDone> {
     let applier = Arc::clone(applier);
     TypedJob::new(Queue::Apply(applier.key.group.0), move |worker| {
-        applier.run(is_retry, worker.now, &|it| {
-            (worker.report)(GroupDone::Machine(applier.key, it))
-        });
+        let report = |it| (worker.report)(GroupDone::Machine(applier.key, it));
+        applier.run(is_retry, worker.now, &report);
     })
 }
 
@@ -68,11 +67,9 @@ impl Collected {
         if group.has_time() && !restores {
             self.groups.extend(has_new.then_some(id));
         } else if self.groups.remove(&id) || has_new {
-            let is_inline = !restores && group.applier.is_fast();
-            jobs.push(TypedJob {
-                is_inline,
-                ..apply_job(&group.applier, false)
-            });
+            let mut job = apply_job(&group.applier, false);
+            job.is_inline = !restores && group.applier.is_fast();
+            jobs.push(job);
         }
     }
 }
@@ -80,9 +77,8 @@ impl Collected {
 impl Groups {
     /// Returns when the collected tasks have to begin.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.collected
-            .not_before
-            .filter(|_| !self.collected.groups.is_empty())
+        let Collected { groups, not_before } = &self.collected;
+        not_before.filter(|_| !groups.is_empty())
     }
 
     pub(crate) fn has_due_tasks(&self) -> bool {
@@ -151,10 +147,8 @@ impl Groups {
             group.has_bad_snapshot = false;
         }
         group.services_finished(&results);
-        let has_split_changed = summary
-            .directed
-            .take()
-            .is_some_and(|it| group.raft.set_directed(it));
+        let directed = summary.directed.take();
+        let has_split_changed = directed.is_some_and(|it| group.raft.set_directed(it));
         Some(Finished {
             id: key.group,
             summary,

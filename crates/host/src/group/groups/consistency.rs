@@ -54,12 +54,8 @@ impl Groups {
         summary: &mut Summary,
         storage: &mut Storage,
     ) -> Option<()> {
-        let (findings, last, id) = (
-            *summary.findings.take()?,
-            summary.last_applied.index.0,
-            key.group,
-        );
-        let group = self.running.get_mut(&id)?;
+        let (findings, id) = (*summary.findings.take()?, key.group);
+        let (group, last) = (self.running.get_mut(&id)?, summary.last_applied.index.0);
         if findings.results.is_none() {
             group.add_to_checks(CheckKind::States, None, last);
         }
@@ -70,11 +66,8 @@ impl Groups {
             self.has_new_problem = true;
             return None;
         }
-        let (checks, agenda) = (
-            group.checks.as_mut()?,
-            findings.agenda.map(|it| *it).unwrap_or_default(),
-        );
-        let version = agenda.version;
+        let agenda = findings.agenda.map(|it| *it).unwrap_or_default();
+        let (checks, version) = (group.checks.as_mut()?, agenda.version);
         if version > checks.agenda().version && read_version(&storage.log(id)) < Some(version) {
             tracing::info!(group = %id, version, "the group has a new version");
             if !planted!(ServiceOldStarts) {
@@ -82,11 +75,8 @@ impl Groups {
             }
         }
         checks.set_agenda(agenda, group.raft.now());
-        let (copy, is_decoded, applier) = (
-            findings.copy?,
-            checks.is_service(),
-            Arc::clone(&group.applier),
-        );
+        let (copy, is_decoded) = (findings.copy?, checks.is_service());
+        let applier = Arc::clone(&group.applier);
         self.pin(id);
         self.jobs.push(TypedJob::background(move || {
             let bytes = copy.and_then(|it| applier.bytes_to_compare(it, is_decoded));

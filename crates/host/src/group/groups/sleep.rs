@@ -50,10 +50,8 @@ impl Groups {
         for group in self.running.values_mut() {
             group.catch_up(self.now);
             let replica = group.raft.replica_on(host);
-            let open = group
-                .checks
-                .as_mut()
-                .filter(|it| !is_lost && it.is_open(replica));
+            let checks = group.checks.as_mut();
+            let open = checks.filter(|it| !is_lost && it.is_open(replica));
             let compares = open.is_some_and(|it| it.ask_once(group.is_checking));
             group.is_checking |= compares;
             if group.raft.doubt(replica) || compares {

@@ -6,6 +6,7 @@ use almadia::NodeId;
 use metrics::{counter, gauge};
 
 use super::Groups;
+use crate::api::problem::Problem;
 use crate::api::status::State;
 use crate::api::status::published::{self, Leader};
 use crate::group::running::RunningGroup;
@@ -14,14 +15,12 @@ use crate::storage::log::GroupId;
 
 fn state_of(group: &RunningGroup) -> State {
     let (members, me) = (group.raft.node().membership(), group.raft.node().id());
+    let describe = |it: Problem| format!("{it}. {}", it.remedy());
     match (group.raft.is_removed(), members.contains(me)) {
         (true, _) => State::Removed,
-        (false, _) if group.is_paused() => State::Paused(
-            group
-                .worst_problem()
-                .map(|it| format!("{it}. {}", it.remedy()))
-                .unwrap_or_default(),
-        ),
+        (false, _) if group.is_paused() => {
+            State::Paused(group.worst_problem().map(describe).unwrap_or_default())
+        }
         (false, false) => State::Waiting("the host has asked its cluster to add it".to_owned()),
         (false, true) if group.raft.takes_part(me) => State::Running,
         (false, true) => State::Waiting("the host is receiving the data of its cluster".to_owned()),
@@ -35,15 +34,9 @@ impl Groups {
             return;
         };
         let (raft, node) = (&group.raft, group.raft.node());
-        let is_needed = || {
-            self.all()
-                .any(|it| !it.raft.is_removed() && !it.raft.is_placed())
-        };
-        let state = match id == FIRST_GROUP
-            && raft.is_removed()
-            && is_needed()
-            && !planted!(RemovedEarly)
-        {
+        let needs_host = |it: &RunningGroup| !it.raft.is_removed() && !it.raft.is_placed();
+        let is_leaving = id == FIRST_GROUP && raft.is_removed() && !planted!(RemovedEarly);
+        let state = match is_leaving && self.all().any(needs_host) {
             true => State::Waiting(
                 "the host is leaving its cluster, but some groups still need it".to_owned(),
             ),

@@ -32,10 +32,12 @@ impl Groups {
 
     /// Returns the groups on all hosts that may have other members than the first group has.
     pub(crate) fn irregular(&self) -> impl Iterator<Item = &RunningGroup> {
-        let irregular = self.timetable.irregular.iter();
-        irregular
-            .filter_map(|&id| self.get(id))
-            .filter(|it| !it.raft.is_placed())
+        let all = self
+            .timetable
+            .irregular
+            .iter()
+            .filter_map(|&it| self.get(it));
+        all.filter(|it| !it.raft.is_placed())
     }
 
     /// Returns the hosts on whose keepalives sleeping groups rely.
@@ -45,9 +47,8 @@ impl Groups {
 
     /// Returns whether work for all groups is due.
     pub(crate) fn is_time_for_all(&self, period: u64) -> bool {
-        self.settings
-            .limits
-            .is_time_for(self.len(), period, self.now)
+        let limits = &self.settings.limits;
+        limits.is_time_for(self.len(), period, self.now)
     }
 
     /// Gives a group every tick from now on, because it has a problem.
@@ -102,14 +103,13 @@ impl Groups {
         let complete = own.filter(|it| it.is_complete());
         let watched = if has_placement { own } else { complete };
         let hosts = watched.map(|it| it.node().membership().members());
+        let can_sleep = |it: &Vec<NodeId>| transport.all_have(it, Features::SLEEP);
         let conditions = Conditions {
             is_removed: self.first().is_some_and(Group::is_removed),
             may_lead,
             member_changes: self.member_changes,
             members: complete.map(|it| it.node().membership().clone()),
-            can_sleep: hosts
-                .as_ref()
-                .is_some_and(|it| transport.all_have(it, Features::SLEEP)),
+            can_sleep: hosts.as_ref().is_some_and(can_sleep),
             hosts: hosts.unwrap_or_default(),
         };
         if conditions != self.timetable.conditions {
@@ -118,10 +118,8 @@ impl Groups {
         }
         self.timetable.turns.tick(self.now);
         let mut due = self.timetable.resting.remove(&self.now).unwrap_or_default();
-        due.retain(|&id| {
-            self.get(id)
-                .is_some_and(|it| matches!(it.activity, Activity::Resting | Activity::Dozing))
-        });
+        let activity = |id| self.get(id).map(|it| it.activity);
+        due.retain(|&id| matches!(activity(id), Some(Activity::Resting | Activity::Dozing)));
         due.extend(&self.timetable.awake);
         due
     }
@@ -137,10 +135,8 @@ impl Groups {
     ) -> Option<Ticked> {
         let mut group = self.running.get_mut(&id)?;
         group.begin_tick(self.now).then_some(())?;
-        if self.timetable.conditions.is_removed
-            && !group.raft.was_member()
-            && !group.raft.is_placed()
-        {
+        let is_removed = self.timetable.conditions.is_removed;
+        if is_removed && !group.raft.was_member() && !group.raft.is_placed() {
             // A group that has never added this replica would not report its removal.
             group.removed();
         }
@@ -191,8 +187,7 @@ impl Groups {
     }
 
     pub(super) fn plan_next_tick(&mut self, id: GroupId, hosts: &Liveness) -> bool {
-        self.running
-            .get_mut(&id)
-            .is_some_and(|it| self.timetable.plan(it, hosts, self.now))
+        let group = self.running.get_mut(&id);
+        group.is_some_and(|it| self.timetable.plan(it, hosts, self.now))
     }
 }

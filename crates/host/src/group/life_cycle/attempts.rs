@@ -20,11 +20,10 @@ use crate::api::settings::Divergence;
 use crate::api::status::State;
 use crate::api::status::published::GroupStatus;
 use crate::group::groups::Groups;
-use crate::group::opener::Opener;
-use crate::group::running::RunningGroup;
+use crate::group::opener::{OpenResult, Opener};
 use crate::jobs::{Queue, TypedJob, reply};
 use crate::machine::{
-    AnyReplica, Beginning, GroupFile, Opening, Origin, Owner, Summary, Waiter, first_voters,
+    AnyReplica, Beginning, GroupFile, Opening, Origin, Owner, Waiter, first_voters,
 };
 use crate::membership::{FIRST_GROUP, Members, Plan, ReplicaKey};
 use crate::node::tuning::HEAVY_OPENING;
@@ -33,6 +32,8 @@ use crate::storage::{Random, Storage, Written, has_state, read_first_voters, wri
 
 /// The key, the status and the room for writes of a group that was opened.
 pub(crate) type Opened = (ReplicaKey, Arc<Mutex<GroupStatus>>, Arc<Semaphore>);
+
+type OpenCaller = Sender<Result<Opened, OpenError>>;
 
 pub(crate) struct OpenRequest {
     pub(crate) group: GroupId,
@@ -46,7 +47,7 @@ struct Attempt {
     replica: Arc<dyn AnyReplica>,
     /// `None` as soon as a job has it, or the caller has given up.
     beginning: Option<Beginning>,
-    caller: Sender<Result<Opened, OpenError>>,
+    caller: OpenCaller,
     start: u32,
     /// Zero until a job has it.
     weight: usize,
@@ -54,12 +55,7 @@ struct Attempt {
 }
 
 /// An opening that ends with an error.
-type Refusal = (
-    GroupId,
-    Arc<dyn AnyReplica>,
-    Sender<Result<Opened, OpenError>>,
-    OpenError,
-);
+type Refusal = (GroupId, Arc<dyn AnyReplica>, OpenCaller, OpenError);
 
 pub(super) struct Attempts {
     all: BTreeMap<GroupId, Attempt>,
@@ -136,12 +132,8 @@ impl Attempt {
     fn cancel(&mut self, id: GroupId) -> Option<Refusal> {
         self.beginning.take()?;
         let caller = mem::replace(&mut self.caller, oneshot::channel().0);
-        Some((
-            id,
-            Arc::clone(&self.replica),
-            caller,
-            OpenError::GroupClosed(id.0),
-        ))
+        let replica = Arc::clone(&self.replica);
+        Some((id, replica, caller, OpenError::GroupClosed(id.0)))
     }
 }
 
@@ -168,7 +160,7 @@ impl LifeCycle {
         storage: &Storage,
         random: &mut Random,
     ) -> Opener {
-        let (about, group) = (&storage.about, key.group.0);
+        let (cluster, group) = (storage.cluster(), key.group.0);
 
         // The comparison of replicas grows with the square of their number, and the catalog has one on each host.
         let is_catalog = matches!(beginning, Beginning::Catalog);
@@ -176,11 +168,8 @@ impl LifeCycle {
             beginning,
             voters,
             members,
-            owner: Owner {
-                cluster: storage.cluster(),
-                group,
-            },
-            former_clusters: about.former_clusters.clone(),
+            owner: Owner { cluster, group },
+            former_clusters: storage.about.former_clusters.clone(),
             origin: Origin {
                 replica: storage.me(),
                 start: key.start,
@@ -203,15 +192,9 @@ impl LifeCycle {
     }
 
     fn first_opener(&self, plan: &Plan, storage: &Storage, random: &mut Random) -> Opener {
-        let key = ReplicaKey {
-            group: FIRST_GROUP,
-            start: storage.about.starts,
-        };
-        let first = (
-            Beginning::Empty,
-            plan.conf_state(),
-            Arc::new(Members::new(plan)),
-        );
+        let (group, start, members) = (FIRST_GROUP, storage.about.starts, Members::new(plan));
+        let key = ReplicaKey { group, start };
+        let first = (Beginning::Empty, plan.conf_state(), Arc::new(members));
         self.opener(key, Arc::clone(&self.first_replica), first, storage, random)
     }
 
@@ -242,7 +225,7 @@ impl LifeCycle {
 
     pub(super) fn first_opened(
         &mut self,
-        opened: Result<(Box<RunningGroup>, Summary), OpenError>,
+        opened: OpenResult,
         groups: &mut Groups,
         storage: &mut Storage,
     ) {
@@ -267,44 +250,35 @@ impl LifeCycle {
     }
 
     fn run_openers(&mut self, openers: Vec<Opener>, now: Instant) {
-        let (settings, status) = (
-            Arc::clone(&self.settings),
-            self.published.first.lock().of_new_group(now),
-        );
+        let settings = Arc::clone(&self.settings);
+        let status = self.published.first.lock().of_new_group(now);
         self.jobs
             .push(TypedJob::new(Queue::Background, move |worker| {
                 for opener in openers {
-                    let key = opener.key;
-                    (worker.report)(LifeDone::Opened(
-                        key,
-                        opener.open(&settings, status.clone()),
-                    ));
+                    let (key, opened) = (opener.key, opener.open(&settings, status.clone()));
+                    (worker.report)(LifeDone::Opened(key, opened));
                 }
             }));
     }
 
     pub(crate) fn open(&mut self, request: OpenRequest, groups: &Groups, storage: &mut Storage) {
         let (id, beginning) = (request.group, &request.beginning);
-        let is_cancelled = self
-            .attempts
-            .all
-            .get(&id)
-            .is_some_and(|it| it.caller.is_closed());
+        let attempt = self.attempts.all.get(&id);
+        let is_cancelled = attempt.is_some_and(|it| it.caller.is_closed());
+        let is_of_catalog = matches!(beginning, Beginning::Catalog | Beginning::Placed(_));
         let error = if id < FIRST_GROUP {
             OpenError::GroupId
         } else if self.failure.is_some() {
             OpenError::Stopped
         } else if self.is_deleted(id) {
             OpenError::GroupDeleted(id.0)
-        } else if self.belongs_to_catalog(id)
-            && !matches!(beginning, Beginning::Catalog | Beginning::Placed(_))
-        {
+        } else if self.belongs_to_catalog(id) && !is_of_catalog {
             OpenError::GroupPlaced(id.0)
         } else if !self.attempts.has_begun || is_cancelled || self.closing.contains_key(&id) {
             return self.attempts.deferred.entry(id).or_default().push(request);
         } else if id == FIRST_GROUP
             || groups.contains(id)
-            || self.attempts.contains(id)
+            || attempt.is_some()
             || self.has_ended(id)
         {
             OpenError::GroupInUse(id.0)
@@ -421,11 +395,8 @@ impl LifeCycle {
         let is_backup = matches!(attempt.beginning, Some(Beginning::Backup(_)));
         let is_alone = |voters: &Bytes| {
             let me = self.published.hosts.lock().replica;
-            groups
-                .member_ids()
-                .iter()
-                .chain(&first_voters(voters).voters)
-                .all(|it| it.get() == me)
+            let all = [groups.member_ids(), first_voters(voters).voters];
+            all.iter().flatten().all(|it| it.get() == me)
         };
         let error = match voters.filter(|_| !attempt.caller.is_closed()) {
             None => OpenError::Stopped,
@@ -450,17 +421,11 @@ impl LifeCycle {
     pub(crate) fn start_openings(&mut self, now: Instant, storage: &Storage, random: &mut Random) {
         let mut light = Vec::new();
         while self.attempts.weight < self.settings.limits.openings {
-            let Attempts {
-                all,
-                ready,
-                weight,
-                first_members,
-                ..
-            } = &mut self.attempts;
-            let Some(group) = ready.pop_front() else {
+            let attempts = &mut self.attempts;
+            let Some(group) = attempts.ready.pop_front() else {
                 break;
             };
-            let Some(attempt) = all.get_mut(&group) else {
+            let Some(attempt) = attempts.all.get_mut(&group) else {
                 continue;
             };
             let Some(beginning) = attempt.beginning.take() else {
@@ -471,13 +436,13 @@ impl LifeCycle {
             let is_light =
                 beginning.is_empty() && !replica.has_disk() && !has_state(&storage.log(group));
             attempt.weight = if is_light { 1 } else { HEAVY_OPENING };
-            *weight += attempt.weight;
+            attempts.weight += attempt.weight;
             let voters = first_voters(&attempt.voters);
             let members = Members::of_group(&voters);
-            if **first_members != members {
-                *first_members = Arc::new(members);
+            if *attempts.first_members != members {
+                attempts.first_members = Arc::new(members);
             }
-            let first = (beginning, voters, Arc::clone(first_members));
+            let first = (beginning, voters, Arc::clone(&attempts.first_members));
             let opener = self.opener(ReplicaKey { group, start }, replica, first, storage, random);
             match is_light {
                 true => light.push(opener),
@@ -492,7 +457,7 @@ impl LifeCycle {
     pub(super) fn opened(
         &mut self,
         key: ReplicaKey,
-        opened: Result<(Box<RunningGroup>, Summary), OpenError>,
+        opened: OpenResult,
         groups: &mut Groups,
         storage: &mut Storage,
     ) {
@@ -516,11 +481,8 @@ impl LifeCycle {
         if self.closing.contains_key(&id) {
             group.raft.leave();
         }
-        let handle = (
-            key,
-            Arc::clone(&group.status),
-            Arc::clone(&group.applier.callers.room),
-        );
+        let room = Arc::clone(&group.applier.callers.room);
+        let handle = (key, Arc::clone(&group.status), room);
         groups.insert(group, &mut summary, storage);
         self.attempts.used.insert(id);
         if caller.send(Ok(handle)).is_err() {

@@ -69,11 +69,8 @@ impl Reconciler {
             begin_group(id, record, split, local);
             self.split_group(id, record, split, local);
         }
-        if let Some(incarnation) = self
-            .incarnations
-            .get_mut(&id)
-            .filter(|_| !is_frozen || !is_leader)
-        {
+        let incarnation = self.incarnations.get_mut(&id);
+        if let Some(incarnation) = incarnation.filter(|_| !is_frozen || !is_leader) {
             incarnation.frozen_since = None;
         }
         unconfirmed.is_some() || is_frozen || record.seed.is_some() || record.child.is_some()
@@ -97,10 +94,8 @@ impl Reconciler {
             }
             (_, Some(child)) if split.is_none_or(|it| it.child < child) => {
                 // A recovered parent may have lost an earlier freeze, of which other hosts have a copy.
-                let founders = local
-                    .catalog
-                    .record(GroupId(child))
-                    .map(|it| hosts_of(&it.founders));
+                let new = local.catalog.record(GroupId(child));
+                let founders = new.map(|it| hosts_of(&it.founders));
                 Some(match founders == Some(hosts_of(&record.voters)) {
                     true => Directive::Freeze(child),
                     false => Directive::Abort(child),
@@ -118,16 +113,11 @@ impl Reconciler {
     /// Lets a frozen parent continue if its child has begun. Returns whether it should give up instead.
     fn continue_split(&mut self, id: GroupId, split: Split, local: &mut Local<'_>) -> bool {
         let (child, now) = (GroupId(split.child), local.groups.now());
-        let committed = local
-            .groups
-            .get(child)
-            .map(|it| it.raft.node().commit_index().0);
+        let (replica, record) = (local.groups.get(child), local.catalog.record(child));
+        let committed = replica.map(|it| it.raft.node().commit_index().0);
         let has_begun =
             committed > Some(split.index) || planted!(PlacedEarlyThaw) && committed.is_some();
-        let seed = local
-            .catalog
-            .record(child)
-            .and_then(|it| it.seed.as_deref());
+        let seed = record.and_then(|it| it.seed.as_deref());
         if let Some(Seed::Split(_, [command, _])) = seed.filter(|_| has_begun) {
             if let Some(group) = local.groups.touch(id) {
                 group.raft.thaw(child.0, command);

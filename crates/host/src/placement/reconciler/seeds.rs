@@ -7,7 +7,7 @@ use almadia::{ConfState, NodeId};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
-use super::{Incarnation, Local, Reconciler, Stage};
+use super::{Local, Reconciler, Stage};
 use crate::api::error::OpenError;
 use crate::api::error::replica::ReplicaError;
 use crate::group::{OpenRequest, Opened};
@@ -50,12 +50,9 @@ impl Reconciler {
 
     /// Begins to open a replica, unless it has to wait for its first state.
     pub(super) fn open(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
-        let Incarnation {
-            mark,
-            has_leftovers,
-            ..
-        } = &self.incarnations[&id];
-        let (group, has_leftovers) = (mark.info(id), *has_leftovers);
+        let incarnation = &self.incarnations[&id];
+        let (mark, has_leftovers) = (&incarnation.mark, incarnation.has_leftovers);
+        let group = mark.info(id);
         let Some(kind) = self.kind_of(mark) else {
             let error = PlacementError::UnknownKind(mark.kind.clone());
             return self.fail(id, Some(error.to_string()), local.groups.now());
@@ -68,9 +65,8 @@ impl Reconciler {
         });
         let is_founder = record.founders.contains(&group.replica) && !local.storage.has_entries(id);
         let seed = record.seed.as_deref().filter(|_| is_founder);
-        let Some(copy) = seed.map_or(Some(None), |it| {
-            self.first_state(id, it, &mut attempt, local)
-        }) else {
+        let first_state = |it| self.first_state(id, it, &mut attempt, local);
+        let Some(copy) = seed.map_or(Some(None), first_state) else {
             return;
         };
         let ((replica, open), own) = ((kind.instance)(group.clone()), group.replica);
@@ -138,14 +134,10 @@ impl Reconciler {
     }
 
     pub(super) fn poll_opening(&mut self, id: GroupId, local: &mut Local<'_>) {
-        let Some(Incarnation {
-            stage,
-            has_leftovers,
-            ..
-        }) = self.incarnations.get_mut(&id)
-        else {
+        let Some(incarnation) = self.incarnations.get_mut(&id) else {
             return;
         };
+        let (stage, has_leftovers) = (&mut incarnation.stage, &mut incarnation.has_leftovers);
         let Stage::Opening(attempt) = stage else {
             return;
         };

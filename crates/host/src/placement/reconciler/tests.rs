@@ -1,15 +1,16 @@
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use tempfile::TempDir;
 
 use super::{Local, Reconciler};
 use crate::group::LifeEvent;
-use crate::log::GroupId;
 use crate::placement::catalog::{Change, GroupChange, Roster};
 use crate::placement::copy::CatalogCopy;
 use crate::placement::record::Description;
+use crate::storage::log::GroupId;
 use crate::storage::{PLACED, Written};
 use crate::testing::{Parts, Probe};
 use crate::{Policy, Problem};

@@ -82,11 +82,8 @@ impl Route {
 
     pub(super) fn finish(&mut self, results: impl Iterator<Item = (u64, Option<Bytes>)>) {
         self.pause = 0;
-        answer(
-            results
-                .filter_map(|(number, result)| Some((self.take(number)?, result)))
-                .collect(),
-        );
+        let taken = results.filter_map(|(number, result)| Some((self.take(number)?, result)));
+        answer(taken.collect());
     }
 
     pub(super) fn answer(&mut self, number: u64, answer: Result<Bytes, String>) {
@@ -114,19 +111,14 @@ impl Route {
         if now % ELECTION_TICKS == 0 {
             self.questions.retain(|_, it| !it.1.is_closed());
             for number in self.writes.numbers() {
-                if self
-                    .writes
-                    .get(number)
-                    .is_some_and(|it| it.1.result.is_closed())
-                {
+                let write = self.writes.get(number);
+                if write.is_some_and(|it| it.1.result.is_closed()) {
                     self.take(number);
                 }
             }
         }
-        let fronts = [
-            self.writes.numbers().next(),
-            self.questions.keys().next().copied(),
-        ];
+        let oldest_question = self.questions.keys().next().copied();
+        let fronts = [self.writes.numbers().next(), oldest_question];
         for (known, front) in self.fronts.iter_mut().zip(fronts) {
             if front.is_none() || known.0 != front {
                 *known = (front, now);
@@ -184,10 +176,8 @@ impl Route {
                     Question::Query(it) | Question::Confirmed(it) => it.len() as u64,
                     Question::Piece(..) => 0,
                 };
-            questions.push((
-                (self.writes.id(number).origin.start, number),
-                question.clone(),
-            ));
+            let ticket = (self.writes.id(number).origin.start, number);
+            questions.push((ticket, question.clone()));
             self.unasked = number + 1;
         }
         (commands.len() + questions.len() > 0).then_some(Relay::Calls(leader, commands, questions))
