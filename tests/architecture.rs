@@ -188,7 +188,10 @@ fn the_papers_name_only_files_that_exist() {
 fn every_file_of_tests_is_in_a_test_program() {
     for package in ["", "proto", "harness", "crates/host", "crates/store"] {
         let folder = root().join(package).join("tests");
-        let program = fs::read_to_string(folder.join("main.rs")).expect("the test program");
+        let mut program = fs::read_to_string(folder.join("main.rs")).expect("the test program");
+        // The host has a second program, in a package with a library.
+        program += &fs::read_to_string(folder.join("behaviour.rs")).unwrap_or_default();
+        let is_root = |name: &str| ["main", "behaviour", "lib"].contains(&name);
         for entry in fs::read_dir(&folder).expect("the folder can be read") {
             let path = entry.expect("the entry can be read").path();
             let is_module = path.extension().is_some_and(|it| it == "rs")
@@ -196,8 +199,8 @@ fn every_file_of_tests_is_in_a_test_program() {
                 || path.join("main.rs").exists();
             let name = path.file_stem().unwrap_or_default().to_string_lossy();
             assert!(
-                !is_module || name == "main" || program.contains(&format!("mod {name};")),
-                "{} is no module of main.rs beside it",
+                !is_module || is_root(&name) || program.contains(&format!("mod {name};")),
+                "{} is no module of a test program beside it",
                 path.display()
             );
         }

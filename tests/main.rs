@@ -26,6 +26,3 @@ mod steady;
 mod tracing;
 mod witness;
 mod wording;
-
-// The modules of the example `five_mem_node` expect each other in the root of the program.
-use examples::{cluster, command, duties, machine, mail, node, tracer};

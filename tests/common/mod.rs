@@ -5,4 +5,5 @@ pub(crate) mod faults;
 pub(crate) mod messages;
 pub(crate) mod nodes;
 pub(crate) mod pages;
+pub(crate) mod programs;
 pub(crate) mod random;

@@ -311,6 +311,8 @@ fn build_program(root: &Path, target: &Path, name: &str) -> Outcome<()> {
     let mut command = Command::new("cargo");
     command
         .args(["build", "--quiet", "--package", name, "--bin", name])
+        // The simulations of the tests need its optimizations.
+        .args(["--profile", "test"])
         .current_dir(root);
     let built = program::build(name, &mut command)?;
     fs::copy(built, program_copy(target, name))?;

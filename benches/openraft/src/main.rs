@@ -7,7 +7,7 @@
 mod log;
 mod machine;
 mod network;
-#[path = "../../../crates/host/benches/cluster/writers.rs"]
+#[path = "../../cluster/writers.rs"]
 mod writers;
 
 use std::collections::BTreeMap;

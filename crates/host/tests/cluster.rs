@@ -2,8 +2,6 @@
 
 mod calls;
 mod directory;
-mod disk;
-pub(crate) mod example;
 mod groups;
 mod life_cycle;
 mod limits;
@@ -17,60 +15,15 @@ mod tls;
 use std::io::{self, Read};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use almadia_host::{
     Command, Host, HostBuilder, Machine, OpenError, Replicated, State, StateMachine, WriteError,
 };
+use almadia_host_tests::{Counter, PATIENCE, builder, sockets, wait_until};
 use tempfile::TempDir;
 
-/// Far more than anything here takes, also on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 const MIB: u64 = 1 << 20;
-
-#[derive(Default)]
-struct Counter(u64);
-
-impl StateMachine for Counter {
-    type Output = u64;
-
-    fn apply(&mut self, command: &Command<'_>) -> u64 {
-        self.0 += command.data.len() as u64;
-        self.0
-    }
-
-    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-        Ok(Box::new(io::Cursor::new(self.0.to_le_bytes())))
-    }
-
-    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        let mut bytes = [0; 8];
-        from.read_exact(&mut bytes)?;
-        self.0 = u64::from_le_bytes(bytes);
-        Ok(())
-    }
-}
-
-/// Creates a socket for each host. Also returns their addresses.
-fn sockets(count: usize) -> (Vec<TcpListener>, Vec<String>) {
-    let sockets: Vec<_> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-        .collect();
-    let addresses = sockets
-        .iter()
-        .map(|it| it.local_addr().unwrap().to_string());
-    let addresses = addresses.collect();
-    (sockets, addresses)
-}
-
-/// The test keeps the socket, so that no other program can take the port while the host does not run.
-fn builder(directory: &Path, socket: &TcpListener, cluster: &[String]) -> HostBuilder {
-    Host::builder(directory)
-        .listener(socket.try_clone().unwrap())
-        .cluster(cluster)
-        .election_timeout(Duration::from_millis(500))
-        .replace_after(Duration::from_secs(1))
-}
 
 fn open(directory: &Path, socket: &TcpListener, cluster: &[String]) -> Replicated<Counter> {
     builder(directory, socket, cluster)
@@ -100,14 +53,6 @@ fn files(directory: impl AsRef<Path>, extension: &str) -> Vec<PathBuf> {
 fn fill(group: &Replicated<impl Machine>, mib: u64) {
     for _ in 0..mib * 16 {
         group.write_blocking(vec![1; 64 << 10]).unwrap();
-    }
-}
-
-fn wait_until(condition: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < PATIENCE, "it takes too long");
-        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

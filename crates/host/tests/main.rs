@@ -1,9 +1,5 @@
-//! The integration tests of the host, as one program, which is built and linked once.
+//! The tests of `almadia-host` that read its files or start its examples. `behaviour.rs` lists the tests of its behaviour.
 
 mod architecture;
-mod cluster;
-mod engine;
-mod log;
-mod queue;
-mod simulation;
+mod examples;
 mod tutorial;

@@ -22,7 +22,7 @@ fn lines_of_code(text: &str) -> usize {
 
 #[test]
 fn the_tutorial_shows_the_code_of_the_example() {
-    let code = queue() + &read("examples/queue-2/queue.rs") + &read("tests/queue.rs");
+    let code = queue() + &read("examples/queue_2/queue.rs") + &read("examples/tests/queue.rs");
     let tutorial = read("../../docs/tutorial.md");
     let blocks = tutorial.split("```rust\n").skip(1);
     let blocks: Vec<&str> = blocks.map(|it| it.split("```").next().unwrap()).collect();

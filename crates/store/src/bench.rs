@@ -11,6 +11,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use almadia_etcd::{self as etcd, Servers};
 use bytes::{Bytes, BytesMut};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,18 +19,11 @@ use tokio::net::TcpStream;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;
 
-use self::etcd::Servers;
 use crate::client::Client;
 use crate::processes::{Processes, free_address};
 
 pub(crate) mod options;
 pub(crate) mod restart;
-
-#[expect(
-    dead_code,
-    reason = "the benchmark of the host also measures the processor time"
-)]
-mod etcd;
 
 /// The settings of the load.
 #[derive(Clone, Copy, Debug)]
@@ -233,7 +227,7 @@ impl Writer for HttpWriter {
 
 /// A client of etcd, which uses gRPC.
 struct GrpcWriter {
-    client: h2::client::SendRequest<Bytes>,
+    client: etcd::Connection,
     leader: String,
     value: Bytes,
 }

@@ -45,19 +45,6 @@ impl Placeable for Words {
     }
 }
 
-impl Placeable for Counter {
-    type Question = ();
-    type Answer = u64;
-
-    fn answer(&self, (): ()) -> u64 {
-        self.0
-    }
-
-    fn size_bytes(&self) -> Option<u64> {
-        Some(8)
-    }
-}
-
 /// The members are named after their positions. Only the first one votes.
 struct Cluster {
     hosts: Vec<Replicated<Counter>>,

@@ -9,8 +9,6 @@
 //! and `growth` take minutes each.
 
 mod etcd;
-#[path = "../../../store/src/bench/etcd.rs"]
-mod etcd_servers;
 mod figure;
 mod many;
 mod openraft;

@@ -11,7 +11,7 @@ const TUNINGS: [&str; 4] = ["plain", "wait", "threads", "threads and wait"];
 
 /// Builds the program, and returns the cluster whose tuning is the fastest one for this load.
 pub(crate) fn start(directory: &Path, load: Load) -> Result<Hosts, Box<dyn Error>> {
-    let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../benches/openraft/Cargo.toml");
+    let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../openraft/Cargo.toml");
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("openraft");
     let mut build = Command::new(env!("CARGO"));
     build

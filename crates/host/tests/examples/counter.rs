@@ -2,18 +2,15 @@
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::PATIENCE;
-
-const HOSTS: u16 = 3;
+use super::{HOSTS, PATIENCE, free_ports, program};
 
 /// Ends all processes with the test, also if it fails.
 struct Example {
@@ -21,28 +18,6 @@ struct Example {
     processes: [i32; HOSTS as usize],
     started: Receiver<(usize, i32)>,
     first_port: u16,
-}
-
-pub(crate) fn program(name: &str) -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    let target = test.parent().and_then(Path::parent).unwrap();
-    let program = target.join("examples").join(name);
-    assert!(
-        program.exists(),
-        "run `cargo test`, which builds the examples"
-    );
-    program
-}
-
-/// Returns free ports outside the range that the system uses for outgoing connections.
-pub(crate) fn free_ports() -> u16 {
-    static CALLS: AtomicU16 = AtomicU16::new(0);
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let are_free =
-        |first: &u16| (1..=HOSTS).all(|it| is_free(first + it) && is_free(first + 1000 + it));
-    let start = std::process::id() as u16 % 1000 * 10 + CALLS.fetch_add(1, Relaxed) * 3330;
-    let mut ports = (0..1000).map(|step| 12_000 + (start + step * 10) % 10_000);
-    ports.find(are_free).expect("some ports are free")
 }
 
 impl Example {

@@ -5,10 +5,10 @@ use std::error::Error;
 use std::path::Path;
 use std::rc::Rc;
 
+use almadia_etcd::{Servers, connect, put};
 use almadia_host::Bytes;
 use tokio::runtime::Runtime;
 
-use crate::etcd_servers::{Servers, connect, put};
 use crate::processes::{Load, Report, addresses, cpu_time, cpu_time_since};
 use crate::service::KEYS;
 use crate::writers;

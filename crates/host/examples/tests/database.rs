@@ -6,15 +6,10 @@ use std::time::Duration;
 
 use almadia_harness::service::simulate_on_disk;
 use almadia_host::{DiskStateMachine, OnDisk, OpenError, Replicated};
+use almadia_host_tests::{Counter, builder, sockets, wait_until};
 use tempfile::TempDir;
 
-use super::{builder, sockets, wait_until};
-
-#[expect(dead_code, reason = "the example has a main function")]
-#[path = "../../examples/database.rs"]
-mod database;
-
-use database::Database;
+use crate::database::Database;
 
 type Store = Replicated<OnDisk<Database>>;
 
@@ -147,7 +142,7 @@ fn a_transaction_does_not_store_the_list_of_groups() {
     let host = open().unwrap();
     host.write_blocking("a=1").unwrap();
     let mut openings: Vec<_> = (2..500)
-        .map(|id| Box::pin(host.group(id, super::Counter::default())))
+        .map(|id| Box::pin(host.group(id, Counter::default())))
         .collect();
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     openings.retain_mut(|it| it.as_mut().poll(&mut context).is_pending());
@@ -174,6 +169,6 @@ fn a_transaction_does_not_store_the_list_of_groups() {
     std::fs::write(&path, list + "[12,\"Del").unwrap();
     let host = open().unwrap();
     assert_eq!(host.groups().len(), 496);
-    let deleted = host.group_blocking(8, super::Counter::default());
+    let deleted = host.group_blocking(8, Counter::default());
     assert!(matches!(deleted, Err(OpenError::GroupDeleted(8))));
 }

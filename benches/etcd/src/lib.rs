@@ -1,6 +1,8 @@
 //! Three servers of etcd on this machine, and the gRPC calls of their users.
 //!
-//! The bench of `almadia-host` includes this file too, so it must not depend on other modules.
+//! The benchmarks of `almadia-host` and of `almadia-store` compare with them.
+
+#![expect(clippy::missing_errors_doc, reason = "each error ends the benchmark")]
 
 use std::error::Error;
 use std::path::Path;
@@ -40,7 +42,7 @@ struct Header {
 }
 
 /// The servers. They end when this is dropped.
-pub(crate) struct Servers(Vec<Server>);
+pub struct Servers(Vec<Server>);
 
 struct Server {
     process: Child,
@@ -56,7 +58,7 @@ impl Drop for Server {
 
 impl Servers {
     /// Starts a server at each of these addresses for clients and for the others. Returns `None` if etcd is not installed.
-    pub(crate) fn start(
+    pub fn start(
         directory: &Path,
         addresses: Vec<(String, String)>,
     ) -> Result<Option<Self>, Box<dyn Error>> {
@@ -94,12 +96,12 @@ impl Servers {
     }
 
     /// Returns the process ids.
-    pub(crate) fn ids(&self) -> impl Iterator<Item = u32> + Clone + '_ {
+    pub fn ids(&self) -> impl Iterator<Item = u32> + Clone + '_ {
         self.0.iter().map(|server| server.process.id())
     }
 
     /// Returns the address of the server that leads.
-    pub(crate) async fn leader(&self) -> Result<String, Box<dyn Error>> {
+    pub async fn leader(&self) -> Result<String, Box<dyn Error>> {
         let start = Instant::now();
         while start.elapsed() < PATIENCE {
             for server in &self.0 {
@@ -124,8 +126,11 @@ impl Servers {
     }
 }
 
+/// A connection to a server.
+pub type Connection = SendRequest<Bytes>;
+
 /// Connects to a server. Many callers can share the connection.
-pub(crate) async fn connect(address: &str) -> Result<SendRequest<Bytes>, Box<dyn Error>> {
+pub async fn connect(address: &str) -> Result<Connection, Box<dyn Error>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     // The library limits the answers that wait by the size of the window.
@@ -139,8 +144,8 @@ pub(crate) async fn connect(address: &str) -> Result<SendRequest<Bytes>, Box<dyn
 }
 
 /// Sets a key to a value.
-pub(crate) async fn put(
-    client: &SendRequest<Bytes>,
+pub async fn put(
+    client: &Connection,
     address: &str,
     key: Bytes,
     value: Bytes,
@@ -153,7 +158,7 @@ pub(crate) async fn put(
 
 /// Calls a method, and returns its answer.
 async fn call(
-    client: &SendRequest<Bytes>,
+    client: &Connection,
     address: &str,
     method: &str,
     message: &impl Message,

@@ -1,15 +1,10 @@
-//! The example `queue` and its upgrade, simulated and with real processes.
-
-#[path = "../examples/queue-2/queue.rs"]
-mod new;
-#[path = "../examples/queue/queue.rs"]
-mod old;
-mod processes;
+//! The example `queue` and its upgrade, on simulated hosts.
 
 use almadia_harness::Dice;
 use almadia_harness::service::{simulate_service, simulate_upgrade};
 
-use self::old::{Command, Queue};
+use crate::queue::queue::{self as old, Command, Queue};
+use crate::queue_2::queue as new;
 
 fn command(queue: &Queue, dice: &mut Dice) -> Command {
     let (text, seconds) = (dice.below(100).to_string(), dice.below(30) as u32);

@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::PATIENCE;
-use crate::cluster::example::{free_ports, program};
+use super::{PATIENCE, free_ports, program};
 
 /// Ends all processes with the test, also if it fails.
 struct Cluster {

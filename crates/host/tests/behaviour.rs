@@ -1,0 +1,8 @@
+//! The tests of the host's behaviour, as one program, which is built and linked once.
+//!
+//! `cargo test -p almadia-host-tests log::` runs the tests of one module.
+
+mod cluster;
+mod engine;
+mod log;
+mod simulation;
