@@ -272,6 +272,8 @@ impl Groups {
             assert!(is_planned, "group {id} lacks the ticks that it needs");
             let is_committed = group.handed <= group.raft.node().commit_index();
             assert!(is_committed, "group {id} applies uncommitted entries");
+            group.applier.callers.check_invariants();
+            group.checks.iter().for_each(|it| it.check_invariants());
         }
     }
 }

@@ -81,6 +81,15 @@ impl Callers {
         self.waiting.lock().callers.shrink_to_fit();
     }
 
+    /// Asserts that each caller waits for a result that the replicas still keep.
+    pub(crate) fn check_invariants(&self) {
+        let span = self.waiting.lock().callers.len() as u64;
+        assert!(
+            span <= MAX_UNFINISHED,
+            "a result can be forgotten too early"
+        );
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.waiting.lock().callers.iter().flatten().count()
     }

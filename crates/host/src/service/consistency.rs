@@ -211,6 +211,11 @@ impl Checks {
         self.rules.is_some()
     }
 
+    /// Asserts that this replica offers only what it has.
+    pub(crate) fn check_invariants(&self) {
+        self.streams.iter().for_each(Stream::check_invariants);
+    }
+
     fn version(&self) -> u32 {
         self.rules.as_ref().map_or(0, |it| it.version)
     }

@@ -148,6 +148,14 @@ impl Stream {
             + self.contents.as_ref().map_or(0, |it| it.size_bytes())
     }
 
+    pub(super) fn check_invariants(&self) {
+        let ends = self.items.front().into_iter().chain(self.items.back());
+        let are_inside = ends
+            .map(|it| it.index)
+            .all(|it| self.span.0 < it && it <= self.span.1);
+        assert!(are_inside, "a digest does not cover the span that it names");
+    }
+
     /// Records that this replica lacks the items up to an index, for example because it has restored a snapshot.
     pub(super) fn skip(&mut self, last: u64) {
         if last > self.span.1 {
