@@ -354,6 +354,10 @@ impl Reconciler {
     pub(crate) fn check_invariants(&self, groups: &Groups) {
         for group in groups.all().filter(|it| it.raft.is_placed()) {
             let (id, replica) = (group.id(), group.raft.node().id().get());
+            // An adopted group can apply a directive before its host has taken it over.
+            if !RESERVED.contains(&id.0) && !self.incarnations.contains_key(&id) {
+                continue;
+            }
             let is_open = self.incarnations.get(&id).is_some_and(|it| {
                 it.mark.replica == replica && matches!(it.stage, Stage::Opening(_) | Stage::Running)
             });
