@@ -36,6 +36,7 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
         let (name, started) = (name_of(id), Instant::now());
         let by = match finder {
             Finder::Runs(flags, from) => hunt.by_runs(&name, flags, from)?,
+            Finder::Scenario(scenario) => hunt.by_runs(&name, &["--scenario", scenario], 0)?,
             Finder::Test(test) => hunt.by_test(&name, test)?,
         };
         missed.extend(by.is_err().then_some(id));
@@ -92,7 +93,7 @@ impl Hunt {
             package: root.join("crates/host"),
             output: folder.join("output.txt"),
         };
-        if finders.clone().any(|it| matches!(it, Finder::Runs(..))) {
+        if finders.clone().any(|it| !matches!(it, Finder::Test(_))) {
             let mut build = cargo(&["build", "--release", "-p", "almadia-harness"]);
             build.args(["--no-default-features", "--features", "cli"]);
             hunt.simulator = program::build("almadia-harness", &mut build)?;
@@ -107,7 +108,7 @@ impl Hunt {
         Ok(hunt)
     }
 
-    /// Makes random runs until one fails. It must pass without the fault.
+    /// Makes simulated runs until one fails. It must pass without the fault.
     fn by_runs(&self, fault: &str, flags: &[&str], first: u64) -> Outcome<Finding> {
         let simulate = |fault, from: u64, seeds: u64, deadline| {
             let mut command = Command::new(&self.simulator);

@@ -1,15 +1,16 @@
-//! Random runs of whole services. `almadia-harness host` makes more of them.
+//! Random runs of whole services. `almadia-harness host` makes more of them. The scenarios are tests of `almadia-harness`.
 
 use std::io::{self, Cursor, Read};
+use std::panic::catch_unwind;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_harness::service::simulate;
 use almadia_harness::service::{
-    Totals, check_engine, check_large_cluster, check_placement, check_services,
-    reads_with_full_disks, remembers_change_of_members, simulate_service,
-    ticks_until_leadership_moves,
+    KNOWN_FAULTS, Selection, Totals, check_engine, check_large_cluster, check_placement,
+    check_services, check_world, reads_with_full_disks, remembers_change_of_members,
+    simulate_service, ticks_until_leadership_moves,
 };
 use almadia_host::{Command, Context, Service, StateMachine};
 
@@ -45,41 +46,6 @@ fn placement_keeps_its_invariants() {
 }
 
 #[test]
-fn the_fixed_courses_of_placement_pass() {
-    for course in 0..17 {
-        assert!(check_placement(20 * course + 3 + course % 2 * 10).replicas_created > 2);
-    }
-}
-
-/// In these runs, a split has the first command of a service, a parent is deleted on a suspected host, and a repair finds no spare host.
-#[test]
-fn rare_runs_of_placement_pass() {
-    for seed in [1046, 2506, 2751] {
-        assert!(check_placement(seed).replicas_created > 0);
-    }
-}
-
-/// In these runs, state machines on disks get a snapshot, and their log is cut right after a restart.
-#[test]
-fn placed_replicas_on_disks_tidy_up_and_start_again() {
-    for seed in [293, 333, 17_209] {
-        assert!(check_placement(seed).replicas_created > 0);
-    }
-}
-
-/// In this run, the first group drops the successor of a lost directory for a moment, after it has received a replica.
-#[test]
-fn a_successor_keeps_its_replicas() {
-    assert!(check_placement(76_907).replicas_created > 0);
-}
-
-/// In this run, a large command follows a failed snapshot on a host with several groups.
-#[test]
-fn a_probe_leaves_room_for_the_other_groups() {
-    let _totals = check_placement(21_039);
-}
-
-#[test]
 fn a_cluster_repairs_the_loss_of_a_zone() {
     assert!(check_large_cluster(0, 6, 20).replicas_created >= 4 * 20);
 }
@@ -98,46 +64,6 @@ fn check_variety(totals: &Totals, seeds: u64) {
     ];
     assert!(rare.iter().all(|&it| it * 3 > seeds), "{totals:?}");
     assert!(totals.reads > 10 * seeds, "{totals:?}");
-}
-
-/// Every fifth seed has a fixed course. The test above reaches only the first ones.
-#[test]
-fn the_other_fixed_courses_pass() {
-    for seed in (SEEDS + 3..290).step_by(5) {
-        let _totals = check_engine(seed);
-    }
-}
-
-#[test]
-fn the_list_of_groups_survives_crashes() {
-    assert!(check_engine(313).restarts >= 6);
-}
-
-#[test]
-fn a_start_on_a_full_disk_frees_the_log() {
-    let _totals = check_engine(1113);
-}
-
-/// In these runs, a host crashes in a job that writes to the log and then to a state machine.
-#[test]
-fn a_simulated_crash_keeps_the_order_of_the_two_disks() {
-    for seed in [525, 1417, 9805] {
-        let _totals = check_engine(seed);
-    }
-}
-
-/// In these runs, the repeated commands of a follower fill its lane to the leader.
-#[test]
-fn a_full_lane_drops_no_acknowledgements() {
-    for seed in [2337, 3562] {
-        let _totals = check_engine(seed);
-    }
-}
-
-/// In this run, the first group panics before the first tick of its host.
-#[test]
-fn a_failed_first_group_does_not_lift_the_limit_of_the_log() {
-    let _totals = check_engine(62_492);
 }
 
 /// Its callers wait for the disk, and those of another leader do not.
@@ -172,13 +98,55 @@ fn hosts_that_crash_after_a_change_still_know_their_members() {
 
 #[test]
 fn each_seed_gives_the_same_run_twice() {
+    let run = |seed| check_world(seed, &Selection::default());
     for seed in 100..106 {
-        assert_eq!(
-            check_engine(seed).to_string(),
-            check_engine(seed).to_string(),
-            "seed {seed}"
-        );
+        assert_eq!(run(seed), run(seed), "seed {seed}");
     }
+}
+
+/// Each known fault with a seed whose run finds it, and with words from the failure.
+const FINDINGS: [(&str, u64, &str); 8] = [
+    ("A1", 394, "acknowledged writes are missing"),
+    ("A3", 11, "two sets of hosts serve group"),
+    ("A4", 187, "acknowledged writes are missing"),
+    ("B1", 941, "is not replaced"),
+    ("B2", 1878, "itself healthy"),
+    ("B3", 16_571, "stops group"),
+    ("B4", 472, "waits, although a majority works"),
+    ("S2", 92, "this program cannot use"),
+];
+
+/// Returns the first line of the failure of a run.
+fn failure(seed: u64, selection: &Selection) -> Option<String> {
+    let panic = catch_unwind(|| check_world(seed, selection)).err()?;
+    let message = panic.downcast::<String>().unwrap();
+    message.lines().next().map(str::to_owned)
+}
+
+/// A change of the host or of the simulator can change the run of a seed. The test then tries the next seeds, and prints the new one.
+#[test]
+fn random_runs_find_the_known_faults() {
+    for (id, first, words) in FINDINGS {
+        let fault = KNOWN_FAULTS.iter().find(|it| it.id == id).unwrap();
+        let selection = Selection::default().including(fault);
+        let finds = |&seed: &u64| failure(seed, &selection).is_some_and(|it| it.contains(words));
+        let seed = (first..first + 2000).find(finds);
+        let seed = seed.unwrap_or_else(|| panic!("no run finds {id}"));
+        println!("seed {seed} finds {id}");
+        assert_eq!(failure(seed, &Selection::default()), None, "{id}");
+    }
+}
+
+#[test]
+fn overlaps_of_faults_and_operations_are_counted() {
+    let (totals, pairs) = check_world(0, &Selection::default());
+    assert!(totals.writes > 0 && pairs.occurred() > 0 && pairs.gaps() > 0);
+    assert!(
+        pairs.to_string().contains("\n  gaps of \"lost cluster\": "),
+        "{pairs}"
+    );
+    let lines = format!("{pairs:#}").lines().count();
+    assert_eq!(lines, 1 + pairs.occurred() + pairs.gaps());
 }
 
 /// A counter whose snapshot is no copy: its reader looks at the state when it is first read.
@@ -222,7 +190,7 @@ fn a_snapshot_that_later_commands_change_is_found() {
 #[test]
 fn typed_services_keep_their_promises() {
     let mut totals = Totals::default();
-    // Every tenth seed has one of ten fixed courses.
+    // The released test has these seeds.
     for seed in (0..20).chain((29..100).step_by(10)) {
         println!("seed {seed}");
         totals.add(check_services(seed));
@@ -261,10 +229,7 @@ impl Service for Forgetful {
 #[test]
 fn a_service_with_different_states_fails_with_its_seed_and_its_last_commands() {
     let run = || simulate_service(0..10, Forgetful::default, |_, _| 4711);
-    let message = *std::panic::catch_unwind(run)
-        .unwrap_err()
-        .downcast::<String>()
-        .unwrap();
+    let message = *catch_unwind(run).unwrap_err().downcast::<String>().unwrap();
     for part in [
         "snapshots differ",
         "The last commands:\n",

@@ -14,12 +14,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use almadia_harness::service::{
-    Totals, check_engine, check_large_cluster, check_placement, check_services,
+    KNOWN_FAULTS, Pairs, SCENARIOS, Selection, Totals, check_large_cluster, check_world,
 };
+use clap::builder::PossibleValuesParser;
 
 /// Tests almadia-host with random runs of simulated clusters.
 ///
-/// Each seed produces one run. During a run, processes crash, disks and state machines fail, connections die,
+/// Each seed produces one run, and draws its cluster, groups, faults and operations. During a run, processes crash, disks and state machines fail, connections die,
 /// files are lost, and groups and members come and go. A failed run prints its events.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -32,16 +33,76 @@ pub(crate) struct Arguments {
     /// Stop after the first block of 64 seeds in which a run fails.
     #[arg(long)]
     quick: bool,
-    /// Run typed services, with upgrades, timers, keys and wrong clocks.
+    /// Make only runs with typed services, which have upgrades, timers, keys and wrong clocks.
     #[arg(long)]
     services: bool,
-    /// Run placed groups on up to nine hosts in three zones, with moves, splits and learners.
+    /// Make only runs without typed services.
     #[arg(long, conflicts_with = "services")]
+    no_services: bool,
+    /// Make only runs with placed groups, which move and split.
+    #[arg(long)]
     placement: bool,
+    /// Make only runs without placed groups.
+    #[arg(long, conflicts_with = "placement")]
+    no_placement: bool,
     /// Let each run have 50 hosts and 10,000 groups, and lose a whole zone. It prints its costs.
     #[arg(long, requires = "placement")]
     large: bool,
+    /// Turn on the combinations that fail because of these known faults.
+    #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = or_all(KNOWN_FAULTS.iter().map(|it| it.id)))]
+    known_faults: Vec<String>,
+    /// Run this scenario with each seed, in place of a random run. `all` runs each scenario.
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_parser = or_all(SCENARIOS.iter().map(|it| it.name)),
+        hide_possible_values = true,
+        conflicts_with_all = ["services", "no_services", "placement", "no_placement", "known_faults"]
+    )]
+    scenario: Option<String>,
+    /// List each pair of a fault and an operation with the number of runs in which they have overlapped.
+    #[arg(long)]
+    pairs: bool,
 }
+
+fn or_all(names: impl Iterator<Item = &'static str>) -> PossibleValuesParser {
+    PossibleValuesParser::new(names.chain(["all"]))
+}
+
+impl Arguments {
+    fn selection(&self) -> Selection {
+        let mut selection = Selection::default();
+        if self.services || self.no_services {
+            selection = selection.services(self.services);
+        }
+        if self.placement || self.no_placement {
+            selection = selection.placement(self.placement);
+        }
+        let included = KNOWN_FAULTS.iter().filter(|fault| {
+            self.known_faults
+                .iter()
+                .any(|it| it == "all" || it == fault.id)
+        });
+        included.fold(selection, Selection::including)
+    }
+
+    fn check(&self, seed: u64) -> Summary {
+        let mut totals = Totals::default();
+        match &self.scenario {
+            Some(name) => {
+                let scenarios = SCENARIOS
+                    .iter()
+                    .filter(|it| name == "all" || name == it.name);
+                scenarios.for_each(|it| totals.add(it.check(seed)));
+            }
+            None if self.large => totals = check_large_cluster(seed, 50, 10_000),
+            None => return check_world(seed, &self.selection()),
+        }
+        (totals, Pairs::default())
+    }
+}
+
+type Summary = (Totals, Pairs);
 
 /// The time between two progress reports.
 const REPORT: Duration = Duration::from_secs(10);
@@ -62,26 +123,21 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
     panic::set_hook(Box::new(|info| {
         REASON.with_borrow_mut(|last| *last = info.to_string());
     }));
+    // After a large block is freed, glibc keeps freed memory. Otherwise, page faults take a fifth of the time.
+    drop(std::hint::black_box(vec![0_u8; 30 << 20]));
     let (mut passed, mut failed) = (0_u64, 0_u64);
-    let mut totals = Totals::default();
+    let (mut totals, mut pairs) = Summary::default();
     let mut reported = Instant::now();
     let end = arguments.from.saturating_add(arguments.seeds);
     let mut next = arguments.from;
-    let check = match arguments {
-        Arguments { large: true, .. } => |seed| check_large_cluster(seed, 50, 10_000),
-        Arguments {
-            placement: true, ..
-        } => check_placement,
-        Arguments { services: true, .. } => check_services,
-        _ => check_engine,
-    };
     while next < end && !(arguments.quick && failed > 0) {
         let block = next..end.min(next.saturating_add(BLOCK));
         next = block.end;
-        for (seed, outcome) in run_all(&block, check) {
+        for (seed, outcome) in run_all(&block, arguments) {
             match outcome {
                 Ok(run) => {
-                    totals.add(run);
+                    totals.add(run.0);
+                    pairs.add(&run.1);
                     passed += 1;
                 }
                 Err(reason) => {
@@ -96,6 +152,15 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
         }
     }
     drop(panic::take_hook());
+    if arguments.scenario.is_none() && !arguments.large {
+        for fault in arguments.selection().excluded() {
+            writeln!(out, "turned off for the known fault {fault}")?;
+        }
+        match arguments.pairs {
+            true => writeln!(out, "{pairs:#}")?,
+            false => writeln!(out, "{pairs}")?,
+        }
+    }
     writeln!(out, "{totals}")?;
     writeln!(out, "{passed} passed, {failed} failed")?;
     Ok(match failed {
@@ -105,7 +170,7 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
 }
 
 /// Makes one run for each seed, and uses all processors. Returns the results in the order of the seeds.
-fn run_all(seeds: &Range<u64>, check: fn(u64) -> Totals) -> Vec<(u64, Result<Totals, String>)> {
+fn run_all(seeds: &Range<u64>, arguments: &Arguments) -> Vec<(u64, Result<Summary, String>)> {
     let threads = thread::available_parallelism().map_or(1, NonZero::get);
     let next = AtomicU64::new(seeds.start);
     let mut outcomes = thread::scope(|scope| {
@@ -113,7 +178,7 @@ fn run_all(seeds: &Range<u64>, check: fn(u64) -> Totals) -> Vec<(u64, Result<Tot
             let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
                 .take_while(|it| seeds.contains(it));
             scope.spawn(move || {
-                own.map(|seed| (seed, run_one(seed, check)))
+                own.map(|seed| (seed, run_one(seed, arguments)))
                     .collect::<Vec<_>>()
             })
         };
@@ -125,7 +190,7 @@ fn run_all(seeds: &Range<u64>, check: fn(u64) -> Totals) -> Vec<(u64, Result<Tot
     outcomes
 }
 
-fn run_one(seed: u64, check: fn(u64) -> Totals) -> Result<Totals, String> {
-    let run = panic::catch_unwind(AssertUnwindSafe(|| check(seed)));
+fn run_one(seed: u64, arguments: &Arguments) -> Result<Summary, String> {
+    let run = panic::catch_unwind(AssertUnwindSafe(|| arguments.check(seed)));
     run.map_err(|_| REASON.take())
 }

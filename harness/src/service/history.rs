@@ -1,192 +1,492 @@
 //! The facts on which all hosts must agree: the commands of each group in their order, and their results.
 //!
-//! A state is identified by the number of commands that it contains. The calls are linearizable if each write has one position
-//! in this order, and if no call sees less than a call that had ended before it began.
+//! A state is a [`Point`] in this order. The calls are linearizable if each write has one position, and if no call sees less than a call
+//! that had ended before it began.
+//!
+//! Only a recovery or a restore may take a group back. Its order then gets a second branch, which must begin with all commands that
+//! the remaining disks could supply.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use almadia_host::host_engine::{Evidence, IsSame};
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::code::Visit;
 
 /// The advice for the author of a state machine, which is shown if two hosts differ.
-pub(super) const ADVICE: &str = "`apply` must depend only on the state and the command, and `snapshot` must contain the whole state. \
+pub(crate) const ADVICE: &str = "`apply` must depend only on the state and the command, and `snapshot` must contain the whole state. \
     Common causes are the time, random numbers, the order of a `HashMap`, NaN, and a forgotten or skipped field";
 
-/// The record that all hosts of a run share.
+/// The record that all state machines of a run share.
 #[derive(Clone, Default)]
-pub(super) struct History(Arc<Mutex<Facts>>);
+pub(crate) struct History(Arc<Mutex<Facts>>);
 
 #[derive(Default)]
-pub(super) struct Facts {
+pub(crate) struct Facts {
     groups: BTreeMap<u64, Order>,
-    /// The first violation. The host catches the panics of state machines, so the world has to report it.
-    pub(super) violation: Option<String>,
+    /// The first violation. The host catches the panics of state machines, so the checks have to report it.
+    pub(crate) violation: Option<String>,
+    /// The calls of kinds that the checks have not seen yet.
+    pub(crate) visits: Vec<Visit>,
     /// The number of snapshots that state machines have restored.
-    pub(super) restores: u64,
-    /// For a service: the way to compare its data, and whether its programs have different versions.
-    pub(super) comparison: Option<(IsSame, bool)>,
-    /// For a service: the descriptions of the commands by their numbers, and the extremes of the stamps.
-    pub(super) texts: BTreeMap<u64, String>,
-    pub(super) latest_time: u64,
-    pub(super) lowest_version: Option<u32>,
+    pub(crate) restores: u64,
+    /// For services: the way to compare their data, and whether their programs have different versions.
+    pub(crate) comparison: Option<(IsSame, bool)>,
+    /// For services: the descriptions of the commands by their numbers, and the extremes of the stamps.
+    pub(crate) texts: BTreeMap<u64, String>,
+    pub(crate) latest_time: u64,
+    pub(crate) lowest_version: Option<u32>,
     /// The number of commands that leaders have added by themselves.
-    pub(super) duties: u64,
+    pub(crate) duties: u64,
 }
 
-/// The commands of one group that at least one host has applied.
-#[derive(Debug, Default)]
-pub(super) struct Order {
-    /// The number and the result of each command.
-    applied: Vec<(u64, Bytes)>,
-    /// The position of each command in `applied`, by its number.
+/// A state of a group: the number of its commands, and a hash of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Point {
+    pub(crate) count: u64,
+    pub(crate) hash: u64,
+}
+
+/// A command that at least one host has applied.
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    /// 0 if the leader has added the command by itself.
+    pub(crate) number: u64,
+    /// The index of its entry.
+    pub(crate) index: u64,
+    pub(crate) after: Point,
+    result: Bytes,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Branch {
+    /// The first state. Only that of a copy contains commands.
+    base: Point,
+    steps: Vec<Step>,
+    /// The position of each command in `steps`, by its number.
     positions: BTreeMap<u64, usize>,
-    /// The number of commands that the calls that have ended have seen.
-    pub(super) seen: u64,
+}
+
+/// The commands that the remaining disks could supply when a recovery or a restore began.
+#[derive(Clone, Debug)]
+pub(crate) struct Floor {
+    pub(crate) count: u64,
+    /// The description of the disk that had them.
+    pub(crate) holder: String,
+}
+
+#[derive(Debug)]
+struct Recovery {
+    floor: Floor,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Stage {
+    Running,
+    Returned,
+    Refused,
+}
+
+/// What a call knows at its beginning.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Before {
+    pub(crate) seen: Point,
+    /// The number of commands that a split has promised.
+    least: u64,
+    /// The numbers of the recoveries whose outcome calls had seen, and of all recoveries.
+    closed: usize,
+    begun: usize,
+    /// Whether no recovery was running.
+    is_settled: bool,
+}
+
+/// The commands of one group.
+#[derive(Debug)]
+pub(crate) struct Order {
+    branches: Vec<Branch>,
+    /// The latest state that the calls that have ended have seen.
+    seen: Point,
+    least: u64,
+    recoveries: Vec<Recovery>,
+    closed: usize,
+    pub(crate) is_service: bool,
     /// Whether the group begins with a copy of another one, and the number of commands in this copy.
-    pub(super) is_copy: bool,
-    pub(super) inherited: Option<u64>,
+    pub(crate) is_copy: bool,
+    pub(crate) inherited: Option<u64>,
+}
+
+impl Default for Order {
+    fn default() -> Self {
+        Self {
+            branches: vec![Branch::default()],
+            seen: Point::default(),
+            least: 0,
+            recoveries: Vec::new(),
+            closed: 0,
+            is_service: false,
+            is_copy: false,
+            inherited: None,
+        }
+    }
 }
 
 impl History {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Facts> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Facts> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
+impl Point {
+    /// Returns the state after a command with these properties.
+    pub(crate) fn after(self, command: [u64; 3]) -> Self {
+        let mix = |hash: u64, it: u64| {
+            (hash ^ it)
+                .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+                .rotate_left(29)
+        };
+        Self {
+            count: self.count + 1,
+            hash: command.into_iter().fold(self.hash, mix),
+        }
+    }
+}
+
+impl Floor {
+    pub(crate) fn missing(&self, count: u64) -> String {
+        format!(
+            "acknowledged writes are missing: the group continues with {count} commands, but {} had {}",
+            self.holder, self.count
+        )
+    }
+}
+
+impl Branch {
+    fn tip(&self) -> Point {
+        self.steps.last().map_or(self.base, |it| it.after)
+    }
+
+    /// Returns the command that follows this number of commands.
+    fn step(&self, count: u64) -> Option<&Step> {
+        self.steps.get(count.checked_sub(self.base.count)? as usize)
+    }
+
+    fn has(&self, point: Point) -> bool {
+        point == self.base
+            || point.count > 0
+                && self
+                    .step(point.count - 1)
+                    .is_some_and(|it| it.after == point)
+    }
+}
+
 impl Facts {
-    pub(super) fn group(&mut self, id: u64) -> &mut Order {
+    pub(crate) fn group(&mut self, id: u64) -> &mut Order {
         self.groups.entry(id).or_default()
     }
 
-    pub(super) fn violate(&mut self, violation: String) {
+    /// Forgets a group that no disk has any more. A new cluster can use its id again.
+    pub(crate) fn forget(&mut self, id: u64) {
+        self.groups.remove(&id);
+    }
+
+    pub(crate) fn ids(&self) -> Vec<u64> {
+        self.groups.keys().copied().collect()
+    }
+
+    pub(crate) fn violate(&mut self, violation: String) {
         self.violation.get_or_insert(violation);
     }
 
-    /// Records that a host has applied a command after `before` others.
-    pub(super) fn applied(&mut self, group: u64, before: u64, number: u64, result: &Bytes) {
-        let position = before as usize;
-        let first = self
-            .group(group)
-            .applied
-            .get(position)
-            .map(|it| it.1.clone());
-        let is_same = first.is_none_or(|first| self.is_same(Evidence::Results, &first, result));
-        let order = self.groups.entry(group).or_default();
-        let violation = match order.applied.get(position) {
-            Some((first, _)) if *first != number => {
-                format!("two hosts have applied different commands after {before} others")
-            }
-            Some(_) if !is_same => {
-                format!("two hosts have different results for the same command. {ADVICE}")
-            }
-            Some(_) => return,
-            None if position > order.applied.len() => {
-                format!("a state contains {before} commands that were never applied")
-            }
-            None if order.positions.insert(number, position).is_some() => {
-                format!("command {number} was applied twice")
-            }
-            None => {
-                self.duties += u64::from(number > u64::MAX / 2);
-                return order.applied.push((number, result.clone()));
-            }
+    /// Records that a host has applied a command between two states.
+    pub(crate) fn applied(
+        &mut self,
+        group: u64,
+        [before, after]: [Point; 2],
+        (number, index): (u64, u64),
+        result: &Bytes,
+    ) {
+        let known = self.group(group).branches.iter().find(|it| it.has(after));
+        let violation = match known
+            .and_then(|it| it.step(before.count))
+            .map(|it| it.result.clone())
+        {
+            Some(first) if self.is_same(group, Evidence::Results, &first, result) => return,
+            Some(_) => format!("two hosts have different results for the same command. {ADVICE}"),
+            None => match self.group(group).extend(
+                before,
+                Step {
+                    number,
+                    index,
+                    after,
+                    result: result.clone(),
+                },
+            ) {
+                Ok(()) => return self.duties += u64::from(number == 0),
+                Err(violation) => violation,
+            },
         };
-        self.violate(format!(
-            "group {group}: {violation}{}",
-            self.last_commands(group, before + 1)
-        ));
+        let commands = self.last_commands(group, after.count);
+        self.violate(format!("group {group}: {violation}{commands}"));
     }
 
-    pub(super) fn is_same(&self, evidence: Evidence, first: &[u8], second: &[u8]) -> bool {
+    pub(crate) fn is_same(
+        &self,
+        group: u64,
+        evidence: Evidence,
+        first: &[u8],
+        second: &[u8],
+    ) -> bool {
+        let is_service = || self.groups.get(&group).is_some_and(|it| it.is_service);
+        let comparison = || self.comparison.as_ref().filter(|_| is_service());
         first == second
-            || self
-                .comparison
-                .as_ref()
-                .is_some_and(|(is_same, flag)| is_same(evidence, first, second, *flag))
+            || comparison().is_some_and(|(is_same, flag)| is_same(evidence, first, second, *flag))
     }
 
     /// Describes the last commands of a service among the first `count` ones.
-    pub(super) fn last_commands(&self, group: u64, count: u64) -> String {
-        let Some(order) = self
-            .groups
-            .get(&group)
-            .filter(|_| self.comparison.is_some())
-        else {
+    pub(crate) fn last_commands(&self, group: u64, count: u64) -> String {
+        let Some(order) = self.groups.get(&group).filter(|it| it.is_service) else {
             return String::new();
         };
-        let applied = &order.applied[..order.applied.len().min(count as usize)];
-        let text = |it: &(u64, Bytes)| {
+        let steps = &order.current().steps;
+        let steps = &steps[..steps.partition_point(|it| it.after.count <= count)];
+        let text = |it: &Step| {
             self.texts
-                .get(&it.0)
+                .get(&it.number)
                 .map_or("a timer, or the rise of the version", String::as_str)
         };
-        let lines: Vec<&str> = applied[applied.len().saturating_sub(8)..]
+        let lines: Vec<&str> = steps[steps.len().saturating_sub(8)..]
             .iter()
             .map(text)
             .collect();
         format!("\n\nThe last commands:\n  {}", lines.join("\n  "))
     }
 
-    /// Checks the result of a write that began when the calls had seen `seen` commands.
-    pub(super) fn check_write(&mut self, group: u64, number: u64, result: &Bytes, seen: u64) {
-        let first = self.group(group).check_write(number, seen);
+    /// Checks a write that has returned.
+    pub(crate) fn check_write(&mut self, group: u64, number: u64, result: &[u8], before: Before) {
+        let steps: Vec<Step> = self.group(group).steps_of(number).cloned().collect();
         assert!(
-            self.is_same(Evidence::Results, &first, result),
-            "a caller received a wrong result"
+            !steps.is_empty(),
+            "a write has returned, but no host has applied it"
         );
+        let is_right = |it: &&Step| self.is_same(group, Evidence::Results, &it.result, result);
+        // A write that was repeated after a recovery is on several branches.
+        let step = steps
+            .iter()
+            .rfind(is_right)
+            .expect("a caller received a wrong result");
+        let order = self.group(group);
+        let is_later = step.after != before.seen
+            && step.after.count > before.least
+            && order.follows(step.after, before.seen);
+        let failure = "a write was applied before a call that had already ended";
+        if let Err(failure) =
+            order.observe(before, step.after, is_later.then_some(()).ok_or(failure))
+        {
+            panic!("group {group}: {failure}");
+        }
+    }
+
+    /// Checks a read that has found this state.
+    pub(crate) fn check_read(&mut self, group: u64, point: Point, before: Before) {
+        let order = self.group(group);
+        let is_later =
+            (order.follows(point, before.seen) && point.count >= before.least).then_some(());
+        if let Err(failure) = order.observe(
+            before,
+            point,
+            is_later.ok_or("a read returned an old state"),
+        ) {
+            panic!("group {group}: {failure}");
+        }
     }
 }
 
 impl Order {
+    /// Returns the branch that the calls have seen.
+    fn current(&self) -> &Branch {
+        let seen = self.branches.iter().rfind(|it| it.has(self.seen));
+        seen.unwrap_or(&self.branches[0])
+    }
+
+    /// Returns the first state of the current branch, and its commands.
+    pub(crate) fn steps(&self) -> (Point, &[Step]) {
+        (self.current().base, &self.current().steps)
+    }
+
     /// Returns the number of commands that at least one host has applied.
-    pub(super) fn len(&self) -> u64 {
-        self.applied.len() as u64
+    pub(crate) fn len(&self) -> u64 {
+        self.current().tip().count
     }
 
-    pub(super) fn result(&self, number: u64) -> Option<Bytes> {
-        Some(self.applied[*self.positions.get(&number)?].1.clone())
+    fn steps_of(&self, number: u64) -> impl DoubleEndedIterator<Item = &Step> {
+        self.branches
+            .iter()
+            .filter_map(move |it| Some(&it.steps[*it.positions.get(&number)?]))
     }
 
-    /// Records that a replica has loaded a state with this number of commands. The first one is the copy.
-    pub(super) fn loaded(&mut self, count: u64) {
+    pub(crate) fn result(&self, number: u64) -> Option<Bytes> {
+        Some(self.steps_of(number).next_back()?.result.clone())
+    }
+
+    /// Returns the state after a command.
+    pub(crate) fn after(&self, number: u64) -> Option<Point> {
+        Some(self.steps_of(number).next_back()?.after)
+    }
+
+    /// Records that a replica has loaded a state. The first one is the copy.
+    pub(crate) fn loaded(&mut self, point: Point) {
         if self.is_copy && self.inherited.is_none() {
-            (self.inherited, self.seen) = (Some(count), count);
-            self.applied.resize(count as usize, (0, Bytes::new()));
+            (self.inherited, self.seen, self.branches[0].base) = (Some(point.count), point, point);
         }
     }
 
-    pub(super) fn position(&self, number: u64) -> Option<u64> {
-        self.positions.get(&number).map(|&it| it as u64)
+    fn follows(&self, later: Point, earlier: Point) -> bool {
+        let has_both = |it: &Branch| it.has(later) && (earlier.count == 0 || it.has(earlier));
+        later == earlier || earlier.count <= later.count && self.branches.iter().any(has_both)
     }
 
-    pub(super) fn contains(&self, number: u64) -> bool {
-        self.positions.contains_key(&number)
+    fn extend(&mut self, before: Point, step: Step) -> Result<(), String> {
+        let count = before.count;
+        if self.branches.iter().all(|it| it.tip() != before) {
+            let parent = self.branches.iter().find(|it| it.has(before));
+            let parent = parent.ok_or_else(|| {
+                format!("a state contains {count} commands that were never applied")
+            })?;
+            let floor = self.lowest_floor(0);
+            let floor = floor.ok_or_else(|| {
+                format!("two hosts have applied different commands after {count} others")
+            })?;
+            if count < floor.count {
+                return Err(floor.missing(count));
+            }
+            let mut branch = parent.clone();
+            let length = (count - branch.base.count) as usize;
+            branch.steps.truncate(length);
+            branch.positions.retain(|_, it| *it < length);
+            self.branches.push(branch);
+        }
+        let branch = self
+            .branches
+            .iter_mut()
+            .find(|it| it.tip() == before)
+            .expect("it was added");
+        if step.number != 0
+            && branch
+                .positions
+                .insert(step.number, branch.steps.len())
+                .is_some()
+        {
+            return Err(format!("command {} was applied twice", step.number));
+        }
+        branch.steps.push(step);
+        Ok(())
     }
 
-    /// Checks the position of a write, and returns its first result.
-    fn check_write(&mut self, number: u64, seen: u64) -> Bytes {
-        let position = self.positions.get(&number).copied();
-        let position = position.expect("a write has returned, but no host has applied it");
-        assert!(
-            position as u64 >= seen,
-            "a write was applied before a call that had already ended"
-        );
-        self.seen = self.seen.max(position as u64 + 1);
-        self.applied[position].1.clone()
+    pub(crate) fn before(&self) -> Before {
+        let last = self
+            .recoveries
+            .iter()
+            .rfind(|it| it.stage != Stage::Refused);
+        Before {
+            seen: self.seen,
+            least: self.least,
+            closed: self.closed,
+            begun: self.recoveries.len(),
+            is_settled: last.is_none_or(|it| it.stage == Stage::Returned),
+        }
     }
 
-    /// Checks a read that has found `count` commands, and that began when the calls had seen `seen` commands.
-    pub(super) fn check_read(&mut self, count: u64, seen: u64) {
-        assert!(count >= seen, "a read returned an old state");
-        self.seen = self.seen.max(count);
+    /// Returns the floors of the recoveries from this one on.
+    fn floors(&self, first: usize) -> impl Iterator<Item = &Floor> {
+        let recoveries = self.recoveries.iter().skip(first);
+        recoveries
+            .filter(|it| it.stage != Stage::Refused)
+            .map(|it| &it.floor)
     }
 
-    /// Continues the order in a new cluster, which must begin with the first `count` commands.
-    pub(super) fn continue_after(&mut self, count: u64) {
-        self.applied.truncate(count as usize);
-        self.positions
-            .retain(|_, position| (*position as u64) < count);
-        self.seen = count;
+    fn lowest_floor(&self, first: usize) -> Option<&Floor> {
+        self.floors(first).min_by_key(|it| it.count)
+    }
+
+    /// Returns what the group must continue with, if no call has seen the outcome of its last recovery yet.
+    pub(crate) fn open_floor(&self) -> Option<&Floor> {
+        self.floors(self.closed).max_by_key(|it| it.count)
+    }
+
+    /// Records that a call has seen a state. `order` is an error if this state lacks something that earlier calls had seen.
+    fn observe(
+        &mut self,
+        before: Before,
+        point: Point,
+        order: Result<(), &str>,
+    ) -> Result<(), String> {
+        let is_first_after = before.is_settled
+            && (before.closed, before.begun) == (self.closed, self.recoveries.len());
+        if let Some(floor) = self.open_floor().filter(|_| is_first_after) {
+            if point.count < floor.count {
+                return Err(floor.missing(point.count));
+            }
+            (self.closed, self.seen, self.least) = (self.recoveries.len(), point, 0);
+            return Ok(());
+        }
+        match (order, self.lowest_floor(before.closed)) {
+            (Err(failure), None) => return Err(failure.to_owned()),
+            (Err(_), Some(floor)) if point.count < floor.count => {
+                return Err(floor.missing(point.count));
+            }
+            _ => {}
+        }
+        if before.closed == self.closed && self.follows(point, self.seen) {
+            self.seen = point;
+        }
+        Ok(())
+    }
+
+    /// Records that later calls have to see this state.
+    pub(crate) fn require(&mut self, point: Point) {
+        if self.follows(point, self.seen) {
+            self.seen = point;
+        }
+    }
+
+    /// Records that later calls have to see this number of commands. No host may have applied them yet.
+    pub(crate) fn require_count(&mut self, count: u64) {
+        self.least = count;
+    }
+
+    /// Lets the group go back, but not below the floor.
+    pub(crate) fn begin_recovery(&mut self, floor: Floor) {
+        self.recoveries.push(Recovery {
+            floor,
+            stage: Stage::Running,
+        });
+    }
+
+    /// Records the end of the last recovery. `is_refused` is true if it has certainly changed nothing.
+    pub(crate) fn end_recovery(&mut self, is_refused: bool) {
+        if let Some(last) = self
+            .recoveries
+            .last_mut()
+            .filter(|it| it.stage == Stage::Running)
+        {
+            last.stage = if is_refused {
+                Stage::Refused
+            } else {
+                Stage::Returned
+            };
+        }
+    }
+
+    /// Ends the wait for a call that shows the outcome of the recoveries. A later loss then has a floor of its own.
+    pub(crate) fn close_recoveries(&mut self) {
+        self.closed = self.recoveries.len();
+    }
+
+    /// Returns whether the group may have gone back at some time.
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.lowest_floor(0).is_some()
     }
 }

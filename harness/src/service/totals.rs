@@ -99,6 +99,8 @@ totals! {
     slow_machines: "slow state machines",
     /// The number of times that the state machines of a host began to fail.
     failing_machines: "failing state machines",
+    /// The number of times that a call of a state machine or of a kind began to hang.
+    hanging_machines: "hanging state machines",
     /// The number of times that a disk hung.
     hanging_disks: "hanging disks",
     /// The number of times that a disk began to return errors.
@@ -119,7 +121,7 @@ totals! {
     snapshot_pauses: "pauses of snapshots",
     /// The number of calls that open a group, and for which no caller has waited.
     openings_given_up: "openings given up",
-    /// The number of times that a state machine was made to panic in its next command.
+    /// The number of times that a state machine or a kind was made to panic.
     panics: "panicking state machines",
     /// The number of times that the certificate of a host became invalid.
     expired_certificates: "expired certificates",

@@ -1,19 +1,21 @@
 //! The faults that are planted in `almadia-host`: what each does, and what finds it.
 
-use self::Finder::{Runs, Test};
+use self::Finder::{Runs, Scenario, Test};
 
 /// What must find a fault.
 #[derive(Clone, Copy)]
 pub(super) enum Finder {
     /// Random runs of `almadia-harness host` with these flags, from this seed on.
     Runs(&'static [&'static str], u64),
+    /// The scenario of `almadia-harness host` with this name, with one seed after the other.
+    Scenario(&'static str),
     /// The test of `almadia-host` with this name, without its modules.
     Test(&'static str),
 }
 
-const GROUPS: &[&str] = &[];
-const PLACEMENT: &[&str] = &["--placement"];
-const SERVICES: &[&str] = &["--services"];
+const GROUPS: &[&str] = &["--no-services", "--no-placement"];
+const PLACEMENT: &[&str] = &["--no-services", "--placement"];
+const SERVICES: &[&str] = &["--services", "--no-placement"];
 
 /// The id, the effect and the finder of each fault. The id `old-copy` belongs to `planted!(OldCopy)`.
 #[rustfmt::skip]
@@ -30,11 +32,11 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("snapshot-results", "a snapshot lacks the results of writes", Runs(GROUPS, 0)),
     // No read is stale.
     ("early-read", "a read does not wait until the state machine is up to date", Runs(GROUPS, 0)),
-    ("late-read", "a read joins a request that is under way", Runs(GROUPS, 0)),
-    ("paused-lease", "a lease outlasts a pause of its process", Runs(GROUPS, 0)),
-    ("sleep-lease", "a leader uses a lease from before its sleep", Runs(GROUPS, 0)),
+    ("late-read", "a read joins a request that is under way", Scenario("a_later_read_asks_again")),
+    ("paused-lease", "a lease outlasts a pause of its process", Scenario("a_lease_expires_during_a_pause")),
+    ("sleep-lease", "a leader uses a lease from before its sleep", Scenario("a_sleeping_leader_has_no_lease")),
     // Data is durable before anything relies on it, and damage is noticed.
-    ("early-message", "votes and acknowledgements do not wait for the disk", Runs(GROUPS, 0)),
+    ("early-message", "votes and acknowledgements do not wait for the disk", Scenario("a_write_waits_for_a_majority_of_disks")),
     ("later-write", "a durable write counts for later ones too", Runs(GROUPS, 0)),
     ("old-vote", "a deferred commit index brings back an older vote", Runs(GROUPS, 0)),
     ("vote-unwritten", "the vote is not written if there are entries", Runs(GROUPS, 0)),
@@ -43,50 +45,50 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("commit-behind", "the log begins behind the stored commit index", Runs(GROUPS, 0)),
     ("placed-commit-raised", "the log is cut behind a commit index that only the state machine has stored", Test("the_log_never_begins_after_its_stored_commit_index")),
     ("unsaved-cut", "entries are removed that no saved state contains", Runs(GROUPS, 0)),
-    ("full-start-unflushed", "a start on a full disk removes entries without a flush", Runs(GROUPS, 1113)),
-    ("list-unsynced", "a position refers to groups that are not durable", Runs(GROUPS, 313)),
+    ("full-start-unflushed", "a start on a full disk removes entries without a flush", Scenario("a_start_on_a_full_disk_frees_the_log")),
+    ("list-unsynced", "a position refers to groups that are not durable", Scenario("the_list_of_groups_survives_crashes")),
     ("snapshot-unsynced", "a snapshot has its name before it is durable", Runs(GROUPS, 0)),
     ("snapshot-log", "the old log stays when a snapshot replaces it", Runs(GROUPS, 0)),
     ("kept-unsynced", "a kept file has its name before it is durable", Runs(GROUPS, 0)),
-    ("copy-outdated", "a kept file restores entries that were replaced during the copy", Runs(GROUPS, 0)),
-    ("damaged-end", "damage of the last write goes unnoticed after a normal stop", Runs(GROUPS, 1468)),
-    ("transfer-unchecked", "a received snapshot is not checked", Runs(GROUPS, 0)),
+    ("copy-outdated", "a kept file restores entries that were replaced during the copy", Scenario("entries_are_replaced_during_their_copy")),
+    ("damaged-end", "damage of the last write goes unnoticed after a normal stop", Scenario("lost_files_are_noticed")),
+    ("transfer-unchecked", "a received snapshot is not checked", Scenario("a_damaged_snapshot_is_replaced")),
     // Each disk is its own replica, and a cluster forms once.
-    ("other-owner", "the data of another group is accepted", Runs(GROUPS, 0)),
+    ("other-owner", "the data of another group is accepted", Scenario("foreign_data_is_refused")),
     ("start-uncounted", "a start is not counted", Runs(GROUPS, 0)),
-    ("old-copy", "an old copy of a directory is admitted", Runs(GROUPS, 0)),
-    ("old-copy-applies", "an old copy of a directory applies entries that were replaced", Runs(GROUPS, 0)),
-    ("outdated-forgotten", "an old copy starts again", Runs(GROUPS, 0)),
+    ("old-copy", "an old copy of a directory is admitted", Scenario("an_old_copy_applies_no_replaced_entries")),
+    ("old-copy-applies", "an old copy of a directory applies entries that were replaced", Scenario("an_old_copy_applies_no_replaced_entries")),
+    ("outdated-forgotten", "an old copy starts again", Scenario("an_old_copy_applies_no_replaced_entries")),
     ("two-clusters", "a host starts before all others have stored the plan", Test("a_host_starts_only_when_all_others_have_stored_the_plan")),
     ("plan-lost", "a host says that it has a plan before it is durable", Runs(GROUPS, 0)),
-    ("second-cluster", "a backup starts a second cluster", Runs(GROUPS, 0)),
-    ("recovery-of-majority", "a cluster is recovered although a majority runs", Runs(GROUPS, 0)),
+    ("second-cluster", "a backup starts a second cluster", Scenario("a_backup_starts_no_second_cluster")),
+    ("recovery-of-majority", "a cluster is recovered although a majority runs", Scenario("a_living_cluster_is_not_recovered")),
     ("recovered-log", "a recovered cluster lacks the end of the log", Runs(GROUPS, 0)),
-    ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", Runs(GROUPS, 0)),
+    ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", Scenario("a_recovery_needs_the_logs_of_all_remaining_hosts")),
     // A member leaves only when no group needs it.
     ("snapshot-replicas", "a snapshot has the first replicas, and not the present ones", Runs(GROUPS, 0)),
     ("removal-unconfirmed", "a host reports its own removal before the others know it", Test("a_host_reports_its_own_removal_only_after_the_confirmation")),
-    ("removal-unstored", "a leader confirms a removal that it would forget in a crash", Runs(GROUPS, 0)),
-    ("removed-early", "a host counts as removed although a group needs it", Runs(GROUPS, 0)),
-    ("closed-ignored", "a member is removed although a closed group needs it", Runs(GROUPS, 0)),
+    ("removal-unstored", "a leader confirms a removal that it would forget in a crash", Scenario("a_removed_host_stays_while_it_is_needed")),
+    ("removed-early", "a host counts as removed although a group needs it", Scenario("a_removal_waits_for_closed_groups")),
+    ("closed-ignored", "a member is removed although a closed group needs it", Scenario("a_removal_waits_for_closed_groups")),
     ("groups-unlisted", "a restarted host does not list the groups in its directory", Test("a_restarted_host_lists_the_groups_in_its_directory")),
     // Placement removes a replica only after a confirmed move.
-    ("placed-old-id", "a host returns to a group with its old id and an empty log", Runs(PLACEMENT, 0)),
-    ("placed-replay", "a restarted host acts on old records of the catalog", Runs(PLACEMENT, 0)),
-    ("placed-old-plan", "a planner with an old view removes healthy replicas", Runs(PLACEMENT, 0)),
-    ("placed-first-confirms", "a voter is destroyed while a follower still needs it", Runs(PLACEMENT, 0)),
+    ("placed-old-id", "a host returns to a group with its old id and an empty log", Scenario("a_host_returns_to_a_group")),
+    ("placed-replay", "a restarted host acts on old records of the catalog", Scenario("a_host_returns_to_a_group")),
+    ("placed-old-plan", "a planner with an old view removes healthy replicas", Scenario("an_old_plan_is_refused")),
+    ("placed-first-confirms", "a voter is destroyed while a follower still needs it", Scenario("old_replicas_stay_until_all_voters_know")),
     ("placed-early-confirm", "a voter confirms a move before the members have changed", Runs(PLACEMENT, 0)),
     ("placed-undrained", "a member is removed before it is drained", Runs(PLACEMENT, 0)),
     ("placed-frozen-writes", "a frozen group applies writes", Runs(PLACEMENT, 0)),
-    ("placed-early-thaw", "a parent continues before a majority has its copy", Runs(PLACEMENT, 0)),
+    ("placed-early-thaw", "a parent continues before a majority has its copy", Scenario("a_split_without_its_child_is_aborted")),
     // The replicas of a service agree, or the one that differs stops.
     ("service-unknown-field", "an unknown field is ignored without a declared version", Runs(SERVICES, 0)),
     ("service-early-command", "a command is applied before its version", Runs(SERVICES, 0)),
     ("service-early-version", "the version rises before all members have it", Runs(SERVICES, 0)),
-    ("service-old-starts", "an old program starts after the version has risen", Runs(SERVICES, 0)),
+    ("service-old-starts", "an old program starts after the version has risen", Scenario("old_program_is_refused")),
     ("service-key-forgotten", "the key of a call is not kept", Runs(SERVICES, 0)),
-    ("service-one-witness", "one other replica counts as a majority", Runs(SERVICES, 0)),
-    ("service-digest-ignored", "different digests count as equal", Runs(SERVICES, 0)),
-    ("service-diverged-reads", "a diverged replica can be read", Runs(SERVICES, 0)),
-    ("service-diverged-starts", "a diverged replica starts again", Runs(SERVICES, 0)),
+    ("service-one-witness", "one other replica counts as a majority", Scenario("one_of_two_witnesses_stops_no_replica")),
+    ("service-digest-ignored", "different digests count as equal", Scenario("a_replica_with_other_replies_stops")),
+    ("service-diverged-reads", "a diverged replica can be read", Scenario("a_replica_with_other_replies_stops")),
+    ("service-diverged-starts", "a diverged replica starts again", Scenario("a_replica_with_other_replies_stops")),
 ];

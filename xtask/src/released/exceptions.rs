@@ -113,6 +113,11 @@ pub(super) const OF_9F77F3F: &[Exception] = &[
         scope: Scope::File("tests/tutorial.rs"),
         reason: DOCUMENTATION,
     },
+    Exception {
+        part: Part::Host,
+        scope: Scope::Test("simulation::the_list_of_groups_survives_crashes"),
+        reason: "expects that one seed selects a scenario; that scenario is now a test with the same name",
+    },
 ];
 
 /// The exceptions among the tests of commit 2f2ccf8.

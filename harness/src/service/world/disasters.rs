@@ -1,232 +1,324 @@
-//! The loss of a whole cluster: backups and their restoration, and the recovery from the remaining hosts.
+//! The last parts of a random run: a permanent fault, and the loss of hosts or data. Each begins with a cluster that has healed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Cursor, Read};
+use std::collections::BTreeSet;
 
-use almadia_host::OpenError;
-use almadia_host::ReplicaError;
-use almadia_host::host_engine::Replica;
-use almadia_host::host_engine::{self, Backup};
+use almadia_host::Problem;
 
-use super::clients::Outcome;
-use super::operator::Presence;
-use super::process::Tool;
-use super::{FIRST, World, name};
-use crate::service::network::SECOND;
-use crate::service::observed::Observed;
+use super::World;
+use super::random::{all_groups, can_bear_loss, is_stable, load, storm};
+use crate::service::checks::{self, running_replicas};
+use crate::service::cluster::{FIRST, SECOND, Time, name};
+use crate::service::code::{Observed, Skew, Sort};
+use crate::service::faults::{Fault, Hit};
+use crate::service::operator::{Operator, Task};
 
-/// The last backup of each group, and the number of commands in it.
-#[derive(Default)]
-pub(super) struct Backups(pub(super) BTreeMap<u64, (Vec<u8>, u64)>);
-
-pub(super) fn reader(content: Vec<u8>) -> Backup {
-    Box::new(|| Ok(Box::new(Cursor::new(content))))
+/// Draws a disaster, or none. Returns whether one has happened.
+pub(super) fn cause_one(world: &mut World<'_>) -> bool {
+    let disasters = [
+        (Fault::LostMajority, 9),
+        (Fault::LostCluster, 2),
+        (Fault::LostReplicas, 6),
+        (Fault::Divergence, 2),
+        (Fault::StuckTimer, 2),
+    ];
+    let enabled = disasters
+        .into_iter()
+        .filter(|it| world.faults.is_enabled(it.0));
+    let shares: Vec<Fault> = enabled
+        .flat_map(|(fault, weight)| [fault].repeat(weight))
+        .collect();
+    match shares.get(world.dice.position(shares.len() + 7)) {
+        Some(Fault::LostMajority) => lose_majority(world),
+        Some(Fault::LostCluster) => lose_cluster(world),
+        Some(Fault::LostReplicas) => lose_replicas(world),
+        Some(Fault::Divergence) => diverge(world),
+        Some(Fault::StuckTimer) => world.plan.sorts[0] == Sort::Service && stick_timers(world),
+        Some(_) | None => false,
+    }
 }
 
-/// Returns whether the simulated disk of a state machine was full for a moment.
-const fn is_temporary(error: &OpenError) -> bool {
-    matches!(error, OpenError::State(ReplicaError::Disk(_)))
-}
-
-impl<const DISK: bool> World<'_, DISK> {
-    pub(super) fn back_up(&mut self, at: usize, group: u64) {
-        let Some(handle) = self.handle(at, group).cloned() else {
-            return;
-        };
-        let seen = self.history.lock().group(group).seen;
-        self.call(at, ("backup", group), async move {
-            let mut content = Vec::new();
-            let read = handle
-                .backup_content()
-                .await
-                .and_then(|mut it| it.read_to_end(&mut content));
-            Outcome::Backup {
-                group,
-                seen,
-                result: read.map(|_| content),
-            }
+/// Breaks one machine for good. The cluster first has to work around this without help. Then the operator replaces or repairs the host.
+pub(super) fn endure(world: &mut World<'_>, fault: Fault) {
+    let groups = all_groups(world);
+    let hit = world.faults.aim(&world.cluster, fault, &groups);
+    // Otherwise, the first group and the catalog would lose their majority.
+    let is_bearable =
+        |it: &Hit| world.operator.voters() > 2 || world.operator.learners.contains(&it.at);
+    let Some(hit) = hit
+        .filter(is_bearable)
+        .filter(|_| world.view().has_copies())
+    else {
+        return;
+    };
+    let may_replace = world.checks.replicas.can_bear_loss(world.view());
+    (0..10).for_each(|_| {
+        let task = [Task::Move, Task::Split, Task::SetPolicy][world.dice.position(3)];
+        if world.operator.has_task(task) && world.dice.chance(100) {
+            world.operate(|operator, console| operator.begin(console, task));
+        }
+    });
+    load(world, SECOND / 5);
+    world.faults.break_for_good(&mut world.cluster, hit);
+    storm(world, 2 * SECOND);
+    world.faults.end_passing(&mut world.cluster);
+    world.alert_operator();
+    let others: Vec<usize> = world
+        .operator
+        .members
+        .iter()
+        .copied()
+        .filter(|&it| it != hit.at)
+        .collect();
+    for padding in [4 << 10, 0] {
+        for group in all_groups(world) {
+            let at = others[world.dice.position(others.len())];
+            (0..3).for_each(|_| world.write(at, group, padding));
+            world.read(at, group);
+        }
+        world.pass(2 * SECOND);
+        world.wait_for_end("the cluster does not work around a permanent fault", |it| {
+            checks::shortfall(it.view(), &it.checks.replicas, hit)
         });
     }
+    let spare = world
+        .cluster
+        .machines
+        .iter()
+        .position(|it| it.starts_at.is_none());
+    let is_of_host = hit.group.is_none() && fault != Fault::PartialPartition;
+    if may_replace
+        && is_of_host
+        && spare.is_some()
+        && world.operator.has_task(Task::ChangeMembers)
+        && world.dice.chance(500)
+    {
+        world.operator.broken = Some(hit.at);
+        world.operate(|operator, console| operator.begin_change(console, spare, Some(hit.at)));
+        world.wait_until("a broken host cannot be replaced", 120 * SECOND, |it| {
+            it.operator.changes.is_empty()
+        });
+        world.operator.broken = None;
+    }
+    world.heal();
+}
 
-    /// Restores a backup into a new state machine, and checks it like a read.
-    pub(super) fn backed_up(&mut self, group: u64, seen: u64, content: Vec<u8>) {
-        let disk = self.machine_disks.len() as u64;
-        self.machine_disks.insert((u64::MAX, disk), disk);
-        let (padding, history) = (self.climate.snapshot_padding, self.history.clone());
-        let machine = Observed::<DISK>::new(
-            (self.service.new)(disk),
-            group,
-            padding,
-            history,
-            Default::default(),
+/// Lets the logs of the hosts differ, because one of them hears nothing for a moment.
+fn let_logs_differ(world: &mut World<'_>, behind: usize, writer: usize) {
+    let until = world.now() + SECOND / 2;
+    world
+        .cluster
+        .network
+        .cut_until
+        .iter_mut()
+        .for_each(|it| it[behind] = until);
+    for _ in 0..10 {
+        let groups = all_groups(world);
+        let (group, pause) = (
+            groups[world.dice.position(groups.len())],
+            world.dice.below(SECOND / 20),
         );
-        let mut copy = Replica::new(machine);
-        match copy.restore_backup(&content[..]) {
-            Ok(()) => {}
-            Err(ReplicaError::Disk(_)) => return,
-            Err(error) => panic!("a host cannot read a backup: {error}"),
-        }
-        let count = copy.machine().count;
-        self.history.lock().group(group).check_read(count, seen);
-        self.backups.0.insert(group, (content, count));
-        self.totals.backups += 1;
+        world.write(writer, group, 100);
+        world.pass(pause);
     }
+}
 
-    /// Forgets the old cluster. The machine `at` has the new one, and the machines in `members` join it with empty directories.
-    fn begin_new_cluster(&mut self, at: usize, members: BTreeSet<usize>) {
-        (0..self.machines.len())
-            .filter(|&it| it != at)
-            .for_each(|it| self.retire(it));
-        for &member in &members {
-            self.machines[member].starts_at = Some(self.now);
-        }
-        self.machines.iter_mut().for_each(|it| it.may_form = false);
-        (self.members, self.cluster, self.backups) = (members, None, Backups::default());
+/// Lets the operator complete its procedure, at first during a storm.
+fn survive(world: &mut World<'_>) {
+    if world.dice.chance(500) {
+        storm(world, 2 * SECOND);
+        world.faults.end_all(&mut world.cluster);
     }
+    let limit = world.now() + 30 * SECOND;
+    while world.operator.procedure().is_some() && world.now() < limit {
+        load(world, SECOND / 4);
+    }
+    storm(world, 2 * SECOND);
+    world.heal();
+    world.operator.placed.lost.clear();
+}
 
-    /// Loses all hosts, and starts a new cluster with the last backups.
-    pub(super) fn restore_backups(&mut self) {
-        let Some((content, count)) = self.backups.0.remove(&FIRST) else {
-            return;
-        };
-        let (at, backups) = (
-            self.dice.position(self.machines.len()),
-            std::mem::take(&mut self.backups.0),
+/// Loses at least half of the voters under load, and some learners.
+fn lose_majority(world: &mut World<'_>) -> bool {
+    let (operator, dice) = (&world.operator, &mut world.dice);
+    let mut draw = || {
+        let lost: BTreeSet<usize> = operator
+            .members
+            .iter()
+            .copied()
+            .filter(|_| dice.chance(600))
+            .collect();
+        let lost_voters = lost.difference(&operator.learners).count();
+        (2 * lost_voters >= operator.voters() && operator.may_recover(&lost)).then_some(lost)
+    };
+    let Some(lost) = (0..50).find_map(|_| draw()).filter(|_| is_stable(world)) else {
+        return false;
+    };
+    let remaining: Vec<usize> = world.operator.members.difference(&lost).copied().collect();
+    let behind = remaining[world.dice.position(remaining.len())];
+    let_logs_differ(world, behind, *lost.first().expect("a voter is lost"));
+    world.faults.lose_machines(
+        &mut world.cluster,
+        Fault::LostMajority,
+        lost.iter().copied(),
+    );
+    world.cluster.network.reset_all(behind);
+    world.operate(|operator, console| operator.recover(console, lost));
+    survive(world);
+    true
+}
+
+/// Loses all hosts. The operator starts a new cluster with the last backups.
+fn lose_cluster(world: &mut World<'_>) -> bool {
+    if !world.operator.backups.contains_key(&FIRST) {
+        return false;
+    }
+    let all = 0..world.cluster.machines.len();
+    world
+        .faults
+        .lose_machines(&mut world.cluster, Fault::LostCluster, all);
+    world.operate(Operator::restore);
+    world.wait_until("the backups are not restored", 60 * SECOND, |it| {
+        it.operator.procedure().is_none()
+    });
+    survive(world);
+    true
+}
+
+/// Loses the directories of at least half of the replicas of a placed group, but not of the first group.
+fn lose_replicas(world: &mut World<'_>) -> bool {
+    let known: Vec<u64> = world.operator.placed.known.keys().copied().collect();
+    let Some(&group) = known
+        .get(world.dice.position(known.len()))
+        .filter(|_| world.operator.has_task(Task::RecoverGroup))
+    else {
+        return false;
+    };
+    let mut hosts: Vec<usize> = running_replicas(&world.cluster, Some(group))
+        .iter()
+        .map(|it| it.0)
+        .collect();
+    hosts.sort_by_cached_key(|it| (!world.operator.learners.contains(it), world.dice.below(100)));
+    let (lost, remaining) = hosts.split_at(hosts.len().div_ceil(2));
+    let lost_voters = lost
+        .iter()
+        .filter(|it| !world.operator.learners.contains(it))
+        .count();
+    if lost.is_empty()
+        || 2 * lost_voters >= world.operator.voters()
+        || !is_stable(world)
+        || !world.view().has_copies()
+    {
+        return false;
+    }
+    if let Some(&behind) = remaining.first() {
+        let_logs_differ(world, behind, lost[0]);
+        world.cluster.network.reset_all(behind);
+    }
+    for &at in lost {
+        world
+            .faults
+            .lose(&mut world.cluster, Fault::LostReplicas, at);
+        world.cluster.machines[at].starts_at = Some(world.now() + world.dice.below(8 * SECOND));
+        world.operator.placed.lost.insert(name(at));
+    }
+    world.clients.forget_keys();
+    survive(world);
+    true
+}
+
+/// Gives one host a program with other results in the first group. The host has to report this, and the operator follows the remedy.
+fn diverge(world: &mut World<'_>) -> bool {
+    world.pass(SECOND);
+    let is_compared = world.cluster.climate.is_compared && !world.cluster.climate.has_old_release;
+    let Some(at) = world
+        .any_member()
+        .filter(|_| is_compared && can_bear_loss(world))
+    else {
+        return false;
+    };
+    world.cluster.note(format_args!(
+        "the program on {} has other results",
+        name(at)
+    ));
+    world
+        .faults
+        .mark(Fault::Divergence, world.now() + 10 * SECOND);
+    (
+        world.checks.hosts.expects_alarms,
+        world.operator.corrects_programs,
+    ) = (true, true);
+    let machine = &mut world.cluster.machines[at];
+    (*machine.breakdown.skew(), machine.is_damaged) = ((Skew::Reply, Some(FIRST)), true);
+    let limit = world.now() + 20 * SECOND;
+    while world.cluster.machines[at].is_damaged {
+        assert!(
+            world.now() < limit,
+            "a diverged replica does not report it{}",
+            checks::describe(world.view())
         );
-        self.note(format_args!(
-            "the cluster is lost, and {} restores a backup",
-            name(at)
-        ));
-        self.retire(at);
-        self.begin_new_cluster(at, BTreeSet::new());
-        self.history.lock().group(FIRST).continue_after(count);
-        let started = loop {
-            let (settings, files, first) = (
-                self.settings(at),
-                self.files(at),
-                (reader(content.clone()), self.state_machine(at, FIRST)),
-            );
-            match host_engine::restore(settings, files, first, &mut Tool(self, at)) {
-                Err(error) if is_temporary(&error) => {}
-                started => break started.expect("a backup can be restored"),
-            }
-        };
-        self.launch(at, started);
-        (self.members, self.machines[at].starts_at) = ([at].into(), Some(self.now));
-        let groups: Vec<u64> = std::mem::take(&mut self.groups).into_keys().collect();
-        self.deleted.clear();
-        for (group, (content, count)) in backups.into_iter().filter(|it| groups.contains(&it.0)) {
-            self.history.lock().group(group).continue_after(count);
-            self.restore_group(at, group, &content);
-        }
-        self.totals.restored += 1;
-        self.begin_change(Some((at + 1) % self.machines.len()), None);
+        world.write(at, FIRST, 0);
+        world.pass(SECOND / 4);
     }
+    storm(world, SECOND);
+    world.heal();
+    true
+}
 
-    fn restore_group(&mut self, at: usize, group: u64, content: &[u8]) {
-        while let Some(host) = self
+/// Gives all hosts a program whose timers stay due. Each host has to report this, and calls have to continue. Nothing can heal afterwards.
+pub(crate) fn stick_timers(world: &mut World<'_>) -> bool {
+    let members = world.operator.members.clone();
+    let Some(&at) = members
+        .first()
+        .filter(|_| !world.cluster.climate.has_old_release)
+    else {
+        return false;
+    };
+    // The program must change at the same position on all hosts.
+    let is_far = |world: &World<'_>, at| {
+        let agenda = world
+            .cluster
             .handle(at, FIRST)
-            .filter(|_| self.handle(at, group).is_none())
-            .cloned()
-        {
-            let (backup, machine) = (reader(content.to_vec()), self.state_machine(at, group));
-            self.set_presence(at, group, Presence::Opening);
-            self.call(at, ("restore", group), async move {
-                Outcome::Opened(group, host.restore_group_from(group, backup, machine).await)
-            });
-            self.wait_until("a group is not restored", 20 * SECOND, |world| {
-                !world.is_calling("restore")
-            });
-            if self
-                .handle(at, FIRST)
-                .is_some_and(|it| it.groups().contains(&group))
-                && !DISK
-            {
-                break;
-            }
-        }
-        self.groups.insert(group, Default::default());
+            .and_then(|it| it.read_stale(Observed::agenda).ok());
+        agenda
+            .and_then(|it| it.timer)
+            .is_some_and(|it| it.0 > world.cluster.true_time() + 10_000)
+    };
+    while !members.iter().all(|&at| is_far(world, at)) || world.is_calling("write") {
+        world.write(at, FIRST, 0);
+        world.pass(SECOND / 3);
     }
-
-    /// Loses a majority of the members under load, and recovers the cluster on one of the others.
-    pub(super) fn lose_majority(&mut self) {
-        let members: Vec<usize> = self.members.iter().copied().collect();
-        let (remaining, lost) = members.split_at(members.len() / 2);
-        let Some(&first) = remaining
-            .first()
-            .filter(|_| members.iter().all(|&it| !self.machines[it].is_damaged))
-        else {
-            return;
-        };
-        // The logs of the remaining hosts should differ.
-        for other in 0..self.machines.len() {
-            self.network.cut_until[other][first] = self.now + SECOND / 2;
-        }
-        for _ in 0..10 {
-            let group = self.any_group();
-            self.write(lost[0], group, 100);
-            let pause = self.dice.below(SECOND / 20);
-            self.pass(pause);
-        }
-        lost.iter().for_each(|&at| self.retire(at));
-        self.network
-            .directions_to(first)
-            .into_iter()
-            .for_each(|(stream, _)| self.network.reset(stream));
-        self.wait_until("a minority keeps its leader", 20 * SECOND, |world| {
-            remaining
-                .iter()
-                .all(|&at| world.handle(at, FIRST).is_some_and(|it| !it.has_leader()))
-        });
-        self.pass(SECOND);
-        for group in self.group_ids() {
-            let counts = remaining
-                .iter()
-                .filter_map(|&at| self.handle(at, group)?.read_stale(|it| it.count).ok());
-            self.history
-                .lock()
-                .group(group)
-                .continue_after(counts.max().unwrap_or(0));
-        }
-        let lost = lost.iter().copied().map(name).collect();
-        // If a host cannot take over the entries of another one, the operator recovers that one.
-        if let Some(&at) = remaining.iter().find(|&&at| self.recover(at, &lost)) {
-            self.totals.recovered += 1;
-            self.begin_new_cluster(at, members.into_iter().collect());
-        } else {
-            panic!("no remaining host can recover the cluster");
-        }
-    }
-
-    fn recover(&mut self, at: usize, lost: &BTreeSet<String>) -> bool {
-        self.note(format_args!("{} recovers the cluster", name(at)));
-        self.end_process(at, false);
-        self.machines[at].starts_at = None;
-        loop {
-            let (settings, files, machine) = (
-                self.settings(at),
-                self.files(at),
-                self.state_machine(at, FIRST),
+    world.cluster.note("the timers of the first group stay due");
+    world.faults.mark(Fault::StuckTimer, Time::MAX);
+    world
+        .cluster
+        .machines
+        .iter()
+        .for_each(|it| *it.breakdown.skew() = (Skew::StuckTimer, Some(FIRST)));
+    let (count, since) = (world.view().progress(at, FIRST).unwrap_or(0), world.now());
+    world.cluster.jump(60 * SECOND);
+    world.wait_until(
+        "a timer that stays due is not reported",
+        15 * SECOND,
+        |world| {
+            let commands = world.view().progress(at, FIRST).unwrap_or(0) - count;
+            assert!(
+                commands <= 2 + (world.now() - since) * 21 / SECOND,
+                "a timer floods the log"
             );
-            match host_engine::recover(
-                settings,
-                files,
-                (lost.clone(), machine),
-                &mut Tool(self, at),
-            ) {
-                Ok(groups) => {
-                    self.groups
-                        .retain(|id, _| groups.iter().any(|it| it.id == *id && it.last_entry > 0));
-                    return true;
-                }
-                Err(error) if is_temporary(&error) => {}
-                Err(OpenError::LaterLog(_)) => {
-                    self.machines[at].starts_at = Some(self.now);
-                    self.pass(SECOND);
-                    return false;
-                }
-                Err(error) => panic!("the recovery has failed: {error}"),
-            }
-        }
-    }
+            let mut statuses = members
+                .iter()
+                .filter_map(|&at| Some(world.cluster.handle(at, FIRST)?.status()));
+            statuses.all(|it| {
+                it.problems
+                    .iter()
+                    .any(|it| matches!(it, Problem::Timer { .. }))
+            })
+        },
+    );
+    world.cluster.totals.stuck_timers += 1;
+    members.iter().for_each(|&at| world.write(at, FIRST, 0));
+    world.wait_until("a timer keeps calls waiting", SECOND, |it| {
+        !it.is_calling("write")
+    });
+    true
 }

@@ -1,0 +1,303 @@
+//! The checks of a run. They use the simulator's knowledge of all disks and engines, and do not trust the opinion of a host.
+//!
+//! The checks change nothing in the world: they receive a [`View`] of it, and [`Record`]s of what has happened. A failed check panics.
+//!
+//! | module | check |
+//! |---|---|
+//! | `calls` | Calls are linearizable, and each error has a cause. |
+//! | `recoveries` | A write is missing only if no remaining disk could supply it. No two sets of hosts serve one group. |
+//! | `hosts` | A host stops or raises an alarm only with a cause, and its log keeps its limit. |
+//! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
+//! | `health` | A cluster that calls itself healthy is healthy. |
+//! | `endurance` | The cluster works around a permanent fault. |
+//! | `healing`, `rest` | Everything heals when the faults end, and the planner comes to rest. |
+
+mod calls;
+mod endurance;
+mod healing;
+mod health;
+mod hosts;
+mod recoveries;
+mod replicas;
+mod rest;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia_host::{OpenError, PlacementError, RecoveredGroup, Verification, WriteError};
+use bytes::Bytes;
+
+use self::calls::Calls;
+pub(crate) use self::calls::Split;
+pub(crate) use self::endurance::shortfall;
+pub(crate) use self::healing::{MAX_OFFSET, check_states, describe, illness};
+use self::health::Health;
+use self::hosts::Hosts;
+use self::recoveries::Recoveries;
+pub(crate) use self::replicas::{Replicas, running_replicas};
+pub(crate) use self::rest::{check_rest, unrest};
+use super::cluster::{Cluster, Handle, SECOND, Signal};
+use super::faults::Faults;
+use super::history::Point;
+use super::operator::Operator;
+use super::plan::MAX_MACHINES;
+use super::totals::Totals;
+
+/// Everything that the checks can read.
+#[derive(Clone, Copy)]
+pub(crate) struct View<'v, 'a> {
+    pub(crate) cluster: &'v Cluster<'a>,
+    pub(crate) faults: &'v Faults,
+    /// It shows which members and groups are wanted.
+    pub(crate) operator: &'v Operator,
+}
+
+/// A call whose result shows a state of a group: its number, its machine and its group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ticket {
+    pub(crate) number: u64,
+    pub(crate) at: usize,
+    pub(crate) group: u64,
+}
+
+/// Something that has happened. A `usize` is a machine, and a `u64` is a group.
+pub(crate) enum Record {
+    /// An engine has returned its effects.
+    Polled(usize),
+    /// An engine has passed committed entries to a job.
+    Applying(usize, u64),
+    JobEnded,
+    Wiped,
+    /// A call of this kind has begun.
+    Called(&'static str, u64),
+    Began(Ticket),
+    /// The flag is true if the command is new, but an earlier one had its key.
+    Wrote(Ticket, Result<Bytes, WriteError>, bool),
+    Read(Ticket, Point),
+    BackedUp(Ticket, Point),
+    UnreadableBackup(String),
+    /// The backup from this call has become a placed group.
+    Copied(Ticket, u64),
+    Splitting(Split),
+    /// A split has returned: the parent and the child, and the number of the command of the parent.
+    Split([u64; 2], u64),
+    Verified(u64, Verification),
+    /// A call of this kind has failed for the placed group with this name.
+    Refused(&'static str, String, PlacementError),
+    /// The name of a placed group has led to another id.
+    OtherGroup(String),
+    Closed(usize, u64),
+    Deleted(Result<(), WriteError>),
+    Changed(Result<(), WriteError>),
+    AddedGhost(Result<(), WriteError>),
+    /// The removal of a member has returned.
+    Drained(usize),
+    /// A host or a group cannot open, and the operator will try again.
+    CannotOpen(usize, OpenError),
+    /// The operator is about to empty a directory because of this message.
+    GivingUp(usize, String),
+    /// The operator is about to empty a directory, because the status allows this.
+    Replacing(usize),
+    /// The recovery of the cluster without these machines begins.
+    Recovering(BTreeSet<usize>),
+    /// The error is true if the call has certainly changed nothing.
+    Recovered(usize, Result<Vec<RecoveredGroup>, bool>),
+    RecoveringGroup(u64),
+    RecoveredGroup(u64, Result<(), PlacementError>),
+    /// All hosts are lost, and a new cluster begins with these states.
+    Restoring(BTreeMap<u64, Point>),
+}
+
+impl Record {
+    pub(crate) fn refusal(what: &'static str, group: &str, error: PlacementError) -> Signal {
+        Signal::Record(Self::Refused(what, group.to_owned(), error))
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Checks {
+    pub(crate) calls: Calls,
+    recoveries: Recoveries,
+    pub(crate) hosts: Hosts,
+    pub(crate) replicas: Replicas,
+    health: Health,
+    /// The groups that only hosts of a former cluster have. When these are erased, the new cluster can use the ids again.
+    gone: Vec<u64>,
+    pub(crate) totals: Totals,
+}
+
+impl Checks {
+    pub(crate) fn process(&mut self, view: View<'_, '_>, record: Record) {
+        let Self {
+            calls,
+            recoveries,
+            hosts,
+            replicas,
+            totals,
+            ..
+        } = self;
+        match record {
+            // This takes time for each group. A large cluster is checked only at each look.
+            Record::Polled(_) if view.cluster.machines.len() > MAX_MACHINES => {}
+            Record::Polled(at) => hosts::check_engine(view, at),
+            Record::Applying(at, group) => replicas.check_on(view, at, group),
+            Record::JobEnded => self.check_history(view),
+            Record::Wiped => self.forget_gone(view),
+            Record::Called(..) => {}
+            Record::Began(ticket) => {
+                calls.begin(view, ticket, recoveries.is_former(view, ticket.at))
+            }
+            Record::Wrote(ticket, Ok(result), is_reused) => {
+                recoveries.served(view, ticket, calls.is_former(ticket));
+                totals.writes += 1;
+                totals.forgotten_keys += u64::from(is_reused && calls::is_applied(&result));
+                calls.wrote(view, ticket, &result);
+            }
+            Record::Wrote(ticket, Err(error), _) => calls.failed(view, ticket, error, replicas),
+            Record::Read(ticket, point) => {
+                recoveries.served(view, ticket, calls.is_former(ticket));
+                totals.reads += 1;
+                calls.read(view, ticket, point);
+            }
+            Record::BackedUp(ticket, point) => calls.read(view, ticket, point),
+            Record::UnreadableBackup(error) => panic!("a host cannot read a backup: {error}"),
+            Record::Copied(ticket, group) => calls.copied(view, ticket, group),
+            Record::Splitting(split) => calls.splits.push(split),
+            Record::Split(groups, number) => calls::check_split_returned(view, groups, number),
+            Record::Verified(group, result) => hosts.verified(view, group, result, totals),
+            Record::Refused(what, group, error) => {
+                totals.splits_aborted += u64::from(error == PlacementError::SplitAborted);
+                calls::check_refusal(view, (what, &group), &error, recoveries.has_happened());
+            }
+            Record::OtherGroup(name) => panic!("the name {name} leads to another group"),
+            Record::Closed(at, group) => hosts::check_closed(view, at, group),
+            Record::Deleted(result) => calls::check_deletion(result),
+            Record::Changed(result) => calls::check_change(view, result),
+            Record::AddedGhost(result) => {
+                assert_ne!(result, Ok(()), "a host that never ran was added");
+                totals.cancelled += u64::from(result == Err(WriteError::Cancelled));
+            }
+            Record::Drained(at) => replicas.check_drained(view, at),
+            Record::CannotOpen(at, error) => hosts::check_refusal(view, at, &error),
+            Record::GivingUp(at, _) if recoveries.is_former(view, at) => {}
+            Record::GivingUp(at, reason) => hosts::check_giving_up(view, at, &reason),
+            Record::Replacing(at) => health::check_replacement(view, at, replicas),
+            Record::Recovering(lost) => recoveries.begin(view, lost),
+            Record::Recovered(at, result) => {
+                self.begin_new_cluster(view, |it| it.end(view, at, result))
+            }
+            Record::RecoveringGroup(group) => recoveries.begin_group(view, group),
+            Record::RecoveredGroup(group, result) => recoveries::end_group(view, group, &result),
+            Record::Restoring(points) => {
+                self.begin_new_cluster(view, |it| Some(it.restore(view, &points)))
+            }
+        }
+    }
+
+    /// `change` returns the groups that no longer exist, if there is a new cluster.
+    fn begin_new_cluster(
+        &mut self,
+        view: View<'_, '_>,
+        change: impl FnOnce(&mut Recoveries) -> Option<Vec<u64>>,
+    ) {
+        self.check_history(view);
+        let Some(gone) = change(&mut self.recoveries) else {
+            return;
+        };
+        (self.gone, self.hosts.cluster) = (gone, None);
+        self.calls.splits.clear();
+        self.forget_gone(view);
+    }
+
+    fn forget_gone(&mut self, view: View<'_, '_>) {
+        let mut machines = 0..view.cluster.machines.len();
+        if !machines.any(|at| self.recoveries.is_former(view, at)) {
+            for group in self.gone.drain(..) {
+                view.cluster.history.lock().forget(group);
+                self.replicas.forget(group);
+            }
+        }
+    }
+
+    /// Reports what the state machines have noticed.
+    pub(crate) fn check_history(&mut self, view: View<'_, '_>) {
+        let mut facts = view.cluster.history.lock();
+        let (violation, visits) = (facts.violation.take(), std::mem::take(&mut facts.visits));
+        drop(facts);
+        for visit in visits {
+            self.replicas.visit(view, &visit, &mut self.totals);
+        }
+        if let Some(violation) = violation {
+            panic!("{violation}");
+        }
+    }
+
+    /// Checks everything that can change without a record.
+    pub(crate) fn look(&mut self, view: View<'_, '_>) {
+        for (at, _) in view
+            .cluster
+            .running()
+            .filter(|it| !self.recoveries.is_former(view, it.0))
+        {
+            self.hosts.check(view, at, &mut self.totals);
+        }
+        self.replicas.check_all(view);
+        self.health.check(view, &self.replicas);
+    }
+}
+
+impl<'v> View<'v, '_> {
+    fn handle(self, at: usize, group: u64) -> Option<&'v Handle> {
+        self.cluster.handle(at, group)
+    }
+
+    /// Returns the number of commands in the state machine of a group on a machine, if one is open.
+    pub(crate) fn progress(self, at: usize, group: u64) -> Option<u64> {
+        self.cluster.machines[at].breakdown.progress(group)
+    }
+
+    /// Returns the highest progress of a group on any member.
+    fn best_progress(self, group: u64) -> Option<u64> {
+        self.operator
+            .members
+            .iter()
+            .filter_map(|&at| self.progress(at, group))
+            .max()
+    }
+
+    /// Returns whether the members are complete and well, and have had the time to store this.
+    pub(crate) fn is_whole(self) -> bool {
+        let is_well = |&at: &usize| {
+            let machine = &self.cluster.machines[at];
+            let running = machine
+                .running
+                .as_ref()
+                .filter(|it| !it.application.is_leaving);
+            let since = running.map(|it| it.started.max(machine.is_well_from()));
+            !machine.is_damaged
+                && since.is_some_and(|since| self.cluster.now.saturating_sub(since) > SECOND / 4)
+        };
+        let statuses = || self.operator.statuses(|at, group| self.handle(at, group));
+        !self.operator.is_busy()
+            && self.faults.permanent().is_none()
+            && self.operator.members.iter().all(is_well)
+            && statuses().is_some_and(|it| self.operator.are_members_complete(&it))
+    }
+
+    /// Returns whether a majority has the first state of each derived group. Until then, the group depends on its founders.
+    pub(crate) fn has_copies(self) -> bool {
+        let operator = self.operator;
+        let mut derived = operator.groups.iter().filter(|it| it.1.founders.is_some());
+        derived.all(|(&group, _)| {
+            let has_state = |&&at: &&usize| {
+                self.handle(at, group)
+                    .is_some_and(|it| it.status().last_entry > 0)
+            };
+            operator
+                .members
+                .difference(&operator.learners)
+                .filter(has_state)
+                .count()
+                > operator.voters() / 2
+        })
+    }
+}

@@ -1,0 +1,222 @@
+//! The checks of the results of calls.
+
+use std::collections::BTreeMap;
+
+use almadia_host::host_engine::REPEATED;
+use almadia_host::{PlacementError, WriteError};
+
+use super::{Replicas, Ticket, View};
+use crate::service::cluster::name;
+use crate::service::code::{Skew, Sort, Upgrade};
+use crate::service::history::{Before, Point};
+
+#[derive(Default)]
+pub(crate) struct Calls {
+    /// What each call knew at its beginning, by its number. `None` for a call on a host of a former cluster.
+    begun: BTreeMap<u64, Option<Before>>,
+    /// The writes whose errors promise that they are never applied.
+    refused: Vec<Ticket>,
+    pub(crate) splits: Vec<Split>,
+}
+
+/// A split that was requested.
+pub(crate) struct Split {
+    pub(crate) parent: u64,
+    /// The name of the child.
+    pub(crate) name: String,
+    /// The numbers of the two commands.
+    pub(crate) numbers: [u64; 2],
+}
+
+/// Returns whether the result of a service shows that its command was applied, and was not taken for a repetition.
+pub(super) fn is_applied(result: &[u8]) -> bool {
+    result.first() != Some(&REPEATED)
+}
+
+impl Calls {
+    pub(super) fn begin(&mut self, view: View<'_, '_>, ticket: Ticket, is_former: bool) {
+        let before = view.cluster.history.lock().group(ticket.group).before();
+        self.begun
+            .insert(ticket.number, (!is_former).then_some(before));
+    }
+
+    pub(super) fn is_former(&self, ticket: Ticket) -> bool {
+        self.begun[&ticket.number].is_none()
+    }
+
+    /// Returns `None` if the call is outside of the history, because its host has been left behind or was made to deviate.
+    fn end(&mut self, view: View<'_, '_>, ticket: Ticket) -> Option<Before> {
+        let skew = view.cluster.machines[ticket.at]
+            .breakdown
+            .skew_in(ticket.group);
+        let before = self.begun.remove(&ticket.number).flatten();
+        before.filter(|_| !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State))
+    }
+
+    pub(super) fn wrote(&mut self, view: View<'_, '_>, ticket: Ticket, result: &[u8]) {
+        if let Some(before) = self.end(view, ticket) {
+            view.cluster
+                .history
+                .lock()
+                .check_write(ticket.group, ticket.number, result, before);
+            check_reply(view, ticket, result);
+        }
+    }
+
+    pub(super) fn read(&mut self, view: View<'_, '_>, ticket: Ticket, point: Point) {
+        if let Some(before) = self.end(view, ticket) {
+            view.cluster
+                .history
+                .lock()
+                .check_read(ticket.group, point, before);
+        }
+    }
+
+    pub(super) fn failed(
+        &mut self,
+        view: View<'_, '_>,
+        ticket: Ticket,
+        error: WriteError,
+        replicas: &Replicas,
+    ) {
+        let (cluster, placed) = (view.cluster, replicas.name(ticket.group));
+        let mut machines = cluster.machines.iter().enumerate();
+        // The disks of other hosts can end a write to a placed group.
+        let was_full = machines.any(|(at, it)| {
+            (at == ticket.at || placed.is_some()) && it.full_until.max(it.fails_until) > 0
+        });
+        let is_doomed = placed.is_some_and(|it| view.operator.placed.doomed.contains(it))
+            || view.operator.sort_of(ticket.group).is_none();
+        let may_pause = cluster.climate.upgrade != Upgrade::None
+            || cluster.machines[ticket.at].breakdown.skew_in(ticket.group) != Skew::None;
+        let causes = [
+            (WriteError::Stopped, true),
+            (WriteError::DiskFull, was_full),
+            (WriteError::DiskHasFilled, was_full),
+            (WriteError::GroupDeleted, is_doomed),
+            (WriteError::Paused, may_pause),
+            (WriteError::HasPaused, may_pause),
+        ];
+        assert!(
+            causes.contains(&(error, true)),
+            "a write on {} has failed without a cause: {error}",
+            name(ticket.at)
+        );
+        self.begun.remove(&ticket.number);
+        self.refused
+            .extend((!error.may_be_applied()).then_some(ticket));
+    }
+
+    pub(super) fn copied(&mut self, view: View<'_, '_>, ticket: Ticket, group: u64) {
+        let (before, mut facts) = (self.end(view, ticket), view.cluster.history.lock());
+        let seen = before
+            .filter(|_| !facts.group(ticket.group).is_recovered())
+            .map_or(0, |it| it.seen.count);
+        assert!(
+            facts.group(group).inherited >= Some(seen),
+            "a backup lacks writes"
+        );
+    }
+
+    /// Checks that no refused write has been applied until now.
+    pub(crate) fn check_refused(&mut self, view: View<'_, '_>) {
+        for Ticket { group, number, .. } in self.refused.drain(..) {
+            let is_applied = view
+                .cluster
+                .history
+                .lock()
+                .group(group)
+                .after(number)
+                .is_some();
+            assert!(!is_applied, "a write that was refused was applied");
+        }
+    }
+}
+
+/// Checks that a caller can decode its reply. During an upgrade, the other program may have encoded it for an earlier call with the key.
+fn check_reply(view: View<'_, '_>, ticket: Ticket, result: &[u8]) {
+    let cluster = view.cluster;
+    let is_dropped = cluster.climate.forgets_keys && result == [REPEATED];
+    if is_dropped || view.operator.sort_of(ticket.group) != Some(Sort::Service) {
+        return;
+    }
+    let error = cluster.program_of(true).lacks_reply(result);
+    if let Some(error) = error.filter(|_| cluster.program_of(false).lacks_reply(result).is_some()) {
+        let command = cluster.history.lock().texts.remove(&ticket.number);
+        panic!("{} is {error}", command.unwrap_or_default());
+    }
+}
+
+/// Later calls of both groups have to see the state after the split.
+pub(super) fn check_split_returned(view: View<'_, '_>, [parent, child]: [u64; 2], number: u64) {
+    let mut facts = view.cluster.history.lock();
+    let after = facts
+        .group(parent)
+        .after(number)
+        .expect("a split has returned before its command");
+    facts.group(parent).require(after);
+    facts.group(child).require_count(after.count);
+}
+
+/// Accepts only the errors that faults and other calls can cause.
+pub(super) fn check_refusal(
+    view: View<'_, '_>,
+    (what, group): (&str, &str),
+    error: &PlacementError,
+    is_recovered: bool,
+) {
+    let (cluster, is_doomed) = (view.cluster, view.operator.placed.doomed.contains(group));
+    let has_broken = cluster.machines.iter().any(|it| it.works_from() > 0);
+    // The disk of a simulated state machine also fails by itself from time to time.
+    let may_fail = has_broken
+        || view.operator.has_sort(Sort::Disk)
+        || cluster.machines.iter().any(|it| it.is_damaged);
+    let is_possible = match (error, what) {
+        (PlacementError::NoSuchGroup(_), _) => {
+            is_doomed || is_recovered || what == "restore" && may_fail
+        }
+        (PlacementError::Machine(_), "backup") => may_fail || is_doomed,
+        (PlacementError::Machine(_), "read") => has_broken,
+        (PlacementError::Backup(_), "restore") => {
+            may_fail || cluster.climate.upgrade != Upgrade::None
+        }
+        (PlacementError::UnknownKind(_), _) => cluster.climate.without_kinds.is_some(),
+        (PlacementError::NotEnabled, _) => is_recovered,
+        // A host may not have heard all members yet.
+        (PlacementError::NeedsUpgrade, "enable")
+        | (PlacementError::Stopped, _)
+        | (PlacementError::SplitAborted, "split")
+        | (PlacementError::Superseded, "move")
+        | (PlacementError::Member(..), "move" | "restore" | "request leader" | "adopt")
+        | (PlacementError::Group(..), "delete" | "adopt")
+        | (PlacementError::Exists(_), "adopt")
+        | (
+            PlacementError::Replicas { .. } | PlacementError::UnknownZone(_),
+            "create" | "restore" | "adopt" | "policy",
+        ) => true,
+        _ => false,
+    };
+    assert!(
+        is_possible,
+        "`{what}` of {group} has failed without a cause: {error}"
+    );
+}
+
+pub(super) fn check_deletion(result: Result<(), WriteError>) {
+    let is_possible = matches!(
+        result,
+        Ok(()) | Err(WriteError::Stopped | WriteError::NeedsUpgrade)
+    );
+    assert!(is_possible, "a deletion has failed: {result:?}");
+}
+
+pub(super) fn check_change(view: View<'_, '_>, result: Result<(), WriteError>) {
+    let is_possible = matches!(result, Ok(()) | Err(WriteError::Stopped))
+        // A host may not have heard all members since its start.
+        || result == Err(WriteError::NeedsUpgrade) && view.operator.changes.iter().any(|it| it.concerns_role())
+        || result == Err(WriteError::TooFewHosts) && view.operator.placed.is_enabled;
+    assert!(
+        is_possible,
+        "a change of the members has failed: {result:?}"
+    );
+}

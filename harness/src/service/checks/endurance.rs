@@ -1,0 +1,137 @@
+//! The check that a cluster works around a permanent fault, without help.
+
+use super::{Replicas, View};
+use crate::service::cluster::{FIRST, name};
+use crate::service::faults::{Fault, Hit};
+
+/// Returns what the cluster still has to achieve in spite of this fault.
+///
+/// Each group with a working majority has to answer its calls, and its other replicas have to catch up. A placed group also has to
+/// replace the replica that the fault has stopped, if there is a spare host.
+pub(crate) fn shortfall(view: View<'_, '_>, replicas: &Replicas, hit: Hit) -> Option<String> {
+    let on_all = view.operator.group_ids().into_iter();
+    let on_all = on_all.filter_map(|group| of_group_on_all_hosts(view, hit, group));
+    let placed = replicas
+        .lasting(view)
+        .filter(|it| view.operator.placed.known.contains_key(&it.0));
+    let placed = placed.filter_map(|(group, voters)| {
+        let homes: Vec<_> = voters
+            .iter()
+            .map(|&id| replicas.home(view, (group, id)))
+            .collect();
+        of_placed_group(view, hit, group, &homes)
+    });
+    on_all
+        .chain(placed)
+        .reduce(|all, it| format!("{all}; {it}"))
+}
+
+/// Returns whether the fault may stop a group on a machine.
+fn is_hit(view: View<'_, '_>, hit: Hit, at: usize, group: u64) -> bool {
+    let application = view.cluster.machines[at]
+        .running
+        .as_ref()
+        .map(|it| &it.application);
+    // All groups of a host depend on the first one. A host that shuts down waits for a call that hangs.
+    let is_of_host =
+        hit.group.is_none_or(|it| it == FIRST) || application.is_none_or(|it| it.is_leaving);
+    hit.fault != Fault::PartialPartition && at == hit.at && (is_of_host || hit.group == Some(group))
+}
+
+fn waiting_call(
+    view: View<'_, '_>,
+    group: u64,
+    is_excused: impl Fn(usize) -> bool,
+) -> Option<String> {
+    let mut callers = view
+        .cluster
+        .running()
+        .filter(|it| !is_excused(it.0) && view.operator.members.contains(&it.0));
+    let (at, call) = callers.find_map(|(at, it)| {
+        Some((
+            at,
+            it.calls
+                .iter()
+                .find(|it| [("write", group), ("read", group)].contains(&it.what))?,
+        ))
+    })?;
+    Some(format!(
+        "a {} of group {group} on {} waits, although a majority works",
+        call.what.0,
+        name(at)
+    ))
+}
+
+fn lagging(view: View<'_, '_>, hit: Hit, at: usize, group: u64) -> Option<String> {
+    (view.progress(at, group) < view.best_progress(group)).then(|| match hit.group {
+        Some(other) if at == hit.at => format!("group {other} stops group {group} on {}", name(at)),
+        Some(_) | None => format!(
+            "the replica of group {group} on {} does not catch up",
+            name(at)
+        ),
+    })
+}
+
+fn of_group_on_all_hosts(view: View<'_, '_>, hit: Hit, group: u64) -> Option<String> {
+    let operator = view.operator;
+    // Such a group cannot move, and its leader has to reach each replica.
+    let is_cut = |at| hit.fault == Fault::PartialPartition && [hit.at, hit.other].contains(&at);
+    let is_excused = |at| is_hit(view, hit, at, group) || is_cut(at);
+    let working = operator
+        .members
+        .difference(&operator.learners)
+        .filter(|&&at| !is_hit(view, hit, at, group))
+        .count();
+    if working <= operator.voters() / 2
+        || operator
+            .groups
+            .get(&group)
+            .is_some_and(|it| it.is_to_delete)
+    {
+        return None;
+    }
+    let mut others = operator.members.iter().filter(|&&at| !is_excused(at));
+    others
+        .find_map(|&at| lagging(view, hit, at, group))
+        .or_else(|| waiting_call(view, group, is_excused))
+}
+
+fn of_placed_group(
+    view: View<'_, '_>,
+    hit: Hit,
+    group: u64,
+    homes: &[Option<usize>],
+) -> Option<String> {
+    let works = |at: usize| !is_hit(view, hit, at, group);
+    if homes.iter().flatten().filter(|&&at| works(at)).count() <= homes.len() / 2 {
+        return None;
+    }
+    let is_cut = |at| hit.fault == Fault::PartialPartition && [hit.at, hit.other].contains(&at);
+    let spare = view
+        .operator
+        .members
+        .iter()
+        .find(|&&at| at != hit.at && !homes.contains(&Some(at)));
+    let replicas = homes.iter().flatten().filter(|&&at| !is_cut(at)).find_map(|&at| match (works(at), spare) {
+        (true, _) => lagging(view, hit, at, group),
+        (false, Some(&spare)) => lagging(view, hit, at, group).map(|_| {
+            format!("the stopped replica of group {group} on {} is not replaced, although {} is spare", name(at), name(spare))
+        }),
+        (false, None) => None,
+    });
+    let mut reports = view
+        .operator
+        .placed
+        .current_report()
+        .into_iter()
+        .flat_map(|it| &it.groups);
+    let wanted = reports
+        .find(|it| it.id == group)
+        .map_or(0, |it| it.policy.replicas);
+    let is_short = homes.iter().flatten().count() < wanted && spare.is_some();
+    replicas
+        .or_else(|| {
+            is_short.then(|| format!("group {group} does not get its {wanted} replicas back"))
+        })
+        .or_else(|| waiting_call(view, group, |at| !works(at)))
+}

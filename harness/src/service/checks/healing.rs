@@ -1,0 +1,218 @@
+//! The checks that everything heals when the faults end.
+
+use almadia_host::host_engine::{Agenda, Evidence};
+use almadia_host::{Problem, Status};
+
+use super::{View, running_replicas};
+use crate::service::cluster::{FIRST, Handle, MILLISECOND, SECOND, name};
+use crate::service::code::{Observed, Sort};
+use crate::service::history::ADVICE;
+
+/// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the estimates of a leader, in milliseconds.
+pub(crate) const MAX_OFFSET: u64 = 1000 + 1000;
+
+/// Returns something that has not healed yet.
+pub(crate) fn illness(view: View<'_, '_>) -> Option<String> {
+    let (cluster, operator) = (view.cluster, view.operator);
+    let mut calls = cluster
+        .running()
+        .flat_map(|(at, it)| it.calls.iter().map(move |it| (at, it)));
+    // The operator asks for reports all the time.
+    if let Some((at, call)) =
+        calls.find(|it| it.1.what.0 != "report" || it.1.since + SECOND < cluster.now)
+    {
+        return Some(format!(
+            "a call never returns: {} ({}) on {}",
+            call.what.0,
+            call.what.1,
+            name(at)
+        ));
+    }
+    if let Some(procedure) = operator.procedure() {
+        return Some(format!("the operator cannot {procedure}"));
+    }
+    let is_wrong = |&at: &usize| {
+        operator
+            .rollout
+            .goal()
+            .is_some_and(|it| it != cluster.machines[at].is_new)
+    };
+    if operator.members.iter().any(is_wrong) {
+        return Some("a host keeps the wrong software".to_owned());
+    }
+    let statuses = operator.statuses(|at, group| view.handle(at, group));
+    let Some(statuses) = statuses.filter(|it| operator.are_members_complete(it)) else {
+        return Some("the members are not complete".to_owned());
+    };
+    statuses.iter().find_map(|&(at, group, ref status)| {
+        let illness = of_group(view, at, group, status);
+        let illness = illness.or_else(|| of_service(view, at, group, status));
+        let illness = illness.or_else(|| (group == FIRST).then(|| of_host(view, at, status))?);
+        illness.map(|it| format!("{it}: group {group} on {}", name(at)))
+    })
+}
+
+fn of_group(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Option<String> {
+    let count = view
+        .handle(at, group)
+        .and_then(|it| it.read_stale(|it| it.point.count).ok());
+    let mut facts = view.cluster.history.lock();
+    let order = facts.group(group);
+    // Lost hosts may have applied further commands.
+    let all = if order.is_recovered() {
+        view.best_progress(group)
+    } else {
+        Some(order.len())
+    };
+    let has_all = count == all && status.last_applied == status.last_entry;
+    (!has_all).then(|| "a replica does not catch up".to_owned())
+}
+
+fn of_service(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Option<String> {
+    let (cluster, operator) = (view.cluster, view.operator);
+    operator.sort_of(group).filter(|&it| it == Sort::Service)?;
+    let lowest = operator
+        .members
+        .iter()
+        .map(|&it| cluster.program(it).version())
+        .min()?;
+    let Agenda { passed, timer, .. } = view.handle(at, group)?.read_stale(Observed::agenda).ok()?;
+    assert!(
+        passed <= cluster.now / MILLISECOND * 1020 / 1000 + 1,
+        "keys age faster than the fastest clock runs"
+    );
+    if timer.is_some_and(|it| it.0 < cluster.true_time() - MAX_OFFSET) {
+        return Some("a timer stays due. Its command must remove or postpone it".to_owned());
+    }
+    (status.version != Some(lowest))
+        .then(|| format!("the version is {:?}, and not {lowest}", status.version))
+}
+
+fn of_host(view: View<'_, '_>, at: usize, status: &Status) -> Option<String> {
+    let (machine, operator) = (&view.cluster.machines[at], view.operator);
+    let is_left = |file: &String| {
+        file.ends_with(".kept")
+            || operator
+                .deleted
+                .iter()
+                .any(|id| file.starts_with(&format!("{id:016x}-")))
+    };
+    // Hosts forget the problems of connections only after some time.
+    let is_current = |it: &&Problem| {
+        !matches!(
+            it,
+            Problem::Transfer { .. }
+                | Problem::Tls { .. }
+                | Problem::Dns { .. }
+                | Problem::Refused { .. }
+        )
+    };
+    let groups = view
+        .handle(at, FIRST)
+        .map(Handle::groups)
+        .unwrap_or_default();
+    if machine.log_bytes() > status.max_log_bytes {
+        Some("a log stays above its limit".to_owned())
+    } else if let Some(file) = machine.file_names().into_iter().find(is_left) {
+        Some(format!("the file {file} stays"))
+    } else if let Some(problem) = status.problems.iter().find(is_current) {
+        Some(format!("a problem stays: {problem}"))
+    } else if !groups.iter().eq(operator.groups.keys()) {
+        Some(format!("the host lists the groups {groups:?}"))
+    } else {
+        status
+            .pending_changes
+            .first()
+            .map(|it| format!("a change stays: {it:?}"))
+    }
+}
+
+/// Checks that all members of a healed cluster have equal states.
+pub(crate) fn check_states(view: View<'_, '_>, group: u64) {
+    let cluster = view.cluster;
+    let mut handles = view
+        .operator
+        .members
+        .iter()
+        .filter_map(|&at| Some((at, view.handle(at, group)?)));
+    let Some((first, own)) = handles.next() else {
+        return;
+    };
+    let can_save = own.read_stale(|it| it.content().map(drop).map_err(|it| it.to_string()));
+    assert_eq!(
+        can_save,
+        Ok(Ok(())),
+        "the state machine must be able to create a snapshot"
+    );
+    let compare = |own: &Observed, other: &Observed| {
+        let typed = cluster.program(first).are_equal(own.state(), other.state());
+        own.point == other.point
+            && typed.unwrap_or_else(|| {
+                let [own, other] = [own, other].map(|it| it.content().unwrap_or_default());
+                cluster
+                    .history
+                    .lock()
+                    .is_same(group, Evidence::States, &own, &other)
+            })
+    };
+    for (_, other) in handles {
+        assert!(
+            own.read_stale(|own| other.read_stale(|other| compare(own, other))) == Ok(Ok(true)),
+            "two hosts have applied the same commands, but their snapshots differ. {ADVICE}{}",
+            cluster.history.lock().last_commands(group, u64::MAX)
+        );
+    }
+}
+
+/// Describes all hosts for the report of a failed run. It begins with a fault of a state machine, which is the likely cause of the rest.
+pub(crate) fn describe(view: View<'_, '_>) -> String {
+    let (mut lines, mut cause) = (Vec::new(), None);
+    let groups = [
+        view.operator.group_ids(),
+        Vec::from_iter(view.operator.deleted.clone()),
+    ]
+    .concat();
+    for (at, _) in view.cluster.running() {
+        for (group, it) in groups
+            .iter()
+            .filter_map(|&group| Some((group, view.handle(at, group)?.status())))
+        {
+            let replicas = it.replicas.iter().map(|(id, it)| {
+                format!(
+                    "{} {id} voter {} at {:?}",
+                    it.name, it.is_voter, it.last_entry
+                )
+            });
+            lines.push(format!(
+                "{} group {group}: {}, term {}, leader {:?} {:?}, {} entries to {}, committed {}, applied {}, replicas {:?}",
+                name(at), it.state, it.term, it.leader, it.no_leader, it.log_entries, it.last_entry, it.committed, it.last_applied,
+                replicas.collect::<Vec<_>>(),
+            ));
+            if group == FIRST {
+                let disk = &view.cluster.machines[at].disk;
+                lines.push(format!(
+                    "  wanted {:?}, {:?}, {:?}, {:?}, {disk:?}",
+                    it.wanted_members, it.pending_changes, it.problems, it.transfers
+                ));
+                cause = cause.or(it
+                    .problems
+                    .into_iter()
+                    .find(|it| matches!(it, Problem::Machine { .. } | Problem::Timer { .. })));
+            }
+        }
+    }
+    let replicas = running_replicas(view.cluster, None).into_iter().take(100);
+    lines.extend(replicas.map(|(at, it)| format!("{} {it:?}", name(at))));
+    lines.extend(
+        view.operator
+            .placed
+            .report
+            .as_ref()
+            .map(|it| it.0.to_string()),
+    );
+    format!(
+        "{}\n{}",
+        cause.map(|it| format!(", and {it}")).unwrap_or_default(),
+        lines.join("\n")
+    )
+}

@@ -1,0 +1,177 @@
+//! The checks that a cluster is as healthy as it says.
+//!
+//! The manual calls a host healthy if it runs, has a leader and no problems, and has updated its status recently. No change of the
+//! members may be pending either.
+
+use std::time::Duration;
+
+use almadia_host::State;
+
+use super::{Replicas, View, shortfall};
+use crate::service::cluster::{FIRST, SECOND, Time, name};
+
+/// Hosts have to notice each problem within this time. The longest one that they state is five election timeouts.
+const DETECTION_TIME: Time = 10 * SECOND;
+
+#[derive(Default)]
+pub(super) struct Health {
+    /// The time since which the cluster has called itself healthy, and what its replicas then had to reach.
+    claim: Option<(Time, Vec<Duty>)>,
+}
+
+/// A replica, and the number of commands that it has to apply.
+struct Duty {
+    group: u64,
+    replica: Replica,
+    count: u64,
+}
+
+enum Replica {
+    OnMachine(usize),
+    Placed(u64),
+}
+
+fn claims_health(view: View<'_, '_>) -> bool {
+    let (cluster, placed) = (view.cluster, &view.operator.placed);
+    let is_healthy = |&at: &usize| {
+        view.handle(at, FIRST)
+            .map(|it| it.status())
+            .is_some_and(|it| {
+                let is_recent = cluster.clock(at) - it.updated < Duration::from_secs(1);
+                it.state == State::Running
+                    && it.leader.is_some()
+                    && it.problems.is_empty()
+                    && it.pending_changes.is_empty()
+                    && is_recent
+            })
+    };
+    let report = placed
+        .report
+        .as_ref()
+        .filter(|it| cluster.now < it.1 + 3 * SECOND);
+    let is_complete = report.is_some_and(|it| it.0.groups.iter().all(|it| it.missing == 0));
+    (!placed.is_enabled || placed.trusts_status || is_complete)
+        && view.operator.members.iter().all(is_healthy)
+}
+
+impl Health {
+    pub(super) fn check(&mut self, view: View<'_, '_>, replicas: &Replicas) {
+        if !claims_health(view)
+            || view
+                .operator
+                .procedure()
+                .is_some_and(|it| it.ends_with("cluster"))
+        {
+            self.claim = None;
+            return;
+        }
+        let (since, duties) = self
+            .claim
+            .get_or_insert_with(|| (view.cluster.now, duties(view, replicas)));
+        // The operator knows which groups it has closed.
+        duties.retain(|it| match it.replica {
+            Replica::OnMachine(at) => {
+                view.operator.members.contains(&at)
+                    && view.handle(at, it.group).is_some_and(|it| it.has_leader())
+            }
+            Replica::Placed(id) => replicas
+                .lasting(view)
+                .any(|(group, voters)| group == it.group && voters.contains(&id)),
+        });
+        if view.cluster.now < *since + DETECTION_TIME {
+            return;
+        }
+        for Duty {
+            group,
+            replica,
+            count,
+        } in duties.drain(..)
+        {
+            let at = match replica {
+                Replica::OnMachine(at) => Some(at),
+                Replica::Placed(id) => replicas.home(view, (group, id)),
+            };
+            let progress = at.and_then(|at| view.progress(at, group));
+            let cause = || {
+                view.faults
+                    .permanent()
+                    .and_then(|hit| shortfall(view, replicas, hit))
+            };
+            assert!(
+                progress >= Some(count),
+                "the cluster has called itself healthy for {} s, but a replica of group {group} on {:?} has only {progress:?} of {count} commands{}",
+                DETECTION_TIME / SECOND,
+                at.map(name),
+                cause().map(|it| format!(": {it}")).unwrap_or_default()
+            );
+        }
+        self.claim = None;
+    }
+}
+
+fn duties(view: View<'_, '_>, replicas: &Replicas) -> Vec<Duty> {
+    let duty = |group, replica| Duty {
+        group,
+        replica,
+        count: view.best_progress(group).unwrap_or(0),
+    };
+    let groups = view.operator.group_ids().into_iter();
+    let on_all = groups.flat_map(|group| {
+        view.operator
+            .members
+            .iter()
+            .map(move |&at| (group, Replica::OnMachine(at)))
+    });
+    let placed = replicas.lasting(view).flat_map(|(group, voters)| {
+        voters
+            .into_iter()
+            .map(move |id| (group, Replica::Placed(id)))
+    });
+    on_all
+        .chain(placed)
+        .map(|(group, replica)| duty(group, replica))
+        .collect()
+}
+
+/// Checks that each group that can bear a loss keeps its majority without the directory of this machine.
+pub(super) fn check_replacement(view: View<'_, '_>, at: usize, replicas: &Replicas) {
+    let check = |group: u64, homes: Vec<Option<usize>>| {
+        let remaining = homes.iter().flatten().filter(|&&it| it != at).count();
+        assert!(
+            homes.len() < 3 || remaining > homes.len() / 2,
+            "the cluster calls itself healthy, but group {group} would have only {remaining} of {} voters without the directory of {}",
+            homes.len(),
+            name(at)
+        );
+    };
+    for (group, voters) in replicas.lasting(view) {
+        check(
+            group,
+            voters
+                .iter()
+                .map(|&id| replicas.home(view, (group, id)))
+                .collect(),
+        );
+    }
+    let statuses = view
+        .operator
+        .statuses(|at, group| view.handle(at, group))
+        .unwrap_or_default();
+    let home = |id: &u64| {
+        statuses
+            .iter()
+            .find(|it| it.2.replica == *id)
+            .map(|it| it.0)
+    };
+    for (_, group, status) in statuses.iter().filter(|it| it.2.is_leader) {
+        check(
+            *group,
+            status
+                .replicas
+                .iter()
+                .filter(|it| it.1.is_voter)
+                .map(|it| home(it.0))
+                .collect(),
+        );
+    }
+}

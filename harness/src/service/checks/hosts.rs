@@ -1,0 +1,197 @@
+//! The checks of single hosts: their states, their alarms and their logs.
+
+use std::collections::BTreeSet;
+
+use almadia_host::{OpenError, Problem, ReplicaError, State, Status, Verification};
+
+use super::View;
+use super::healing::MAX_OFFSET;
+use crate::service::cluster::{FIRST, SECOND, name};
+use crate::service::code::{PANIC, Upgrade};
+use crate::service::history::ADVICE;
+use crate::service::totals::Totals;
+
+#[derive(Default)]
+pub(crate) struct Hosts {
+    /// The id of the cluster.
+    pub(super) cluster: Option<u64>,
+    /// The runs of processes that have had kept files.
+    with_kept_files: BTreeSet<u64>,
+    /// Whether a program was made to deviate, so that hosts may raise alarms.
+    pub(crate) expects_alarms: bool,
+    pub(crate) last_verification: Option<Verification>,
+}
+
+/// Checks the invariants that the parts of an engine state.
+pub(super) fn check_engine(view: View<'_, '_>, at: usize) {
+    if let Some(running) = &view.cluster.machines[at].running {
+        running.engine.check_invariants();
+    }
+}
+
+/// Returns whether the old program on a machine may pause, because the new one has not declared a version.
+fn may_pause(view: View<'_, '_>, at: usize) -> bool {
+    view.cluster.climate.upgrade == Upgrade::Undeclared && !view.cluster.machines[at].is_new
+}
+
+/// Checks that an error of opening a host or a group has a cause.
+pub(super) fn check_refusal(view: View<'_, '_>, at: usize, error: &OpenError) {
+    let is_of_machine_disk = matches!(error, OpenError::State(ReplicaError::Disk(_)));
+    let needs_upgrade = matches!(error, OpenError::State(ReplicaError::NeedsUpgrade(_)));
+    let machine = &view.cluster.machines[at];
+    // The error may have waited behind slow jobs. An error that stays is found at a later attempt.
+    let is_recent = machine.works_from() > 0
+        && view.cluster.now.saturating_sub(machine.is_well_from()) < 4 * SECOND;
+    let has_cause = is_recent
+        || is_of_machine_disk
+        || needs_upgrade && may_pause(view, at)
+        || machine.is_damaged;
+    assert!(
+        has_cause,
+        "{} has stopped without a cause: {error}",
+        name(at)
+    );
+}
+
+pub(super) fn check_closed(view: View<'_, '_>, at: usize, group: u64) {
+    let is_dropped = !view.cluster.machines[at].breakdown.has_machine(group);
+    assert!(
+        is_dropped,
+        "a group is closed, but its state machine still exists"
+    );
+}
+
+pub(super) fn check_giving_up(view: View<'_, '_>, at: usize, reason: &str) {
+    let is_damaged = view.cluster.machines[at].is_damaged;
+    assert!(
+        is_damaged,
+        "{} has stopped without a cause, and its directory is intact: {reason}",
+        name(at)
+    );
+}
+
+impl Hosts {
+    pub(super) fn check(&mut self, view: View<'_, '_>, at: usize, totals: &mut Totals) {
+        check_engine(view, at);
+        for group in view.operator.group_ids() {
+            let Some(status) = view.handle(at, group).map(|it| it.status()) else {
+                continue;
+            };
+            let has_stopped = matches!(&status.state, State::Failed(it) if !it.contains(PANIC));
+            if has_stopped || status.state == State::Outdated {
+                check_giving_up(view, at, &status.state.to_string());
+            }
+            if group != FIRST {
+                continue;
+            }
+            self.check_log(view, at, status.max_log_bytes, totals);
+            if !self.expects_alarms {
+                check_alarms(view, at, &status, totals);
+            }
+            if let Some(cluster) = status.cluster.filter(|_| status.leader.is_some()) {
+                assert_eq!(
+                    *self.cluster.get_or_insert(cluster),
+                    cluster,
+                    "the hosts have formed two clusters"
+                );
+            }
+        }
+    }
+
+    /// Checks that a log is below twice its limit plus one command, and that its format suits the other hosts.
+    pub(crate) fn check_log(
+        &mut self,
+        view: View<'_, '_>,
+        at: usize,
+        limit: u64,
+        totals: &mut Totals,
+    ) {
+        let (cluster, machine) = (view.cluster, &view.cluster.machines[at]);
+        let Some(running) = &machine.running else {
+            return;
+        };
+        // A disk that refuses new files also keeps the host from removing old ones.
+        let has_worked = machine.full_until == 0 && machine.fails_until == 0;
+        if !cluster.climate.has_old_release && has_worked && limit > 0 {
+            let bytes = machine.log_bytes();
+            let allowed =
+                (2 * limit + cluster.largest_command).max(running.first_log_bytes + limit / 2);
+            assert!(
+                bytes <= allowed,
+                "the log of {} has {bytes} bytes, with a limit of {limit}",
+                name(at)
+            );
+        }
+        let has_old_member = cluster.totals.upgrades == 0 || view.operator.rollout.is_undecided();
+        let may_change_format = !cluster.climate.has_old_release || !has_old_member;
+        assert!(
+            may_change_format || machine.disk.open("groups").is_err(),
+            "a position has a format that the others do not know"
+        );
+        if !self.with_kept_files.contains(&running.id.run) && machine.has_kept_files() {
+            assert!(
+                may_change_format,
+                "a host uses a format that the others do not know"
+            );
+            self.with_kept_files.insert(running.id.run);
+            totals.kept_files += 1;
+        }
+    }
+
+    pub(super) fn verified(
+        &mut self,
+        view: View<'_, '_>,
+        group: u64,
+        verification: Verification,
+        totals: &mut Totals,
+    ) {
+        assert!(
+            verification.different.is_empty() || self.expects_alarms,
+            "group {group}: two hosts have different states: {verification:?}. {ADVICE}{}",
+            view.cluster.history.lock().last_commands(group, u64::MAX)
+        );
+        totals.verified += u64::from(verification.is_confirmed());
+        self.last_verification = Some(verification);
+    }
+}
+
+/// Checks that no replica is paused or differs, and that no leader trusts a wrong clock.
+fn check_alarms(view: View<'_, '_>, at: usize, status: &Status, totals: &mut Totals) {
+    let (cluster, is_undeclared) = (view.cluster, may_pause(view, at));
+    for problem in &status.problems {
+        let is_unknown = |error: &String| error.contains("this program cannot use");
+        let (group, advice) = if let Problem::NeedsUpgrade { group, .. } = problem {
+            totals.paused += 1;
+            (
+                group,
+                Some("Return the new version from `needs_version` for each new command")
+                    .filter(|_| !is_undeclared),
+            )
+        } else if let Problem::ReplicaFailed { group, error, .. } = problem {
+            (
+                group,
+                Some("The manual allows the old program until the last host is upgraded")
+                    .filter(|_| !is_undeclared && is_unknown(error)),
+            )
+        } else if let Problem::Diverged { group, .. } | Problem::MemberDiffers { group, .. } =
+            problem
+        {
+            (group, Some(ADVICE))
+        } else {
+            continue;
+        };
+        if let Some(advice) = advice {
+            let commands = cluster.history.lock().last_commands(*group, u64::MAX);
+            panic!("{} reports: {problem}. {advice}{commands}", name(at));
+        }
+    }
+    let ahead = cluster
+        .history
+        .lock()
+        .latest_time
+        .saturating_sub(cluster.true_time());
+    assert!(
+        ahead <= MAX_OFFSET,
+        "a leader has stamped a time that is {ahead} ms ahead"
+    );
+}

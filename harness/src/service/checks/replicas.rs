@@ -1,0 +1,309 @@
+//! The checks of single placed replicas. They look at the Raft nodes and the kinds, and do not trust the catalog.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia::{ConfState, HardState};
+use almadia_host::host_engine::PlacedReplica;
+
+use super::{View, describe};
+use crate::service::cluster::{Cluster, name};
+use crate::service::code::Visit;
+use crate::service::totals::Totals;
+
+/// A group and one of its replicas.
+type Key = (u64, u64);
+
+#[derive(Default)]
+pub(crate) struct Replicas {
+    names: BTreeMap<u64, String>,
+    /// The machine and the directory of each replica that was ever opened.
+    homes: BTreeMap<Key, (usize, u64)>,
+    /// The last replica of each group in each directory.
+    incarnations: BTreeMap<(u64, u64), u64>,
+    destroyed: BTreeSet<Key>,
+    /// What each replica has made durable.
+    stored: BTreeMap<Key, HardState>,
+    /// The newest members of each group that any replica has applied, and their index.
+    newest: BTreeMap<u64, (u64, ConfState)>,
+}
+
+fn voters(members: &ConfState) -> impl Iterator<Item = u64> {
+    members
+        .voters
+        .iter()
+        .chain(&members.voters_outgoing)
+        .map(|it| it.get())
+}
+
+fn is_recovered(view: View<'_, '_>, group: u64) -> bool {
+    view.cluster.history.lock().group(group).is_recovered()
+}
+
+/// Returns the running replicas of one group or of all groups, with their machines.
+pub(crate) fn running_replicas(
+    cluster: &Cluster<'_>,
+    of: Option<u64>,
+) -> Vec<(usize, PlacedReplica)> {
+    cluster
+        .running()
+        .flat_map(|(at, host)| host.engine.placed_replicas(of).map(move |it| (at, it)))
+        .collect()
+}
+
+impl Replicas {
+    pub(super) fn name(&self, group: u64) -> Option<&String> {
+        self.names.get(&group)
+    }
+
+    pub(super) fn id_of(&self, name: &str) -> Option<u64> {
+        self.names.iter().find(|it| it.1 == name).map(|it| *it.0)
+    }
+
+    pub(super) fn forget(&mut self, group: u64) {
+        self.names.remove(&group);
+        self.newest.remove(&group);
+        self.homes.retain(|it, _| it.0 != group);
+        self.incarnations.retain(|it, _| it.0 != group);
+        self.destroyed.retain(|it| it.0 != group);
+        self.stored.retain(|it, _| it.0 != group);
+    }
+
+    /// Returns the machine of a replica whose data exists.
+    pub(crate) fn home(&self, view: View<'_, '_>, key: Key) -> Option<usize> {
+        let &(at, directory) = self.homes.get(&key)?;
+        (view.cluster.machines[at].directory == directory && !self.destroyed.contains(&key))
+            .then_some(at)
+    }
+
+    /// Returns each group and machine for which the data of a state machine exists.
+    pub(super) fn existing_data(&self, view: View<'_, '_>) -> BTreeSet<(u64, usize)> {
+        let all = self.incarnations.iter();
+        all.filter_map(|(&(group, _), &replica)| Some((group, self.home(view, (group, replica))?)))
+            .collect()
+    }
+
+    /// Returns false if a group may be deleted, recovered, or not begun.
+    fn must_last(&self, view: View<'_, '_>, group: u64) -> bool {
+        let (placed, mut facts) = (&view.operator.placed, view.cluster.history.lock());
+        let order = facts.group(group);
+        let is_born = placed.known.contains_key(&group)
+            || !order.is_copy
+            || order.inherited.is_some_and(|it| order.len() > it);
+        let is_deleted = view.operator.deleted.contains(&group)
+            || view
+                .operator
+                .groups
+                .get(&group)
+                .is_some_and(|it| it.is_to_delete);
+        is_born
+            && !order.is_recovered()
+            && !is_deleted
+            && self
+                .name(group)
+                .is_some_and(|it| !placed.doomed.contains(it))
+    }
+
+    /// Returns the groups that must last, with their newest voters.
+    pub(crate) fn lasting(&self, view: View<'_, '_>) -> impl Iterator<Item = (u64, BTreeSet<u64>)> {
+        let lasting = self
+            .newest
+            .iter()
+            .filter(move |it| self.must_last(view, *it.0));
+        lasting.map(|(&group, it)| (group, voters(&it.1).collect()))
+    }
+
+    pub(super) fn visit(&mut self, view: View<'_, '_>, visit: &Visit, totals: &mut Totals) {
+        let Visit {
+            machine,
+            directory,
+            group,
+            is_removal,
+        } = visit;
+        // This call removes the data of an earlier directory.
+        if group.replica == 0 {
+            return;
+        }
+        let first = self
+            .names
+            .entry(group.id)
+            .or_insert_with(|| group.name.clone());
+        assert_eq!(*first, group.name, "two groups have the same id");
+        let key = (group.id, group.replica);
+        if *is_removal {
+            totals.replicas_destroyed += u64::from(self.destroyed.insert(key));
+            return self.check_removal(view, visit);
+        }
+        assert!(
+            !self.destroyed.contains(&key),
+            "a destroyed replica comes back on {}: {group:?}",
+            name(*machine)
+        );
+        let home = self.homes.insert(key, (*machine, *directory));
+        assert!(
+            home.is_none_or(|it| it.1 == *directory),
+            "two directories have the same replica: {group:?}"
+        );
+        totals.replicas_created += u64::from(home.is_none());
+        let earlier = self
+            .incarnations
+            .insert((group.id, *directory), group.replica);
+        if let Some(earlier) = earlier.filter(|&it| it != group.replica) {
+            let is_gone =
+                self.destroyed.contains(&(group.id, earlier)) || is_recovered(view, group.id);
+            assert!(is_gone, "a host has two replicas of {group:?}");
+            totals.returns += 1;
+        }
+    }
+
+    fn check_removal(&mut self, view: View<'_, '_>, Visit { machine, group, .. }: &Visit) {
+        let replicas = running_replicas(view.cluster, Some(group.id));
+        replicas.iter().for_each(|it| self.check(view, &it.1));
+        let Some((_, newest)) = self
+            .newest
+            .get(&group.id)
+            .filter(|_| self.must_last(view, group.id))
+        else {
+            return;
+        };
+        let has = |members, replica| voters(members).any(|it| it == replica);
+        // After a start, a replica applies its committed entries before it campaigns.
+        let current = replicas
+            .iter()
+            .map(|it| &it.1)
+            .filter(|it| it.handed >= it.hard_state.commit_index.0);
+        let mut remaining = current.filter(|it| has(newest, it.replica));
+        let needs = |it: &PlacedReplica| {
+            let both = voters(&it.members).filter(|&id| id == it.replica || id == group.replica);
+            both.collect::<BTreeSet<_>>().len() == 2
+        };
+        let host = name(*machine);
+        assert!(
+            !remaining.any(needs),
+            "a replica is destroyed while a voter needs it: {group:?} on {host}{}",
+            describe(view)
+        );
+        assert!(
+            !has(newest, group.replica),
+            "a voter is destroyed: {group:?} on {host}{}",
+            describe(view)
+        );
+    }
+
+    pub(super) fn check_all(&mut self, view: View<'_, '_>) {
+        running_replicas(view.cluster, None)
+            .iter()
+            .for_each(|it| self.check(view, &it.1));
+    }
+
+    /// Checks a replica that has received committed entries. So no change of the members is missed.
+    pub(super) fn check_on(&mut self, view: View<'_, '_>, at: usize, group: u64) {
+        let running = view.cluster.machines[at]
+            .running
+            .as_ref()
+            .filter(|_| self.names.contains_key(&group));
+        if let Some(replica) = running.and_then(|it| it.engine.placed_replicas(Some(group)).next())
+        {
+            self.check(view, &replica);
+        }
+    }
+
+    fn check(&mut self, view: View<'_, '_>, replica: &PlacedReplica) {
+        let (group, now) = (replica.group, replica.hard_state);
+        let is_intact = self
+            .homes
+            .get(&(group, replica.replica))
+            .is_none_or(|it| !view.cluster.machines[it.0].is_damaged);
+        if let Some(before) = self
+            .stored
+            .insert((group, replica.replica), now)
+            .filter(|_| is_intact)
+        {
+            let keeps_vote = now.current_term > before.current_term
+                || now.current_term == before.current_term
+                    && before.voted_for.is_none_or(|it| Some(it) == now.voted_for);
+            assert!(
+                keeps_vote && replica.last_index >= before.commit_index.0,
+                "a replica has forgotten {before:?}: {replica:?}"
+            );
+        }
+        if self
+            .newest
+            .get(&group)
+            .is_none_or(|it| it.0 < replica.handed)
+        {
+            let before = self
+                .newest
+                .insert(group, (replica.handed, replica.members.clone()));
+            if let Some((_, before)) = before
+                .filter(|it| it.1.voters != replica.members.voters && self.must_last(view, group))
+            {
+                self.check_step(view, group, &before, &replica.members);
+            }
+        }
+    }
+
+    /// Checks that a change has not reduced the number of complete voters below the policy.
+    fn check_step(&self, view: View<'_, '_>, group: u64, before: &ConfState, after: &ConfState) {
+        let (cluster, operator) = (view.cluster, view.operator);
+        // An adopted group applies its earlier changes again when it is opened.
+        if operator.placed.adopting.contains(&group) {
+            return;
+        }
+        for (_, it) in running_replicas(cluster, Some(group)) {
+            let is_new = voters(after).any(|id| id == it.replica)
+                && voters(before).all(|id| id != it.replica);
+            assert!(
+                !is_new || it.last_index > 0,
+                "a replica votes without any data: {it:?}"
+            );
+        }
+        let is_sound = |at: usize| {
+            let machine = &cluster.machines[at];
+            machine.works_from() == 0
+                && !machine.is_damaged
+                && !cluster.climate.has_old_software()
+                && operator.changes.is_empty()
+        };
+        let sound = before
+            .voters
+            .iter()
+            .filter(|it| self.home(view, (group, it.get())).is_some_and(is_sound));
+        let least = operator.placed.replicas.map_or(0, |it| it.0);
+        assert!(
+            after.voters.len() >= sound.count().min(least),
+            "a move has reduced the voters of group {group} from {before:?} to {after:?}"
+        );
+    }
+
+    pub(super) fn check_drained(&mut self, view: View<'_, '_>, at: usize) {
+        self.check_all(view);
+        for (group, voters) in self.lasting(view) {
+            let is_drained = voters
+                .iter()
+                .all(|&it| self.home(view, (group, it)) != Some(at));
+            assert!(
+                is_drained,
+                "`remove_member` has returned, but group {group} needs {}",
+                name(at)
+            );
+        }
+    }
+
+    /// Returns whether all placed groups keep their majority if any one host is lost.
+    pub(crate) fn can_bear_loss(&self, view: View<'_, '_>) -> bool {
+        let cluster = view.cluster;
+        let is_sound = |(_, it): &(usize, PlacedReplica)| {
+            it.members.voters.len() > 2
+                && voters(&it.members).all(|id| {
+                    self.home(view, (it.group, id))
+                        .is_some_and(|at| view.progress(at, it.group).is_some())
+                })
+        };
+        let is_beginning = ["backup", "restore", "create", "adopt"]
+            .iter()
+            .any(|it| cluster.is_calling(it));
+        view.operator.placed.replicas.is_none_or(|it| {
+            it.0 > 2 && !is_beginning && running_replicas(cluster, None).iter().all(is_sound)
+        })
+    }
+}

@@ -1,0 +1,175 @@
+//! The handles of groups, for state machines with and without a disk.
+
+use std::io::{self, Cursor, Read};
+
+use almadia_host::host_engine::Backup;
+use almadia_host::{
+    OpenError, Placed, Placement, PlacementError, ReadError, Replicated, Status, Verification,
+    WriteError,
+};
+use bytes::Bytes;
+
+use crate::service::code::{Observed, Sort, Wrapped};
+use crate::service::history::Point;
+
+/// A value whose type depends on whether its state machine has a disk.
+#[derive(Clone, Debug)]
+pub(crate) enum Either<M, D> {
+    Memory(M),
+    Disk(D),
+}
+
+pub(crate) type Handle = Either<Replicated<Wrapped<false>>, Replicated<Wrapped<true>>>;
+pub(crate) type PlacedHandle = Either<Placed<Wrapped<false>>, Placed<Wrapped<true>>>;
+
+/// Evaluates an expression with the content of an [`Either`].
+macro_rules! either {
+    ($value:expr, $it:pat => $body:expr) => {
+        match $value {
+            $crate::service::cluster::Either::Memory($it) => $body,
+            $crate::service::cluster::Either::Disk($it) => $body,
+        }
+    };
+}
+
+/// Evaluates an expression with the [`Wrapped`] type of an [`Observed`]. The value in its `Result` becomes an [`Either`].
+macro_rules! wrapped {
+    ($machine:expr, $it:ident => $body:expr) => {
+        match $machine {
+            machine if machine.has_disk => {
+                let $it = $crate::service::code::Wrapped::<true>(machine);
+                $body.map($crate::service::cluster::Either::Disk)
+            }
+            machine => {
+                let $it = $crate::service::code::Wrapped::<false>(machine);
+                $body.map($crate::service::cluster::Either::Memory)
+            }
+        }
+    };
+}
+
+pub(crate) use {either, wrapped};
+
+/// Defines methods that only pass their arguments on.
+macro_rules! forward {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        pub(crate) fn $name(&self, $($argument: $type),*) -> $result {
+            either!(self, it => it.$name($($argument),*))
+        }
+    )*};
+    ($(async fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        pub(crate) async fn $name(&self, $($argument: $type),*) -> $result {
+            either!(self, it => it.$name($($argument),*).await)
+        }
+    )*};
+}
+
+pub(crate) fn backup_reader(content: Vec<u8>) -> Backup {
+    Box::new(|| Ok(Box::new(Cursor::new(content))))
+}
+
+impl Handle {
+    forward! {
+        fn status() -> Status;
+        fn groups() -> Vec<u64>;
+        fn is_leader() -> bool;
+        fn has_leader() -> bool;
+        fn placement() -> Placement;
+        fn call_host(address: String) -> ();
+    }
+
+    forward! {
+        async fn write(command: Vec<u8>) -> Result<Bytes, WriteError>;
+        async fn try_write(command: Vec<u8>) -> Result<Bytes, WriteError>;
+        async fn ready() -> Result<(), ReadError>;
+        async fn verify() -> Result<Verification, WriteError>;
+        async fn backup_content() -> io::Result<Box<dyn Read + Send>>;
+        async fn add_member(name: String) -> Result<(), WriteError>;
+        async fn add_learner(name: String) -> Result<(), WriteError>;
+        async fn promote_member(name: String) -> Result<(), WriteError>;
+        async fn demote_member(name: String) -> Result<(), WriteError>;
+        async fn remove_member(name: String) -> Result<(), WriteError>;
+        async fn replace_member(old: String, new: String) -> Result<(), WriteError>;
+        async fn transfer_leader(to: String) -> Result<(), WriteError>;
+        async fn close_group(id: u64) -> Result<(), WriteError>;
+        async fn delete_group(id: u64) -> Result<(), WriteError>;
+        async fn hand_over() -> ();
+        async fn shutdown() -> ();
+    }
+
+    pub(crate) async fn read(&self) -> Result<Point, ReadError> {
+        either!(self, it => it.read(|it| it.0.point).await)
+    }
+
+    pub(crate) async fn read_confirmed(&self) -> Result<Point, ReadError> {
+        either!(self, it => it.read_confirmed(|it| it.0.point).await)
+    }
+
+    /// Reads with `wait_until`, and a condition that always holds.
+    pub(crate) async fn wait_for_state(&self) -> Result<Point, ReadError> {
+        either!(self, it => it.wait_until(|it| Some(it.0.point)).await)
+    }
+
+    pub(crate) fn read_stale<R>(&self, read: impl FnOnce(&Observed) -> R) -> Result<R, ReadError> {
+        either!(self, it => it.read_stale(|it| read(&it.0)))
+    }
+
+    pub(crate) async fn group(&self, id: u64, machine: Observed) -> Result<Self, OpenError> {
+        either!(self, host => wrapped!(machine, it => host.group(id, it).await))
+    }
+
+    pub(crate) async fn derived_group(
+        &self,
+        id: u64,
+        machine: Observed,
+        has_state: bool,
+    ) -> Result<Self, OpenError> {
+        either!(self, host => wrapped!(machine, it => host.derived_group(id, it, has_state).await))
+    }
+
+    pub(crate) async fn restore_group(
+        &self,
+        id: u64,
+        backup: Vec<u8>,
+        machine: Observed,
+    ) -> Result<Self, OpenError> {
+        let backup = backup_reader(backup);
+        either!(self, host => wrapped!(machine, it => host.restore_group_from(id, backup, it).await))
+    }
+}
+
+impl PlacedHandle {
+    forward! {
+        fn id() -> u64;
+        fn name() -> &str;
+    }
+
+    forward! {
+        async fn write(command: Vec<u8>) -> Result<Bytes, WriteError>;
+        async fn query(question: ()) -> Result<Point, PlacementError>;
+        async fn query_confirmed(question: ()) -> Result<Point, PlacementError>;
+        async fn backup_content() -> Result<Vec<u8>, PlacementError>;
+    }
+
+    pub(crate) async fn find(
+        placement: &Placement,
+        name: &str,
+        sort: Sort,
+    ) -> Result<Self, PlacementError> {
+        match sort {
+            Sort::Disk => placement.group(name).await.map(Self::Disk),
+            Sort::Memory | Sort::Service => placement.group(name).await.map(Self::Memory),
+        }
+    }
+
+    pub(crate) async fn split(
+        &self,
+        name: &str,
+        [own, new]: [Vec<u8>; 2],
+    ) -> Result<Self, PlacementError> {
+        match self {
+            Self::Memory(it) => it.split(name, own, new).await.map(Self::Memory),
+            Self::Disk(it) => it.split(name, own, new).await.map(Self::Disk),
+        }
+    }
+}

@@ -1,0 +1,317 @@
+//! The runtime of a host: it wakes the engine, and runs its jobs.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use almadia_host::host_engine::{
+    Effect, Event, Job, JobContext, Mailbox, NetEvent, Process, Queue,
+};
+
+use super::console::Signal;
+use super::network::{MILLISECOND, ProcessId, SECOND, Time};
+use super::process::Running;
+use super::{Cluster, Happening, name};
+use crate::service::checks::Record;
+use crate::service::code::{Breakdown, Crashing, Hook};
+use crate::storage::Place;
+
+/// Jobs that run in their order. Each background job has a queue of its own, with a number.
+pub(super) type JobQueue = (Queue, u64);
+
+/// The system adds this time to each sleep.
+const SLEEP_DELAY: Time = 50;
+/// The time for which a rival keeps the processor.
+const TIME_SLICE: Time = 4 * MILLISECOND;
+
+pub(super) enum Work {
+    Job(Job),
+    /// The rest of a job that hangs in this call of this group: the events that it has not sent yet.
+    Hung((Hook, u64), Vec<Event>),
+}
+
+/// What an engine has done.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Activity {
+    /// The number of waits in which it has polled.
+    pub(crate) polls: u64,
+    /// The number of pauses for further events.
+    pub(crate) pauses: u64,
+    pub(crate) log_jobs: u64,
+}
+
+/// The surroundings of a job. The clock advances between its calls, as if the job took some time.
+struct Context<'a> {
+    clock: Cell<Instant>,
+    step: Duration,
+    mailbox: &'a Mailbox,
+    breakdown: &'a Breakdown,
+    withheld: RefCell<Vec<Event>>,
+}
+
+impl JobContext for Context<'_> {
+    fn now(&self) -> Instant {
+        self.clock.replace(self.clock.get() + self.step)
+    }
+
+    fn send(&self, event: Event) {
+        match self.breakdown.hung().is_some() {
+            true => self.withheld.borrow_mut().push(event),
+            false => drop(self.mailbox.sender.send(event)),
+        }
+    }
+}
+
+impl Context<'_> {
+    /// Returns the rest of the work if it hangs.
+    fn run(self, work: Work) -> Option<Work> {
+        *self.breakdown.hung() = None;
+        match work {
+            Work::Job(job) => (job.run)(&self),
+            Work::Hung(_, events) => events.into_iter().for_each(|it| self.send(it)),
+        }
+        let call = self.breakdown.hung().take()?;
+        Some(Work::Hung(call, self.withheld.take()))
+    }
+}
+
+impl Running {
+    pub(crate) fn is_copying(&self) -> bool {
+        self.jobs.contains_key(&(Queue::Copy, 0))
+    }
+}
+
+impl Cluster<'_> {
+    pub(crate) fn wake_now(&mut self, at: usize) {
+        if let Some(id) = self.machines[at].running.as_ref().map(|it| it.id) {
+            self.wake_at(id, self.now);
+        }
+    }
+
+    fn wake_at(&mut self, id: ProcessId, time: Time) {
+        let now = self.now;
+        if let Some(running) = self.process(id).filter(|it| time < it.wakes_at) {
+            running.wakes_at = time.max(now);
+            self.schedule(time, Happening::Wake(id));
+        }
+    }
+
+    pub(super) fn receive(&mut self, id: ProcessId, event: NetEvent) {
+        if let Some(running) = self.process(id) {
+            drop(running.mailbox.sender.send(Event::Net(event)));
+            self.wake_at(id, self.now);
+        }
+    }
+
+    /// Passes the waiting events to an engine, and carries out its effects.
+    pub(super) fn wake(&mut self, id: ProcessId) {
+        let (now, clock, paused_until) = (
+            self.now,
+            self.clock(id.machine),
+            self.machines[id.machine].paused_until,
+        );
+        let Some(running) = self.process(id).filter(|it| it.wakes_at <= now) else {
+            return;
+        };
+        running.wakes_at = Time::MAX;
+        // The end of an inline job wakes the engine earlier.
+        let blocked_until = paused_until.max(running.inline_job.map_or(0, |it| it.1));
+        if now < blocked_until {
+            return self.wake_at(id, blocked_until);
+        }
+        if let Some(end) = self.pass_events(id) {
+            self.poll_calls(id);
+            return self.wake_at(id, end);
+        }
+        while let Some(effect) = self.process(id).and_then(|it| it.engine.poll(clock)) {
+            match effect {
+                Effect::Net(effect) => self.carry_out(id, effect),
+                Effect::Run(job) => self.add_job(id, job),
+            }
+        }
+        self.signals
+            .push_back(Signal::Record(Record::Polled(id.machine)));
+        self.poll_calls(id);
+        let Some(running) = self.process(id) else {
+            return;
+        };
+        if !running.mailbox.events.is_empty() {
+            // A call has taken its next step.
+            self.wake_at(id, now + 1);
+        } else if !running.engine.is_finished() {
+            let awake_until = running.engine.awake_until();
+            running.activity.polls += u64::from(awake_until.is_some());
+            let deadline = awake_until.unwrap_or_else(|| running.engine.next_deadline());
+            self.wake_at(id, self.time_of(id.machine, deadline));
+            let machine = &mut self.machines[id.machine];
+            if machine.has_rival && awake_until.is_some() {
+                machine.paused_until = now + TIME_SLICE;
+            }
+        } else if running.jobs.is_empty() {
+            self.note(format_args!("{} has stopped", name(id.machine)));
+            self.end_process(id.machine, false);
+        }
+    }
+
+    /// Returns the end of the pause that the engine makes after its events, if it makes one.
+    fn pass_events(&mut self, id: ProcessId) -> Option<Time> {
+        let (now, clock) = (self.now, self.clock(id.machine));
+        let running = self.process(id)?;
+        let pause = Some(running.lingers_until).filter(|&it| now < it);
+        let is_asleep = pause.is_some() && running.engine.awake_until().is_none();
+        if is_asleep || running.mailbox.events.is_empty() {
+            return pause;
+        }
+        while let Ok(event) = running.mailbox.events.try_recv() {
+            running.engine.handle(clock, event);
+        }
+        running.lingers_until = 0;
+        let sleep = running.engine.pause()?.as_micros() as Time + SLEEP_DELAY;
+        let polling = running.engine.awake_until().map(|it| it - clock);
+        running.lingers_until = now + polling.map_or(sleep, |it| it.as_micros() as Time);
+        running.activity.pauses += 1;
+        Some(running.lingers_until)
+    }
+
+    fn add_job(&mut self, id: ProcessId, job: Job) {
+        if let Queue::Apply(group) = job.queue {
+            self.signals
+                .push_back(Signal::Record(Record::Applying(id.machine, group)));
+        }
+        let (queue, pause) = match job.queue {
+            Queue::Log | Queue::Copy | Queue::Apply(_) => ((job.queue, 0), 0),
+            Queue::Background => ((Queue::Background, self.next_number()), 0),
+            Queue::After(pause) => {
+                self.totals.snapshot_pauses += 1;
+                (
+                    (Queue::Background, self.next_number()),
+                    pause.as_micros() as Time,
+                )
+            }
+        };
+        let latest = self.now + Job::MAX_DELAY.as_micros() as Time;
+        let Some(running) = self.process(id) else {
+            return;
+        };
+        running.activity.log_jobs += u64::from(queue.0 == Queue::Log);
+        let jobs = running.jobs.entry(queue).or_default();
+        if job.is_brief && jobs.is_empty() {
+            running.inline_job.get_or_insert((queue, latest));
+        }
+        jobs.push_back(Work::Job(job));
+        if jobs.len() == 1 {
+            self.schedule_job(id, queue, pause);
+        }
+    }
+
+    fn schedule_job(&mut self, id: ProcessId, queue: JobQueue, pause: Time) {
+        let is_slow = self.now < self.machines[id.machine].slow_until
+            && matches!(queue.0, Queue::Apply(_) | Queue::Background);
+        let longest = match queue.0 {
+            _ if is_slow => SECOND,
+            // Further commands are applied while a snapshot is written.
+            Queue::Background if self.dice.chance(100) => 200 * MILLISECOND,
+            // The log changes while its entries are copied.
+            Queue::Copy if self.is_stormy && self.dice.chance(300) => SECOND,
+            Queue::Log | Queue::Copy | Queue::Apply(_) | Queue::Background | Queue::After(_) => {
+                self.climate.job_time
+            }
+        };
+        let end = self.now + pause + 1 + self.dice.below(longest);
+        self.schedule(end, Happening::Job(id, queue));
+    }
+
+    /// Returns the time until which the next job of a queue cannot end.
+    fn blocked_until(&self, id: ProcessId, queue: JobQueue) -> Time {
+        let machine = &self.machines[id.machine];
+        let next = machine
+            .running
+            .as_ref()
+            .and_then(|it| it.jobs.get(&queue)?.front());
+        let hangs = match (queue.0, next) {
+            (_, Some(&Work::Hung((hook, group), _))) => machine.breakdown.hangs(hook, group),
+            // A job that had begun would already answer the callers.
+            (Queue::Apply(group), _) => machine.breakdown.hangs(Hook::Apply, group),
+            (Queue::Background, _) => machine.hanging_jobs.contains(&queue.1),
+            (Queue::Copy, _) => machine.has_hanging_copies,
+            (Queue::Log | Queue::After(_), _) => false,
+        };
+        match queue.0 {
+            _ if hangs => Time::MAX,
+            Queue::Apply(_) => machine.paused_until,
+            Queue::Log | Queue::Copy | Queue::Background | Queue::After(_) => {
+                machine.paused_until.max(machine.hangs_until)
+            }
+        }
+    }
+
+    pub(super) fn run_job(&mut self, id: ProcessId, queue: JobQueue) {
+        if self.process(id).is_none() {
+            return;
+        }
+        let blocked_until = self.blocked_until(id, queue);
+        if self.now < blocked_until {
+            // The fault may end earlier.
+            let time = blocked_until.min(self.now + 200 * MILLISECOND);
+            return self.schedule(time, Happening::Job(id, queue));
+        }
+        let (machine, is_apply) = (
+            &self.machines[id.machine],
+            matches!(queue.0, Queue::Apply(_)),
+        );
+        let chance = if matches!(queue.0, Queue::Background | Queue::Copy) {
+            4
+        } else {
+            1
+        };
+        let crashes =
+            self.crashes_in_jobs && !is_apply && !machine.is_old_copy && self.dice.chance(chance);
+        let breakdown = Arc::clone(&machine.breakdown);
+        if crashes {
+            machine.disk.begin();
+            *breakdown.crashing() = Some(Crashing {
+                disk: machine.disk.clone(),
+                transactions: self.now % 4,
+            });
+        }
+        let restores = self.history.lock().restores;
+        self.work(id, queue, &breakdown);
+        self.signals.push_back(Signal::Record(Record::JobEnded));
+        if crashes {
+            *breakdown.crashing() = None;
+            return self.crash_within_action(id.machine);
+        }
+        // The engine may see the changed files before it receives the result.
+        let delay = self.dice.below(300);
+        self.wake_at(id, self.now + delay);
+        if is_apply {
+            self.totals.snapshots += self.history.lock().restores - restores;
+            self.poll_calls(id);
+        }
+    }
+
+    /// Runs the next job of a queue.
+    fn work(&mut self, id: ProcessId, queue: JobQueue, breakdown: &Breakdown) {
+        let clock = Cell::new(self.clock(id.machine));
+        let step = Duration::from_micros(self.dice.below(self.climate.job_time));
+        let Some(running) = self.process(id) else {
+            return;
+        };
+        running.inline_job.take_if(|it| it.0 == queue);
+        let mut jobs = running.jobs.remove(&queue).unwrap_or_default();
+        let context = Context {
+            clock,
+            step,
+            mailbox: &running.mailbox,
+            breakdown,
+            withheld: RefCell::default(),
+        };
+        if let Some(rest) = jobs.pop_front().and_then(|it| context.run(it)) {
+            jobs.push_front(rest);
+        }
+        if !jobs.is_empty() {
+            running.jobs.insert(queue, jobs);
+            self.schedule_job(id, queue, 0);
+        }
+    }
+}

@@ -1,0 +1,371 @@
+//! The process of a host: its start, its callers, and its end.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use almadia_host::host_engine::{self, AnyFiles, Engine, Features, Mailbox, Replica, Settings};
+use almadia_host::{Divergence, Host, OpenError, ReplicaError, Replicated};
+
+use super::console::{Application, Signal};
+use super::disk::Unreliable;
+use super::handle::{Either, either, wrapped};
+use super::jobs::{Activity, JobQueue, Work};
+use super::network::{ProcessId, SECOND, Time};
+use super::{Cluster, FIRST, name};
+use crate::service::checks::Record;
+use crate::service::code::{Code, Observed, Sort, Workshop, Wrapped};
+use crate::service::history::Point;
+use crate::storage::{Place, SimDisk};
+
+pub(crate) type Call = Pin<Box<dyn Future<Output = Signal>>>;
+type Started = Either<host_engine::Started<Wrapped<false>>, host_engine::Started<Wrapped<true>>>;
+
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+/// A call that has not returned yet.
+pub(crate) struct Pending {
+    /// Its kind and its group.
+    pub(crate) what: (&'static str, u64),
+    pub(crate) since: Time,
+    future: Call,
+    woken: Arc<Woken>,
+}
+
+/// A running host. The fields are dropped in this order, so that the state machines go last.
+pub(crate) struct Running {
+    pub(crate) id: ProcessId,
+    pub(crate) calls: Vec<Pending>,
+    pub(super) jobs: BTreeMap<JobQueue, VecDeque<Work>>,
+    pub(super) mailbox: Mailbox,
+    pub(crate) engine: Engine,
+    pub(crate) application: Application,
+    repeated_writes: Box<dyn Fn() -> u64>,
+    /// The time at which the engine is woken next.
+    pub(super) wakes_at: Time,
+    /// The queue of the inline job for which the engine waits, and the latest end of this wait.
+    pub(super) inline_job: Option<(JobQueue, Time)>,
+    /// The end of the pause in which the engine waits for further events before its next round.
+    pub(super) lingers_until: Time,
+    pub(crate) activity: Activity,
+    pub(crate) started: Time,
+    /// The size of the log after the start, which may have copied the last write.
+    pub(crate) first_log_bytes: u64,
+}
+
+impl Cluster<'_> {
+    /// Returns the settings that the shipped builder creates for a machine.
+    pub(crate) fn settings(&mut self, at: usize) -> Settings {
+        let (machine, climate) = (&self.machines[at], &self.climate);
+        let listed = if machine.may_form {
+            climate.listed
+        } else {
+            self.machines.len()
+        };
+        let mut builder = Host::builder(name(at))
+            .name(name(at))
+            .advertise(self.address(at))
+            .cluster((0..listed).map(|it| self.address(it)))
+            .replace_after(Duration::from_secs(2))
+            .snapshot_bytes_per_second(200 << 10)
+            .max_log_bytes(0);
+        if !machine.may_form {
+            builder = builder.join();
+        }
+        if climate.has_leases {
+            builder = builder.lease_reads();
+        }
+        // This is the default of a service.
+        if climate.is_compared && climate.first != Sort::Service {
+            builder = builder.on_divergence(Divergence::Stop);
+        }
+        if climate.has_kinds {
+            let repair_after = Duration::from_micros(climate.repair_after);
+            builder = builder
+                .zone(climate.zone(at))
+                .repair_after(repair_after)
+                .max_moves(climate.max_moves);
+        }
+        let mut settings = (machine.adjust)(builder)
+            .settings()
+            .expect("the settings are valid");
+        (settings.limits, settings.has_tls) = (climate.limits, climate.is_cramped);
+        settings.clock = self.wall_clock(at);
+        settings.max_log_bytes = climate.max_log_bytes.unwrap_or(settings.max_log_bytes);
+        if climate.has_old_release && !machine.is_new {
+            settings.features = Features::NONE;
+        }
+        settings.seed = self.dice.below(u64::MAX);
+        if settings.seed % 2 == 0 {
+            // So the few groups of a run also wait for each other.
+            settings.limits.turns = 1;
+        }
+        settings
+    }
+
+    fn workshop(&self, at: usize) -> Workshop {
+        let machine = &self.machines[at];
+        Workshop {
+            disks: Arc::clone(&self.disks),
+            directory: machine.directory,
+            volume: machine.volume,
+            padding: self.climate.snapshot_padding,
+            program: (self.climate.upgrade, machine.is_new),
+            history: self.history.clone(),
+            breakdown: Arc::clone(&machine.breakdown),
+        }
+    }
+
+    fn open_in(&mut self, workshop: &Workshop, group: u64, sort: Sort) -> Observed {
+        let subject = match self.code {
+            Code::Own => return workshop.open(group, sort),
+            Code::Service(programs) => programs[usize::from(workshop.program.1)].open(),
+            Code::Machine(open, _) => {
+                let next = self.machine_disks.len() as u64;
+                open(
+                    *self
+                        .machine_disks
+                        .entry((workshop.directory, group))
+                        .or_insert(next),
+                )
+            }
+        };
+        workshop.observe(subject, group, sort)
+    }
+
+    /// Opens the state machine of a group on a machine.
+    pub(crate) fn state_machine(&mut self, at: usize, group: u64, sort: Sort) -> Observed {
+        self.open_in(&self.workshop(at), group, sort)
+    }
+
+    /// Returns a state machine with the new program, whose disk no other one uses.
+    pub(crate) fn spare_machine(
+        &mut self,
+        group: u64,
+        sort: Sort,
+        breakdown: Option<usize>,
+    ) -> Observed {
+        let workshop = Workshop {
+            directory: self.next_number(),
+            program: (self.climate.upgrade, true),
+            breakdown: breakdown
+                .map(|at| Arc::clone(&self.machines[at].breakdown))
+                .unwrap_or_default(),
+            ..self.workshop(0)
+        };
+        self.open_in(&workshop, group, sort)
+    }
+
+    pub(super) fn test_backup(
+        &mut self,
+        group: u64,
+        sort: Sort,
+        content: &[u8],
+    ) -> Result<Point, ReplicaError> {
+        let copy = wrapped!(self.spare_machine(group, sort, None), machine => {
+            let mut copy = Replica::new(machine);
+            copy.restore_backup(content).map(|()| copy)
+        })?;
+        Ok(either!(copy, it => it.machine().0.point))
+    }
+
+    /// Returns what each way to start a host needs: its settings, its files, and the state machine of its first group.
+    pub(crate) fn equipment(&mut self, at: usize) -> (Settings, AnyFiles, Observed) {
+        let machine = &self.machines[at];
+        let files = AnyFiles::new(Unreliable(machine.disk.clone(), machine.breakdown.clone()));
+        (
+            self.settings(at),
+            files,
+            self.state_machine(at, FIRST, self.climate.first),
+        )
+    }
+
+    /// Opens the directory of a machine.
+    pub(crate) fn open(&mut self, at: usize) -> Result<Started, OpenError> {
+        let ((settings, files, machine), now) = (self.equipment(at), self.clock(at));
+        wrapped!(machine, it => host_engine::open(settings, files, it, now))
+    }
+
+    pub(crate) fn launch(&mut self, at: usize, mut started: Started) {
+        let lacks_kinds = self.climate.without_kinds == Some(at) && !self.machines[at].is_new;
+        if self.climate.has_kinds && !lacks_kinds {
+            either!(&mut started, it => it.0.set_kinds(self.workshop(at).kinds()));
+        }
+        let repeated_writes = either!(&started, (_, replica) => {
+            let replica = Arc::clone(replica);
+            Box::new(move || replica.repeated_writes()) as Box<dyn Fn() -> u64>
+        });
+        let (first, engine, mailbox) = match started {
+            Either::Memory(it) => {
+                let (first, engine, mailbox) = Replicated::of_engine(it);
+                (Either::Memory(first), engine, mailbox)
+            }
+            Either::Disk(it) => {
+                let (first, engine, mailbox) = Replicated::of_engine(it);
+                (Either::Disk(first), engine, mailbox)
+            }
+        };
+        let application = Application::new(first);
+        let replica = application.first.status().replica;
+        self.note(format_args!("{} starts as replica {replica}", name(at)));
+        let id = ProcessId {
+            machine: at,
+            run: self.next_number(),
+        };
+        self.network.listeners[at] = Some(id);
+        self.machines[at].running = Some(Running {
+            id,
+            calls: Vec::new(),
+            jobs: BTreeMap::new(),
+            mailbox,
+            engine,
+            application,
+            repeated_writes,
+            wakes_at: Time::MAX,
+            inline_job: None,
+            lingers_until: 0,
+            activity: Activity::default(),
+            started: self.now,
+            first_log_bytes: self.machines[at].log_bytes(),
+        });
+        self.wake_now(at);
+    }
+
+    pub(super) fn process(&mut self, id: ProcessId) -> Option<&mut Running> {
+        self.machines[id.machine]
+            .running
+            .as_mut()
+            .filter(|it| it.id == id)
+    }
+
+    /// Begins a call on a machine. `what` contains the kind of the call and its group.
+    pub(crate) fn call(
+        &mut self,
+        at: usize,
+        what: (&'static str, u64),
+        future: impl Future<Output = Signal> + 'static,
+    ) {
+        if let Some(running) = &mut self.machines[at].running {
+            // The world may run inside a task of Tokio, whose budget must not stop these futures.
+            let future = Box::pin(tokio::task::unconstrained(future));
+            let woken = Arc::new(Woken(true.into()));
+            running.calls.push(Pending {
+                what,
+                since: self.now,
+                future,
+                woken,
+            });
+            let id = running.id;
+            self.signals
+                .push_back(Signal::Record(Record::Called(what.0, what.1)));
+            self.poll_calls(id);
+            self.wake_now(at);
+        }
+    }
+
+    pub(super) fn poll_calls(&mut self, id: ProcessId) {
+        let machine = &mut self.machines[id.machine];
+        let is_paused = self.now < machine.paused_until;
+        let Some(running) = machine
+            .running
+            .as_mut()
+            .filter(|it| it.id == id && !is_paused)
+        else {
+            return;
+        };
+        running.calls.retain_mut(|call| {
+            if !call.woken.0.swap(false, Relaxed) {
+                return true;
+            }
+            let waker = Waker::from(Arc::clone(&call.woken));
+            let Poll::Ready(signal) = call.future.as_mut().poll(&mut Context::from_waker(&waker))
+            else {
+                return true;
+            };
+            self.signals.push_back(signal);
+            false
+        });
+    }
+
+    /// Calls `shutdown` on a machine, whose host then starts again at the time `until`. Returns false if this is not possible.
+    pub(crate) fn shut_down(&mut self, at: usize, until: Time) -> bool {
+        let machine = &mut self.machines[at];
+        // An old copy could be restarted until it looks new.
+        let running = machine.running.as_mut().filter(|_| !machine.is_old_copy);
+        let Some(application) = running
+            .map(|it| &mut it.application)
+            .filter(|it| !it.is_leaving)
+        else {
+            return false;
+        };
+        application.is_leaving = true;
+        machine.starts_at = machine.starts_at.map(|it| it.max(until));
+        let handle = application.first.clone();
+        self.call(at, ("shutdown", 0), async move {
+            handle.shutdown().await;
+            Signal::Nothing
+        });
+        true
+    }
+
+    /// Crashes a machine between two jobs.
+    pub(crate) fn crash(&mut self, at: usize) {
+        self.machines[at].disk.begin();
+        self.crash_within_action(at);
+    }
+
+    /// Crashes a machine at a random point since the last call of `begin` of its disk.
+    pub(super) fn crash_within_action(&mut self, at: usize) {
+        if self.machines[at].running.is_none() {
+            return;
+        }
+        let disk = &self.machines[at].disk;
+        let crash = disk
+            .crash(self.dice.position(disk.crashes(&[])), &[])
+            .expect("the crash exists");
+        self.note(format_args!("{} crashes: {}", name(at), crash.what));
+        self.totals.restarts += 1;
+        // After a power failure, the other hosts get no sign.
+        let is_silent = self.dice.chance(500);
+        self.end_process(at, is_silent);
+        let (machine, pause) = (&mut self.machines[at], self.dice.below(SECOND));
+        machine.disk = crash.place;
+        machine.starts_at = machine.starts_at.map(|it| it.max(self.now + pause));
+    }
+
+    /// Ends the process of a machine at once. Its callers end with it.
+    pub(crate) fn end_process(&mut self, at: usize, is_silent: bool) {
+        if let Some(running) = self.machines[at].running.take() {
+            self.totals.repeated += (running.repeated_writes)();
+            self.network.listeners[at] = None;
+            self.network.close_all(self.now, running.id, is_silent);
+        }
+    }
+
+    /// Deletes the directory of a machine. Its host starts again soon, if the operator still wants it.
+    pub(crate) fn wipe(&mut self, at: usize) {
+        self.note(format_args!("{} loses its directory", name(at)));
+        self.end_process(at, false);
+        let directory = self.next_number();
+        let machine = &mut self.machines[at];
+        (machine.disk, machine.directory) = (SimDisk::default(), directory);
+        (machine.is_damaged, machine.is_old_copy) = (false, false);
+        machine.may_form &= !self.climate.has_formed;
+        self.signals.push_back(Signal::Record(Record::Wiped));
+    }
+
+    /// Takes a machine out of service.
+    pub(crate) fn retire(&mut self, at: usize) {
+        self.wipe(at);
+        self.machines[at].starts_at = None;
+    }
+}

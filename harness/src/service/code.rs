@@ -1,0 +1,84 @@
+//! The user's code in a run: the state machines, and the ways in which they break.
+//!
+//! * `chain` and `ledger` are the state machine and the service with which the simulator tests `almadia-host` itself. The functions
+//!   `simulate` and `simulate_service` replace them by those of their caller. `typed` hides the type of a service.
+//! * `observed` wraps each state machine. It reports each command to the history.
+//! * `breakdown` holds the defects of one machine, which make calls of this code fail, panic or hang.
+//! * `workshop` opens state machines, and contains the kinds of placed groups.
+
+mod breakdown;
+mod chain;
+mod ledger;
+mod observed;
+mod typed;
+mod workshop;
+
+pub(crate) use self::breakdown::{Breakdown, Crashing, Defect, Hook, Mishap, PANIC};
+pub(crate) use self::chain::Disks;
+use self::ledger::{Declared, First, Ledger, Undeclared};
+pub(crate) use self::ledger::{LIST_BYTES, Skew};
+pub(crate) use self::observed::{Observed, Subject, Wrapped, encode, mark_of};
+pub(crate) use self::typed::Program;
+pub(crate) use self::workshop::{COPY, Visit, Workshop};
+use crate::Dice;
+
+/// The sort of a state machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Sort {
+    Memory,
+    Disk,
+    Service,
+}
+
+impl Sort {
+    pub(crate) const ALL: [Self; 3] = [Self::Memory, Self::Disk, Self::Service];
+
+    /// Returns the name of the kind of placed groups with this sort.
+    pub(crate) const fn kind(self) -> &'static str {
+        match self {
+            Self::Memory => "memory",
+            Self::Disk => "disk",
+            Self::Service => "service",
+        }
+    }
+}
+
+/// How the new program of a service differs from the old one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Upgrade {
+    /// There is no old program.
+    None,
+    /// The new program has a higher version.
+    Declared,
+    /// It has the same version, so the old one may pause.
+    Undeclared,
+}
+
+impl Upgrade {
+    /// Returns the old or the new program of the simulator's own service.
+    pub(crate) fn program(self, is_new: bool) -> &'static dyn Program {
+        match (self, is_new) {
+            (Self::None, _) | (Self::Declared, true) => {
+                &(Ledger::<Declared>::default, Ledger::<Declared>::command)
+            }
+            (Self::Undeclared, true) => {
+                &(Ledger::<Undeclared>::default, Ledger::<Undeclared>::command)
+            }
+            (_, false) => &(Ledger::<First>::default, Ledger::<First>::command),
+        }
+    }
+}
+
+/// The state machines that a run tests.
+#[derive(Clone, Copy)]
+pub(crate) enum Code<'a> {
+    /// Those of the simulator. Only they can be placed.
+    Own,
+    /// A function that opens the state machine on the disk with a number, and one that creates a command.
+    Machine(
+        &'a dyn Fn(u64) -> Box<dyn Subject>,
+        &'a dyn Fn(&mut Dice) -> Vec<u8>,
+    ),
+    /// The old and the new program of a service.
+    Service([&'a dyn Program; 2]),
+}

@@ -1,0 +1,288 @@
+//! The service with which the simulator tests `almadia-host` itself. It panics if the host breaks a promise to it.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
+
+use almadia_host::{Context, Service};
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::Dice;
+
+/// How the program on the current host deviates from the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Skew {
+    #[default]
+    None,
+    Reply,
+    OtherReply,
+    State,
+    /// The program knows only half of the commands.
+    Old,
+    /// The command of a timer does not remove it. All hosts have this fault, so they stay equal.
+    StuckTimer,
+}
+
+thread_local! {
+    pub(crate) static SKEW: Cell<Skew> = const { Cell::new(Skew::None) };
+    /// The machine whose program runs. It decides the order in which a [`Set`] is encoded.
+    pub(crate) static MACHINE: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Like a `HashSet`, this has other bytes on each host. But a seed always gives the same ones.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+pub(crate) struct Set(BTreeSet<u64>);
+
+impl Serialize for Set {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut list = Vec::from_iter(&self.0);
+        let turn = MACHINE.get() % list.len().max(1);
+        list.rotate_left(turn);
+        list.serialize(serializer)
+    }
+}
+
+/// After the first edition, the command, the reply and the state have a further field, and there is a further command. One of the later
+/// editions declares a version for this, and the other one does not.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(crate) struct Ledger<E: Edition> {
+    sum: u64,
+    /// The ids of the commands that were applied, and the time of each.
+    applied: BTreeMap<u64, SystemTime>,
+    recent: Set,
+    alarms: BTreeSet<(SystemTime, u64)>,
+    time: Option<SystemTime>,
+    version: u32,
+    hidden: u64,
+    #[serde(flatten)]
+    more: E::Fields,
+}
+
+pub(crate) trait Edition:
+    Clone + std::fmt::Debug + Default + PartialEq + Send + Sync + 'static
+{
+    const VERSION: u32;
+    type Fields: Fields;
+}
+
+pub(crate) trait Fields:
+    Clone
+    + std::fmt::Debug
+    + Default
+    + PartialEq
+    + Serialize
+    + serde::de::DeserializeOwned
+    + Send
+    + Sync
+{
+    fn bonus(&mut self) -> Option<&mut u64>;
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct NoFields {}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Bonus {
+    #[serde(default)]
+    bonus: u64,
+}
+
+impl Fields for NoFields {
+    fn bonus(&mut self) -> Option<&mut u64> {
+        None
+    }
+}
+
+impl Fields for Bonus {
+    fn bonus(&mut self) -> Option<&mut u64> {
+        Some(&mut self.bonus)
+    }
+}
+
+macro_rules! editions {
+    ($($name:ident: $version:literal, $fields:ty;)*) => {$(
+        #[derive(Clone, Debug, Default, PartialEq)]
+        pub(crate) struct $name;
+
+        impl Edition for $name {
+            const VERSION: u32 = $version;
+            type Fields = $fields;
+        }
+    )*};
+}
+
+editions! {
+    First: 1, NoFields;
+    Declared: 2, Bonus;
+    Undeclared: 1, Bonus;
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(crate) struct Command<E: Edition> {
+    id: u64,
+    action: Action,
+    #[serde(flatten)]
+    more: E::Fields,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+enum Action {
+    Add(u64),
+    List,
+    /// Sets an alarm after this number of milliseconds.
+    Set(u64),
+    Cancel(u64),
+    Ring,
+    /// Only the new program creates this command.
+    Double,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(crate) struct Reply<E: Edition> {
+    sum: u64,
+    recent: Set,
+    padding: String,
+    #[serde(flatten)]
+    more: E::Fields,
+}
+
+/// The reply to [`Action::List`] has more bytes than this.
+pub(crate) const LIST_BYTES: usize = 1000;
+
+impl<E: Edition> Service for Ledger<E> {
+    type Command = Command<E>;
+    type Reply = Reply<E>;
+
+    const VERSION: u32 = E::VERSION;
+
+    fn apply(
+        &mut self,
+        Command {
+            id,
+            action,
+            mut more,
+        }: Command<E>,
+        context: &Context,
+    ) -> Reply<E> {
+        assert!(
+            Some(context.time) >= self.time,
+            "the time has gone backwards"
+        );
+        assert!(
+            context.time > SystemTime::UNIX_EPOCH,
+            "a command has no time"
+        );
+        assert!(
+            (self.version.max(1)..=E::VERSION).contains(&context.version),
+            "a command has a wrong version"
+        );
+        (self.time, self.version) = (Some(context.time), context.version);
+        let is_new = self.more.bonus().is_some() && context.version == E::VERSION;
+        let mut reply = Reply::<E> {
+            sum: 0,
+            recent: Set::default(),
+            padding: String::new(),
+            more: E::Fields::default(),
+        };
+        match action {
+            Action::Add(amount) => self.sum = self.sum.wrapping_mul(31).wrapping_add(amount),
+            Action::List => {
+                (reply.recent, reply.padding) = (self.recent.clone(), ".".repeat(LIST_BYTES))
+            }
+            Action::Set(delay) => drop(
+                self.alarms
+                    .insert((context.time + Duration::from_millis(delay), id)),
+            ),
+            Action::Cancel(other) => self.alarms.retain(|it| it.1 != other),
+            Action::Ring if SKEW.get() == Skew::StuckTimer => {}
+            Action::Ring => {
+                let alarm = self
+                    .alarms
+                    .pop_first()
+                    .filter(|it| it.0 <= context.time && it.1 == id);
+                assert!(
+                    alarm.is_some(),
+                    "a timer has fired twice, too early, or after its cancellation"
+                );
+            }
+            Action::Double => {
+                assert!(is_new, "a command is applied before its version");
+                self.sum = self.sum.wrapping_mul(2);
+            }
+        }
+        if action != Action::Ring {
+            self.remember(id, context.time);
+        }
+        if let Some((total, &mut bonus)) = self.more.bonus().zip(more.bonus()).filter(|_| is_new) {
+            (*total, self.sum) = (total.wrapping_add(bonus), self.sum.wrapping_add(bonus));
+        }
+        self.recent.0.insert(id);
+        if self.recent.0.len() > 5 {
+            self.recent.0.pop_first();
+        }
+        self.hidden += u64::from(SKEW.get() == Skew::State);
+        // A declared program fills the new field of its reply at once.
+        reply
+            .more
+            .bonus()
+            .into_iter()
+            .for_each(|it| *it = u64::from(E::VERSION > 1));
+        reply.sum = self.sum
+            ^ u64::from(SKEW.get() == Skew::Reply)
+            ^ u64::from(SKEW.get() == Skew::OtherReply) << 1;
+        reply
+    }
+
+    fn needs_version(command: &Command<E>) -> u32 {
+        if command.action == Action::Double {
+            E::VERSION
+        } else {
+            1
+        }
+    }
+
+    fn next_timer(&self) -> Option<(SystemTime, Command<E>)> {
+        let &(time, id) = self.alarms.first()?;
+        Some((
+            time,
+            Command {
+                id,
+                action: Action::Ring,
+                more: E::Fields::default(),
+            },
+        ))
+    }
+}
+
+impl<E: Edition> Ledger<E> {
+    fn remember(&mut self, id: u64, time: SystemTime) {
+        assert!(
+            self.applied.insert(id, time).is_none(),
+            "a call with a key was applied twice"
+        );
+        if self.applied.len() > 200 {
+            let oldest = self.applied.iter().min_by_key(|it| it.1).map(|it| *it.0);
+            oldest.map(|id| self.applied.remove(&id));
+        }
+    }
+
+    pub(crate) fn command(&self, dice: &mut Dice) -> Command<E> {
+        let mut more = E::Fields::default();
+        let is_new = more.bonus().map(|it| *it = dice.below(3)).is_some();
+        let action = match dice.below(12) {
+            0 => Action::List,
+            1 | 2 => Action::Set([50, 2000, 30_000][dice.position(3)]),
+            3 => Action::Cancel(self.alarms.first().map_or(0, |it| it.1)),
+            4 if is_new => Action::Double,
+            _ => Action::Add(dice.below(1000)),
+        };
+        Command {
+            id: dice.below(u64::MAX),
+            action,
+            more,
+        }
+    }
+}

@@ -1,0 +1,437 @@
+//! The wrapper around the state machines of all hosts. It reports to the history, and fails when its machine has a defect.
+//!
+//! The wrapper stores its [`Point`] in the history in front of snapshots and positions. It also adds padding to snapshots, so that even
+//! a tiny state needs a transfer in several pieces.
+
+use std::any::Any;
+use std::io::{self, Cursor, Read};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use almadia_host::host_engine::{Agenda, Evidence, Rules, Stamp};
+use almadia_host::{Command, Machine, Output, Placeable};
+use bytes::{Buf, BufMut, Bytes};
+
+use super::breakdown::{Breakdown, Hook};
+use crate::service::history::{History, Point};
+use crate::storage::Place as _;
+
+/// The size of a [`Point`] in a snapshot or a position.
+const POINT_BYTES: usize = 16;
+
+/// A state machine of any type.
+pub(crate) trait Subject: Send + Sync {
+    fn apply(
+        &mut self,
+        commands: &[Command<'_>],
+        finish: &mut dyn FnMut(Vec<Bytes>) -> Bytes,
+    ) -> io::Result<()>;
+    fn position(&self) -> io::Result<Option<Bytes>>;
+    fn flush(&self) -> io::Result<()>;
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>>;
+    fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
+    fn rules(&self) -> Option<Rules>;
+    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String>;
+    fn agenda(&self) -> Agenda;
+    fn as_any(&self) -> &dyn Any;
+}
+
+impl<M: Machine> Subject for M {
+    fn apply(
+        &mut self,
+        commands: &[Command<'_>],
+        finish: &mut dyn FnMut(Vec<Bytes>) -> Bytes,
+    ) -> io::Result<()> {
+        let mut finish =
+            |results: Vec<M::Output>| finish(results.into_iter().map(Output::into_bytes).collect());
+        if M::HAS_DISK {
+            return self.apply_all(commands, finish);
+        }
+        finish(
+            commands
+                .iter()
+                .filter_map(|it| self.apply_now(it))
+                .collect(),
+        );
+        Ok(())
+    }
+
+    fn position(&self) -> io::Result<Option<Bytes>> {
+        self.stored_position()
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.make_durable()
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.save()
+    }
+
+    fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
+        self.load(from, position)
+    }
+
+    fn rules(&self) -> Option<Rules> {
+        Machine::rules(self)
+    }
+
+    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
+        Machine::prepare(self, command, stamp)
+    }
+
+    fn agenda(&self) -> Agenda {
+        Machine::agenda(self)
+    }
+
+    fn as_any(&self) -> &dyn Any {
+        self
+    }
+}
+
+/// Returns the bytes with which the command with this number begins. They identify it in a log.
+pub(crate) const fn mark_of(number: u64) -> [u8; 8] {
+    (number ^ u64::from_le_bytes(*b"\0\0\0write")).to_le_bytes()
+}
+
+/// Encodes a command: its number, the command of the state machine under test, and padding.
+pub(crate) fn encode(number: u64, command: &[u8], padding: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(12 + command.len() + padding);
+    bytes.put_slice(&mark_of(number));
+    bytes.put_u32_le(command.len() as u32);
+    bytes.put_slice(command);
+    bytes.put_bytes(b'.', padding);
+    bytes
+}
+
+/// The commands that a leader adds by itself have the number 0.
+fn decode<'a>(command: &Command<'a>) -> (u64, Command<'a>) {
+    let mut data = command.data;
+    let number = u64::from_le_bytes(mark_of(data.get_u64_le()));
+    let length = data.get_u32_le() as usize;
+    (number, Command::new(command.index, &data[..length]))
+}
+
+fn with_point(point: Point, rest: &[u8]) -> Bytes {
+    [&point.count.to_le_bytes(), &point.hash.to_le_bytes(), rest]
+        .concat()
+        .into()
+}
+
+fn point_in(mut bytes: &[u8]) -> Point {
+    Point {
+        count: bytes.get_u64_le(),
+        hash: bytes.get_u64_le(),
+    }
+}
+
+/// The state machine of one group on one host.
+pub(crate) struct Observed {
+    subject: Box<dyn Subject>,
+    pub(crate) has_disk: bool,
+    pub(crate) point: Point,
+    /// The time in the last stamp.
+    time: u64,
+    group: u64,
+    /// The key of this state machine in the list of its [`Breakdown`].
+    instance: u64,
+    padding: u64,
+    history: History,
+    breakdown: Arc<Breakdown>,
+}
+
+impl Observed {
+    pub(super) fn new(
+        (subject, has_disk): (Box<dyn Subject>, bool),
+        group: u64,
+        padding: u64,
+        history: History,
+        breakdown: Arc<Breakdown>,
+    ) -> Self {
+        let position = subject
+            .position()
+            .expect("the state machine must return its position");
+        let point = position.as_deref().map(point_in).unwrap_or_default();
+        history.lock().group(group).is_service = subject.rules().is_some();
+        let instance = breakdown.register(group, point.count);
+        Self {
+            subject,
+            has_disk,
+            point,
+            time: 0,
+            group,
+            instance,
+            padding,
+            history,
+            breakdown,
+        }
+    }
+
+    pub(crate) fn state(&self) -> &dyn Any {
+        self.subject.as_any()
+    }
+
+    /// Returns the snapshot of the state machine under test.
+    pub(crate) fn content(&self) -> io::Result<Vec<u8>> {
+        let mut content = Vec::new();
+        self.subject.snapshot()?.read_to_end(&mut content)?;
+        Ok(content)
+    }
+
+    pub(crate) fn agenda(&self) -> Agenda {
+        self.subject.agenda()
+    }
+
+    fn after_transaction(&mut self, point: Point, given: &[u8]) {
+        self.point = point;
+        self.breakdown.advance(self.instance, point.count);
+        if !self.has_disk {
+            return;
+        }
+        if let Some(crashing) = self.breakdown.crashing().as_mut() {
+            crashing.disk.begin();
+            crashing.transactions -= 1;
+        }
+        if self
+            .subject
+            .position()
+            .is_ok_and(|it| it.as_deref() != Some(given))
+        {
+            let advice =
+                "`position` must return the position that the last transaction has received";
+            self.history.lock().violate(advice.to_owned());
+        }
+    }
+
+    fn apply(
+        &mut self,
+        commands: &[Command<'_>],
+        finish: &mut dyn FnMut(Vec<Bytes>) -> Bytes,
+    ) -> io::Result<()> {
+        if self.has_disk {
+            self.breakdown.check_crash()?;
+        }
+        // A transaction without commands only stores a position.
+        let hook = if commands.is_empty() {
+            Hook::Flush
+        } else {
+            Hook::Apply
+        };
+        // A state machine in memory cannot return an error.
+        let called = self.breakdown.call(hook, self.group);
+        called.or_else(|error| if self.has_disk { Err(error) } else { Ok(()) })?;
+        let is_correct = self.breakdown.enter(self.group);
+        let (numbers, commands): (Vec<_>, Vec<_>) = commands.iter().map(decode).unzip();
+        let (mut point, mut position) = (self.point, Bytes::new());
+        self.subject.apply(&commands, &mut |results| {
+            let mut facts = self.history.lock();
+            if results.len() != commands.len() {
+                facts.violate("`apply` must return one result for each command".to_owned());
+            }
+            for ((command, &number), result) in commands.iter().zip(&numbers).zip(&results) {
+                let after = point.after([number, command.index.0, self.time]);
+                if is_correct {
+                    facts.applied(
+                        self.group,
+                        [point, after],
+                        (number, command.index.0),
+                        result,
+                    );
+                }
+                point = after;
+            }
+            position = with_point(point, &finish(results));
+            position.clone()
+        })?;
+        self.after_transaction(point, &position);
+        Ok(())
+    }
+}
+
+impl Drop for Observed {
+    fn drop(&mut self) {
+        self.breakdown.unregister(self.instance);
+    }
+}
+
+/// Gives an [`Observed`] the type that tells the host whether it has a disk.
+pub(crate) struct Wrapped<const DISK: bool>(pub(crate) Observed);
+
+impl<const DISK: bool> Placeable for Wrapped<DISK> {
+    type Question = ();
+    type Answer = Point;
+
+    fn answer(&self, (): ()) -> Point {
+        // An answer cannot be an error.
+        drop(self.0.breakdown.call(Hook::Answer, self.0.group));
+        self.0.point
+    }
+
+    fn size_bytes(&self) -> Option<u64> {
+        self.0.breakdown.wait_for_lock(self.0.group);
+        Some(self.0.padding)
+    }
+}
+
+impl<const DISK: bool> Machine for Wrapped<DISK> {
+    type Output = Bytes;
+
+    const HAS_DISK: bool = DISK;
+
+    fn rules(&self) -> Option<Rules> {
+        let Rules {
+            version,
+            stamp_command,
+            is_same,
+        } = self.0.subject.rules()?;
+        let head = POINT_BYTES + self.0.padding as usize;
+        Some(Rules {
+            version,
+            stamp_command: encode(0, &stamp_command, 0).into(),
+            is_same: Arc::new(move |evidence, own, other, flag| {
+                let head = if evidence == Evidence::States {
+                    head
+                } else {
+                    0
+                };
+                is_same(evidence, &own[head..], &other[head..], flag)
+            }),
+        })
+    }
+
+    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
+        if let Some(Stamp { time, version, .. }) = stamp {
+            let mut facts = self.0.history.lock();
+            facts.latest_time = facts.latest_time.max(time);
+            facts.lowest_version = Some(facts.lowest_version.map_or(version, |it| it.min(version)));
+        }
+        self.0.time = stamp.map_or(0, |it| it.time);
+        self.0.breakdown.enter(self.0.group);
+        self.0.subject.prepare(&decode(command).1, stamp)
+    }
+
+    fn agenda(&self) -> Agenda {
+        let agenda = self.0.agenda();
+        let timer = agenda
+            .timer
+            .map(|(time, command)| (time, command.map(|it| encode(0, &it, 0).into())));
+        Agenda { timer, ..agenda }
+    }
+
+    fn apply_now(&mut self, command: &Command<'_>) -> Option<Bytes> {
+        let mut result = None;
+        if !DISK {
+            let mut finish = |mut results: Vec<Bytes>| {
+                result = results.pop();
+                Bytes::new()
+            };
+            self.0
+                .apply(&[*command], &mut finish)
+                .expect("there is no disk");
+        }
+        result
+    }
+
+    fn apply_all(
+        &mut self,
+        commands: &[Command<'_>],
+        finish: impl FnOnce(Vec<Bytes>) -> Bytes,
+    ) -> io::Result<()> {
+        let mut finish = Some(finish);
+        self.0.apply(commands, &mut |results| {
+            finish.take().map(|it| it(results)).unwrap_or_default()
+        })
+    }
+
+    fn stored_position(&self) -> io::Result<Option<Bytes>> {
+        Ok(self.0.subject.position()?.map(|it| it.slice(POINT_BYTES..)))
+    }
+
+    fn make_durable(&self) -> io::Result<()> {
+        if DISK {
+            self.0.breakdown.check_crash()?;
+            self.0.breakdown.call(Hook::Flush, self.0.group)?;
+        }
+        self.0.subject.flush()
+    }
+
+    fn save(&self) -> io::Result<Box<dyn Read + Send>> {
+        let Self(it) = self;
+        it.breakdown.wait_for_lock(it.group);
+        let late = LateReader {
+            reader: it.subject.snapshot()?,
+            // A service is cloned, and its bytes may differ each time.
+            expected: it
+                .subject
+                .rules()
+                .is_none()
+                .then(|| it.content())
+                .transpose()?,
+            read: Vec::new(),
+            was_interrupted: false,
+            group: it.group,
+            history: it.history.clone(),
+            breakdown: Arc::clone(&it.breakdown),
+        };
+        let head = with_point(it.point, &vec![b'.'; it.padding as usize]);
+        Ok(Box::new(Read::chain(Cursor::new(head), late)))
+    }
+
+    fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
+        let Self(it) = self;
+        if !DISK {
+            // After an error, a state in memory is incomplete. The checks of reads notice this value.
+            it.point = Point::default();
+        }
+        it.breakdown.check_crash()?;
+        it.breakdown.call(Hook::Restore, it.group)?;
+        let mut head = vec![0; POINT_BYTES + it.padding as usize];
+        from.read_exact(&mut head)?;
+        let point = point_in(&head);
+        let position = with_point(point, position);
+        it.subject.restore(from, &position)?;
+        it.after_transaction(point, &position);
+        let mut facts = it.history.lock();
+        facts.restores += 1;
+        facts.group(it.group).loaded(point);
+        Ok(())
+    }
+}
+
+/// A snapshot that the host reads after further commands. It must still contain the state at which it was taken.
+struct LateReader {
+    reader: Box<dyn Read + Send>,
+    expected: Option<Vec<u8>>,
+    read: Vec<u8>,
+    was_interrupted: bool,
+    group: u64,
+    history: History,
+    breakdown: Arc<Breakdown>,
+}
+
+impl Read for LateReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.breakdown.call(Hook::Snapshot, self.group)?;
+        if self.breakdown.interrupts.load(Relaxed)
+            && !std::mem::replace(&mut self.was_interrupted, true)
+        {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        self.breakdown.enter(self.group);
+        // Each read takes simulated time, so a reader with tiny pieces would be very slow.
+        let mut limited = self.reader.by_ref().take(buffer.len() as u64);
+        let length = limited.read_to_end(&mut self.read)?;
+        buffer[..length].copy_from_slice(&self.read[self.read.len() - length..]);
+        if length == 0
+            && !buffer.is_empty()
+            && self.expected.as_ref().is_some_and(|it| *it != self.read)
+        {
+            self.history.lock().violate(
+                "two snapshots of the same state differ. `snapshot` must return a copy that later commands do not change, and \
+                 must not depend on the time or on the order of a new `HashMap`"
+                    .to_owned(),
+            );
+        }
+        Ok(length)
+    }
+}

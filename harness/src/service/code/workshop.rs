@@ -1,0 +1,112 @@
+//! Opens the state machines of one host. Its kinds record each placed state machine that the host opens or removes.
+
+use std::io;
+use std::sync::Arc;
+
+use almadia_host::host_engine::Kinds;
+use almadia_host::{GroupInfo, Host, HostBuilder, OnDisk};
+
+use super::breakdown::{Breakdown, Hook};
+use super::chain::{Chain, Disks};
+use super::observed::{Observed, Subject, Wrapped};
+use super::{Sort, Upgrade};
+use crate::service::history::History;
+
+/// The names of the groups that begin with a copy of another one start with this.
+pub(crate) const COPY: &str = "copy";
+
+/// A call of a kind.
+pub(crate) struct Visit {
+    pub(crate) machine: usize,
+    pub(crate) directory: u64,
+    pub(crate) group: GroupInfo,
+    pub(crate) is_removal: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct Workshop {
+    pub(crate) disks: Arc<Disks>,
+    /// The numbers of the directory of the host, and of the volume for the data of placed groups.
+    pub(crate) directory: u64,
+    pub(crate) volume: u64,
+    pub(crate) padding: u64,
+    /// The upgrade of the run, and whether the host has the new program.
+    pub(crate) program: (Upgrade, bool),
+    pub(crate) history: History,
+    pub(crate) breakdown: Arc<Breakdown>,
+}
+
+impl Workshop {
+    /// The groups that the catalog creates keep their data outside of the directory of the host, so it outlasts the loss of that one.
+    fn disk(&self, group: u64) -> u64 {
+        group
+            ^ (if group >> 52 == 1 {
+                self.volume
+            } else {
+                self.directory
+            }) << 24
+    }
+
+    /// Opens one of the simulator's own state machines.
+    pub(crate) fn open(&self, group: u64, sort: Sort) -> Observed {
+        let subject: Box<dyn Subject> = match sort {
+            Sort::Memory => Box::new(Chain::default()),
+            Sort::Disk => Box::new(OnDisk(self.disks.open(self.disk(group)))),
+            Sort::Service => self.program.0.program(self.program.1).open(),
+        };
+        self.observe(subject, group, sort)
+    }
+
+    pub(crate) fn observe(&self, subject: Box<dyn Subject>, group: u64, sort: Sort) -> Observed {
+        let (history, breakdown) = (self.history.clone(), Arc::clone(&self.breakdown));
+        Observed::new(
+            (subject, sort == Sort::Disk),
+            group,
+            self.padding,
+            history,
+            breakdown,
+        )
+    }
+
+    fn visit(&self, group: &GroupInfo, is_removal: bool) -> io::Result<()> {
+        let hook = if is_removal { Hook::Remove } else { Hook::Open };
+        self.breakdown.call(hook, group.id)?;
+        let mut facts = self.history.lock();
+        facts.group(group.id).is_copy = group.name.starts_with(COPY);
+        // The operator may still try to open an adopted group, with a state machine of its own.
+        if group.id > u32::MAX.into() && self.breakdown.has_machine(group.id) {
+            facts.violate(format!(
+                "a host opens or removes the data of {group:?} while a state machine uses it"
+            ));
+        }
+        facts.visits.push(Visit {
+            machine: self.breakdown.machine,
+            directory: self.directory,
+            group: group.clone(),
+            is_removal,
+        });
+        Ok(())
+    }
+
+    fn add_kind<const DISK: bool>(&self, builder: HostBuilder, sort: Sort) -> HostBuilder {
+        let (opener, remover) = (self.clone(), self.clone());
+        builder.kind_on_disk(
+            sort.kind(),
+            move |group| {
+                opener.visit(group, false)?;
+                Ok(Wrapped::<DISK>(opener.open(group.id, sort)))
+            },
+            move |group| {
+                remover.visit(group, true)?;
+                remover.disks.remove(remover.disk(group.id));
+                Ok(())
+            },
+        )
+    }
+
+    pub(crate) fn kinds(&self) -> Kinds {
+        let builder = self.add_kind::<false>(Host::builder(""), Sort::Memory);
+        let builder = self.add_kind::<false>(builder, Sort::Service);
+        self.add_kind::<true>(builder, Sort::Disk).kinds()
+    }
+}

@@ -1,0 +1,577 @@
+//! The faults of a run. They may see and change everything in the cluster.
+//!
+//! Most faults end by themselves, and destroy no durable data. One of them can also be permanent. `losses` contains those that destroy
+//! data. The world decides when a fault begins, because a run can bear a loss only while it is whole.
+
+mod losses;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
+
+pub(crate) use self::losses::{any_file, flip_bit, put_back};
+use super::cluster::{Cluster, FOREVER, SECOND, Time, name};
+use super::code::{Defect, Hook, Mishap, Sort};
+use crate::Dice;
+use crate::storage::{Place, SimDisk};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fault {
+    Crash,
+    /// A crash at a random operation on the disk.
+    CrashInJob,
+    Outage,
+    JointShutdown,
+    NewAddress,
+    Pause,
+    Partition,
+    PartialPartition,
+    Stall,
+    Reset,
+    DeadConnection,
+    SlowLink,
+    Dns,
+    ExpiredCertificate,
+    WrongClock,
+    ClockJump,
+    FullDisk,
+    NearlyFullDisk,
+    HangingDisk,
+    FailingDisk,
+    UnreadableDisk,
+    SlowCode,
+    Code(Hook, Mishap),
+    LostDirectory,
+    DamagedLog,
+    MissingFile,
+    DamagedSnapshot,
+    OldCopy,
+    /// A placed group loses the directories of most of its replicas.
+    LostReplicas,
+    LostMajority,
+    LostCluster,
+    Divergence,
+    StuckTimer,
+}
+
+/// The faults that a storm draws, with their weights. Those of the user's code follow in [`Fault::passing`].
+const PASSING: [(Fault, u64); 19] = [
+    (Fault::Crash, 18),
+    (Fault::Outage, 9),
+    (Fault::JointShutdown, 9),
+    (Fault::NewAddress, 9),
+    (Fault::Pause, 18),
+    (Fault::Partition, 14),
+    (Fault::PartialPartition, 7),
+    (Fault::Stall, 7),
+    (Fault::Reset, 7),
+    (Fault::DeadConnection, 14),
+    (Fault::SlowLink, 7),
+    (Fault::Dns, 7),
+    (Fault::ExpiredCertificate, 4),
+    (Fault::FullDisk, 10),
+    (Fault::NearlyFullDisk, 12),
+    (Fault::HangingDisk, 9),
+    (Fault::FailingDisk, 9),
+    (Fault::UnreadableDisk, 9),
+    (Fault::SlowCode, 9),
+];
+
+/// The faults that begin at times of their own.
+const OTHERS: [Fault; 13] = [
+    Fault::CrashInJob,
+    Fault::WrongClock,
+    Fault::ClockJump,
+    Fault::LostDirectory,
+    Fault::DamagedLog,
+    Fault::MissingFile,
+    Fault::DamagedSnapshot,
+    Fault::OldCopy,
+    Fault::LostReplicas,
+    Fault::LostMajority,
+    Fault::LostCluster,
+    Fault::Divergence,
+    Fault::StuckTimer,
+];
+
+impl Fault {
+    fn passing() -> impl Iterator<Item = (Self, u64)> {
+        let hooks = [
+            (Hook::Open, 4),
+            (Hook::Apply, 4),
+            (Hook::Answer, 2),
+            (Hook::Snapshot, 5),
+            (Hook::Restore, 2),
+            (Hook::Flush, 3),
+            (Hook::Remove, 3),
+        ];
+        let code = hooks.into_iter().flat_map(|(hook, weight)| {
+            [Mishap::Fails, Mishap::Panics, Mishap::Hangs].map(|it| (Self::Code(hook, it), weight))
+        });
+        // An answer cannot be an error.
+        let code = code.filter(|it| it.0 != Self::Code(Hook::Answer, Mishap::Fails));
+        PASSING.into_iter().chain(code)
+    }
+
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        Self::passing().map(|it| it.0).chain(OTHERS)
+    }
+
+    /// Returns whether the fault can concern groups with one of these sorts.
+    pub(crate) fn is_possible(self, sorts: &[Sort], is_placed: bool) -> bool {
+        let needs_placement = matches!(
+            self,
+            Self::NearlyFullDisk
+                | Self::LostReplicas
+                | Self::Code(Hook::Open | Hook::Answer | Hook::Remove, _)
+        );
+        let needs_disk = matches!(
+            self,
+            Self::Code(Hook::Flush, _) | Self::Code(Hook::Apply, Mishap::Fails)
+        );
+        let needs_service = matches!(self, Self::WrongClock | Self::ClockJump | Self::StuckTimer);
+        let has_disk = sorts.contains(&Sort::Disk);
+        // The disk of a state machine cannot be copied.
+        (is_placed || !needs_placement)
+            && if has_disk {
+                self != Self::OldCopy
+            } else {
+                !needs_disk
+            }
+            && (sorts.contains(&Sort::Service) || !needs_service)
+    }
+
+    /// Returns whether a host with this fault still answers, but cannot do its work.
+    pub(crate) const fn is_sickness(self) -> bool {
+        matches!(
+            self,
+            Self::FullDisk
+                | Self::HangingDisk
+                | Self::FailingDisk
+                | Self::UnreadableDisk
+                | Self::Code(..)
+        )
+    }
+
+    pub(crate) const fn can_last(self) -> bool {
+        self.is_sickness()
+            || matches!(
+                self,
+                Self::Outage | Self::Pause | Self::Partition | Self::PartialPartition
+            )
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let words = if let Self::Code(hook, mishap) = self {
+            format!("{hook:?}{mishap:?}")
+        } else {
+            format!("{self:?}")
+        };
+        for (at, letter) in words.char_indices() {
+            let space = if at > 0 && letter.is_uppercase() {
+                " "
+            } else {
+                ""
+            };
+            write!(f, "{space}{}", letter.to_ascii_lowercase())?;
+        }
+        Ok(())
+    }
+}
+
+/// A fault, and the place that it hits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hit {
+    pub(crate) fault: Fault,
+    pub(crate) at: usize,
+    /// A second machine, for the faults that need one.
+    pub(crate) other: usize,
+    /// For a fault of the user's code: the only group that has it.
+    pub(crate) group: Option<u64>,
+}
+
+pub(crate) struct Faults {
+    dice: Dice,
+    enabled: BTreeSet<Fault>,
+    /// The faults that have begun, with their ends.
+    active: Vec<(Fault, Time)>,
+    permanent: Option<Hit>,
+    /// The time from which all hosts can reach each other again.
+    connected_from: Time,
+    /// A machine, an earlier copy of its disk, and the number of the run before which the copy was taken.
+    old_copy: Option<(usize, SimDisk, u64)>,
+}
+
+impl Faults {
+    pub(crate) const fn new(dice: Dice, enabled: BTreeSet<Fault>) -> Self {
+        Self {
+            dice,
+            enabled,
+            active: Vec::new(),
+            permanent: None,
+            connected_from: 0,
+            old_copy: None,
+        }
+    }
+
+    pub(crate) fn is_enabled(&self, fault: Fault) -> bool {
+        self.enabled.contains(&fault)
+    }
+
+    pub(crate) const fn permanent(&self) -> Option<Hit> {
+        self.permanent
+    }
+
+    pub(crate) const fn connected_from(&self) -> Time {
+        self.connected_from
+    }
+
+    pub(crate) fn active(&self, now: Time) -> impl Iterator<Item = Fault> {
+        self.active
+            .iter()
+            .filter(move |it| now <= it.1)
+            .map(|it| it.0)
+    }
+
+    /// Records that a fault lasts until this time.
+    pub(crate) fn mark(&mut self, fault: Fault, until: Time) {
+        self.active.push((fault, until));
+    }
+
+    /// Chooses the place of a fault. `groups` are those that exist.
+    pub(crate) fn aim(
+        &mut self,
+        cluster: &Cluster<'_>,
+        fault: Fault,
+        groups: &[u64],
+    ) -> Option<Hit> {
+        let machines = &cluster.machines;
+        let used: Vec<usize> = (0..machines.len())
+            .filter(|&at| machines[at].starts_at.is_some())
+            .collect();
+        let [at, other] = [(); 2].map(|()| used.get(self.dice.position(used.len())).copied());
+        let leader = self.dice.chance(300).then(|| cluster.leader()).flatten();
+        let group = groups.get(self.dice.position(groups.len())).copied();
+        let group = group.filter(|_| matches!(fault, Fault::Code(..)) && self.dice.chance(400));
+        Some(Hit {
+            fault,
+            at: leader.or(at)?,
+            other: other?,
+            group,
+        })
+    }
+
+    /// Begins a random fault that ends by itself.
+    pub(crate) fn break_something(&mut self, cluster: &mut Cluster<'_>, groups: &[u64]) {
+        let enabled: Vec<_> = Fault::passing()
+            .filter(|it| self.is_enabled(it.0))
+            .collect();
+        let mut rest = self.dice.below(enabled.iter().map(|it| it.1).sum());
+        let chosen = enabled
+            .into_iter()
+            .find(|it| rest.checked_sub(it.1).map(|it| rest = it).is_none());
+        let longest = if self.dice.chance(250) {
+            8 * SECOND
+        } else {
+            3 * SECOND
+        };
+        let until = cluster.now + self.dice.below(longest);
+        let Some(hit) = chosen.and_then(|it| self.aim(cluster, it.0, groups)) else {
+            return;
+        };
+        self.inflict(cluster, hit, until);
+        // Hosts have the same program, and their disks fill at the same speed.
+        if matches!(hit.fault, Fault::FullDisk | Fault::Code(..)) && self.dice.chance(300) {
+            for at in (0..cluster.machines.len()).filter(|&it| it != hit.at) {
+                if self.dice.chance(700) {
+                    self.inflict(cluster, Hit { at, ..hit }, until);
+                }
+            }
+        }
+    }
+
+    /// Begins the fault that only [`end_all`](Self::end_all) ends.
+    pub(crate) fn break_for_good(&mut self, cluster: &mut Cluster<'_>, hit: Hit) {
+        self.permanent = Some(hit);
+        self.inflict(cluster, hit, FOREVER);
+    }
+
+    fn inflict(&mut self, cluster: &mut Cluster<'_>, hit: Hit, until: Time) {
+        let Hit {
+            fault,
+            at,
+            other,
+            group,
+        } = hit;
+        let place = match group {
+            Some(group) => format!("{} in group {group}", name(at)),
+            None if matches!(fault, Fault::PartialPartition | Fault::JointShutdown) => {
+                format!("{} and {}", name(at), name(other))
+            }
+            None => name(at),
+        };
+        cluster.note(match until {
+            FOREVER => format!("{place}: {fault}, for good"),
+            _ => format!(
+                "{place}: {fault}, until {:.3} s",
+                until as f64 / SECOND as f64
+            ),
+        });
+        self.mark(fault, until);
+        // An old copy could be restarted until it looks new.
+        if !cluster.machines[at].is_old_copy {
+            self.break_process(cluster, hit, until);
+        }
+        self.break_network(cluster, hit, until);
+        self.break_machine(cluster, hit, until);
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the next two functions have the other faults"
+    )]
+    fn break_process(
+        &mut self,
+        cluster: &mut Cluster<'_>,
+        Hit {
+            fault, at, other, ..
+        }: Hit,
+        until: Time,
+    ) {
+        match fault {
+            Fault::Crash => cluster.crash(at),
+            // These calls are made only after a start.
+            Fault::Code(Hook::Open | Hook::Restore, _) if self.dice.chance(600) => {
+                cluster.crash(at)
+            }
+            Fault::Outage => {
+                cluster.crash(at);
+                let starts_at = &mut cluster.machines[at].starts_at;
+                *starts_at = starts_at.map(|it| it.max(FOREVER.min(until + 3 * SECOND)));
+                cluster.totals.outages += 1;
+            }
+            Fault::JointShutdown => {
+                let count = [at, other]
+                    .into_iter()
+                    .filter(|&it| cluster.shut_down(it, until))
+                    .count();
+                cluster.totals.departures += u64::from(count > 1);
+            }
+            Fault::NewAddress => {
+                cluster.crash(at);
+                if cluster.climate.has_names {
+                    self.change_address(cluster, at, other);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn change_address(&mut self, cluster: &mut Cluster<'_>, at: usize, other: usize) {
+        if other != at && !cluster.machines[other].is_old_copy && self.dice.chance(500) {
+            cluster.crash(other);
+            let machines = &mut cluster.machines;
+            (machines[at].socket, machines[other].socket) =
+                (machines[other].socket, machines[at].socket);
+            cluster.totals.swaps += 1;
+        } else {
+            let socket = &mut cluster.machines[at].socket;
+            socket.set_port(socket.port() + 1);
+            cluster.totals.moves += 1;
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "two other functions have the other faults"
+    )]
+    fn break_network(
+        &mut self,
+        cluster: &mut Cluster<'_>,
+        Hit {
+            fault, at, other, ..
+        }: Hit,
+        until: Time,
+    ) {
+        let mut directions = cluster.network.directions_to(at);
+        if self.dice.chance(500) {
+            directions.retain(|_| self.dice.chance(300));
+        }
+        let (network, totals) = (&mut cluster.network, &mut cluster.totals);
+        let (count, is_both) = (directions.len() as u64, self.dice.chance(500));
+        let mut cut = |from: usize, to: usize| {
+            network.cut_until[from][to] = until.max(network.cut_until[from][to])
+        };
+        match fault {
+            Fault::Partition => {
+                let is_inside = |it| it == at || it == other && is_both && until != FOREVER;
+                let all = 0..cluster.machines.len();
+                for from in all.clone() {
+                    all.clone()
+                        .filter(|&to| is_inside(from) != is_inside(to))
+                        .for_each(|to| cut(from, to));
+                }
+                totals.partitions += 1;
+            }
+            Fault::PartialPartition => {
+                cut(at, other);
+                is_both.then(|| cut(other, at));
+                totals.partial_partitions += 1;
+            }
+            Fault::Stall => {
+                directions
+                    .into_iter()
+                    .for_each(|it| network.stall(it, until));
+                totals.stalls += count;
+            }
+            Fault::Reset | Fault::ExpiredCertificate => {
+                directions.into_iter().for_each(|it| network.reset(it.0));
+                totals.resets += count;
+            }
+            Fault::DeadConnection => {
+                for (stream, side) in directions {
+                    network.stall((stream, side), Time::MAX);
+                    network.stall((stream, 1 - side), if is_both { Time::MAX } else { 0 });
+                }
+                totals.dead_connections += count;
+            }
+            Fault::SlowLink => {
+                network.slow_until[at] = (8 << 10 << self.dice.below(4), until);
+                totals.slow_links += 1;
+            }
+            Fault::Dns => {
+                cluster.dns_fault = (until, is_both);
+                totals.dns_faults += u64::from(cluster.climate.has_names);
+            }
+            _ => return,
+        }
+        // A lookup or a dead connection takes this long.
+        self.connected_from = self.connected_from.max(until + 5 * SECOND);
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the last two functions have the other faults"
+    )]
+    fn break_machine(
+        &mut self,
+        cluster: &mut Cluster<'_>,
+        Hit {
+            fault, at, group, ..
+        }: Hit,
+        until: Time,
+    ) {
+        let (machine, totals) = (&mut cluster.machines[at], &mut cluster.totals);
+        let extend = |end: &mut Time| *end = until.max(*end);
+        let count = match fault {
+            Fault::Pause => {
+                extend(&mut machine.paused_until);
+                &mut totals.pauses
+            }
+            Fault::ExpiredCertificate if cluster.climate.is_cramped => {
+                extend(&mut machine.expired_until);
+                &mut totals.expired_certificates
+            }
+            Fault::FullDisk => {
+                machine.fill_disk(until);
+                &mut totals.filled
+            }
+            Fault::NearlyFullDisk => {
+                machine.fill_nearly(until);
+                &mut totals.nearly_full
+            }
+            Fault::HangingDisk => {
+                extend(&mut machine.hangs_until);
+                &mut totals.hanging_disks
+            }
+            Fault::FailingDisk => {
+                extend(&mut machine.fails_until);
+                machine
+                    .disk
+                    .faults()
+                    .inspect(|it| it.fail_writes_after(self.dice.below(10)));
+                &mut totals.failing_disks
+            }
+            Fault::UnreadableDisk => {
+                machine.fail_reads(until);
+                &mut totals.unreadable_disks
+            }
+            Fault::SlowCode => {
+                extend(&mut machine.slow_until);
+                &mut totals.slow_machines
+            }
+            Fault::Code(hook, mishap) => {
+                let is_single =
+                    mishap == Mishap::Panics && until != FOREVER && self.dice.chance(500);
+                machine.add_defect(Defect {
+                    hook,
+                    mishap,
+                    group,
+                    until,
+                    is_single,
+                });
+                match mishap {
+                    Mishap::Fails => &mut totals.failing_machines,
+                    Mishap::Panics => &mut totals.panics,
+                    Mishap::Hangs => &mut totals.hanging_machines,
+                }
+            }
+            _ => return,
+        };
+        *count += 1;
+    }
+
+    /// Lets all clocks jump, or one clock go wrong. `is_outvoted` is true if each majority contains several members.
+    pub(crate) fn disturb_clocks(&mut self, cluster: &mut Cluster<'_>, is_outvoted: bool) {
+        match self.dice.below(40) {
+            0 if self.is_enabled(Fault::ClockJump) => {
+                let longest = [SECOND, 30 * SECOND, 600 * SECOND][self.dice.position(3)];
+                cluster.jump(self.dice.below(longest));
+                self.mark(Fault::ClockJump, cluster.now + SECOND / 2);
+            }
+            // Only one machine ever has a wrong clock, so every majority of several members contains a correct one.
+            1 | 2 if is_outvoted && self.is_enabled(Fault::WrongClock) => {
+                let error = [-86_400_000, -3000, 0, 3000, 3_600_000][self.dice.position(5)];
+                cluster.note(format_args!("the clock of a is wrong by {error} ms"));
+                cluster.machines[0].clock_error.store(error, Relaxed);
+                cluster.totals.wrong_clocks += 1;
+                self.mark(Fault::WrongClock, cluster.now + SECOND);
+            }
+            _ => {}
+        }
+    }
+
+    /// Ends all faults except for the permanent one. Dead connections stay dead, because the hosts have to notice them.
+    pub(crate) fn end_passing(&mut self, cluster: &mut Cluster<'_>) {
+        self.end(cluster, FOREVER - 1);
+    }
+
+    pub(crate) fn end_all(&mut self, cluster: &mut Cluster<'_>) {
+        self.permanent = None;
+        self.end(cluster, Time::MAX);
+    }
+
+    /// Ends the faults that would last at most until `limit`.
+    fn end(&mut self, cluster: &mut Cluster<'_>, limit: Time) {
+        cluster.note(if self.permanent.is_some() {
+            "the other faults end"
+        } else {
+            "all faults end"
+        });
+        let now = cluster.now;
+        (cluster.is_stormy, cluster.crashes_in_jobs) = (false, false);
+        cluster
+            .machines
+            .iter_mut()
+            .for_each(|it| it.end_faults(now, limit));
+        let cuts = cluster.network.cut_until.iter_mut().flatten();
+        cuts.filter(|it| **it <= limit).for_each(|it| *it = 0);
+        cluster.network.end_slowness(now);
+        cluster.dns_fault.0 = 0;
+        cluster.correct_clocks();
+        self.active.retain(|it| it.1 > limit);
+        self.connected_from = self.connected_from.min(now + 5 * SECOND);
+    }
+}

@@ -1,0 +1,142 @@
+//! The known faults of `almadia-host`, and the combinations that are turned off because of them.
+//!
+//! This is the only place that keeps a run from finding a fault. Delete an entry together with its fault.
+
+use std::fmt;
+
+use super::code::{Hook, Mishap, Sort, Upgrade};
+use super::faults::Fault;
+use super::operator::Task;
+use super::plan::Plan;
+
+/// A fault of `almadia-host` that the simulated world finds. Runs avoid it, unless their [`Selection`](super::Selection) includes it.
+#[derive(Clone, Copy, Debug)]
+pub struct KnownFault {
+    /// The short name for the option `--known-faults`.
+    pub id: &'static str,
+    /// The combination that is turned off.
+    pub combination: &'static str,
+    /// What goes wrong in this combination.
+    pub failure: &'static str,
+    pub(super) turn_off: fn(&mut Plan),
+}
+
+impl fmt::Display for KnownFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {} ({})", self.id, self.combination, self.failure)
+    }
+}
+
+/// The faults of `almadia-host` that are known, and not corrected yet.
+pub const KNOWN_FAULTS: &[KnownFault] = &[
+    KnownFault {
+        id: "A1",
+        combination: "the recovery of a cluster with remaining learners",
+        failure: "their writes are lost",
+        turn_off: |plan| plan.drop_task(Task::RecoverWithLearners),
+    },
+    KnownFault {
+        id: "A2",
+        combination: "the recovery of a cluster with placed groups and several remaining hosts",
+        failure: "the replicas of the other hosts are lost",
+        turn_off: |plan| {
+            if plan.is_placed() {
+                plan.drop_task(Task::RecoverWithOthers);
+            }
+        },
+    },
+    KnownFault {
+        id: "A3",
+        combination: "hosts that run with their old directories after a recovery",
+        failure: "they keep serving",
+        turn_off: |plan| plan.drop_task(Task::KeepOldHosts),
+    },
+    KnownFault {
+        id: "A4",
+        combination: "the recovery of a placed group whose replicas fail or pause",
+        failure: "they count as lost",
+        turn_off: |plan| {
+            if plan.is_placed() {
+                let is_fault = |it| matches!(it, Fault::Code(..) | Fault::UnreadableDisk);
+                plan.separate(is_fault, &[Task::RecoverGroup]);
+            }
+            if plan.climate.upgrade == Upgrade::Undeclared {
+                plan.drop_task(Task::RecoverGroup);
+            }
+        },
+    },
+    KnownFault {
+        id: "B1",
+        combination: "placed groups on a host whose disk or state machine is broken for good",
+        failure: "its replicas are not replaced",
+        turn_off: |plan| {
+            let is_placed = plan.is_placed();
+            plan.drop_permanent(|it| is_placed && it.is_sickness() && !stops_others(it));
+        },
+    },
+    KnownFault {
+        id: "B2",
+        combination: "an operator who judges placed groups by `Status` without a report",
+        failure: "it shows no missing replicas",
+        turn_off: |plan| plan.trusts_status = false,
+    },
+    KnownFault {
+        id: "B3",
+        combination: "a call that opens, restores or removes a state machine, and never returns",
+        failure: "other groups stop too",
+        turn_off: |plan| plan.drop_permanent(stops_others),
+    },
+    KnownFault {
+        id: "B4",
+        combination: "two removals at once, and two hosts that never reach each other",
+        failure: "calls and moves wait forever",
+        turn_off: |plan| {
+            plan.drop_permanent(|it| it == Fault::PartialPartition);
+            if plan.is_placed() {
+                plan.drop_task(Task::RemoveTwo);
+            }
+        },
+    },
+    KnownFault {
+        id: "B6",
+        combination: "the rollback to a program without a kind",
+        failure: "deleted data stays",
+        turn_off: |plan| {
+            if plan.climate.without_kinds.is_some() {
+                plan.drop_task(Task::Rollback);
+            }
+        },
+    },
+    KnownFault {
+        id: "S2",
+        combination: "placed services while the hosts have different versions",
+        failure: "a version rises too early, and old hosts cannot open the group",
+        turn_off: |plan| {
+            if plan.is_placed() && plan.climate.upgrade == Upgrade::Declared {
+                plan.climate.upgrade = Upgrade::None;
+            }
+        },
+    },
+    KnownFault {
+        id: "W1",
+        combination: "a panic in a transaction that only stores a position",
+        failure: "the host reports an unreadable snapshot, and not the panic",
+        turn_off: |plan| plan.drop_faults(|it| it == Fault::Code(Hook::Flush, Mishap::Panics)),
+    },
+    KnownFault {
+        id: "W2",
+        combination: "the replacement of a diverged replica that is no service",
+        failure: "idle members keep reporting the old replica",
+        turn_off: |plan| {
+            let is_service = plan.climate.first == Sort::Service;
+            plan.drop_faults(|it| it == Fault::Divergence && !is_service);
+        },
+    },
+];
+
+const fn stops_others(fault: Fault) -> bool {
+    matches!(
+        fault,
+        Fault::Code(Hook::Open | Hook::Restore | Hook::Remove, Mishap::Hangs)
+    )
+}

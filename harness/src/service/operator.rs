@@ -1,0 +1,439 @@
+//! The operator: a person or a program that starts hosts, opens groups, changes members, and follows the manual.
+//!
+//! The operator has only a [`Console`], so it knows only what the handles report, and trusts it. For example, it deletes the directory of
+//! a member as soon as `remove_member` has returned. It judges no result, but reports each one to the checks.
+//!
+//! Four times a second, it [looks](Operator::look) at all hosts, follows the remedies of their problems, and continues its work. The world
+//! gives it new [`Task`]s. Some of them are ordinary mistakes.
+//!
+//! * `groups` opens, closes, deletes and backs up the groups on all hosts. `placed` manages the placed groups.
+//! * `members` changes the members, and `rollout` installs software.
+//! * `procedures` contains the procedures that stop hosts or empty directories: recovery, restore, and the replacement of directories.
+
+mod groups;
+mod members;
+mod placed;
+mod procedures;
+mod rollout;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia_host::{OpenError, Problem, State, Status};
+
+pub(crate) use self::groups::Group;
+use self::members::Change;
+use self::placed::Placing;
+pub(crate) use self::placed::{CATALOG, find_placed};
+use self::procedures::Procedure;
+pub(crate) use self::rollout::Rollout;
+use super::checks::Record;
+use super::cluster::{Application, Console, FIRST, Handle, Signal, name};
+use super::code::Sort;
+use super::history::Point;
+use super::plan::Plan;
+use crate::Dice;
+
+/// Something that the operator does in a run, or a way in which it does other things.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Task {
+    CreateGroup,
+    CloseGroup,
+    DeleteGroup,
+    TransferLeader,
+    BackUp,
+    Verify,
+    HandOver,
+    /// Adds a member whose host never runs.
+    AddGhost,
+    ChangeMembers,
+    ChangeRole,
+    /// Removes two members at once.
+    RemoveTwo,
+    /// Restarts a host, so that it gets other software.
+    Reinstall,
+    Create,
+    Split,
+    Copy,
+    Delete,
+    SetPolicy,
+    Pause,
+    Adopt,
+    Move,
+    RequestLeader,
+    Inspect,
+    ReplaceDirectories,
+    /// Drops a call before it has returned.
+    Interrupt,
+    RecoverWithoutNeed,
+    /// Makes a call again that has succeeded.
+    Repeat,
+    /// Does not wait for some groups to open.
+    GiveUpOpenings,
+    /// Goes back to the old software while the manual allows this.
+    Rollback,
+    /// Calls `Placement::recover` when a host reports `Problem::MajorityLost`.
+    RecoverGroup,
+    /// Recovers a cluster although learners remain, or although any other host remains.
+    RecoverWithLearners,
+    RecoverWithOthers,
+    /// Lets the hosts of the old cluster run for some time after a recovery.
+    KeepOldHosts,
+}
+
+impl Task {
+    /// Each task with its chance in each step of a storm, in thousandths.
+    pub(crate) const ALL: [(Self, u64); 32] = [
+        (Self::CreateGroup, 10),
+        (Self::CloseGroup, 10),
+        (Self::DeleteGroup, 5),
+        (Self::TransferLeader, 6),
+        (Self::BackUp, 25),
+        (Self::Verify, 50),
+        (Self::HandOver, 2),
+        (Self::AddGhost, 3),
+        (Self::ChangeMembers, 70),
+        (Self::ChangeRole, 20),
+        (Self::RemoveTwo, 15),
+        (Self::Reinstall, 60),
+        (Self::Create, 12),
+        (Self::Split, 18),
+        (Self::Copy, 7),
+        (Self::Delete, 6),
+        (Self::SetPolicy, 18),
+        (Self::Pause, 3),
+        (Self::Adopt, 20),
+        (Self::Move, 34),
+        (Self::RequestLeader, 6),
+        (Self::Inspect, 8),
+        (Self::ReplaceDirectories, 10),
+        (Self::Interrupt, 15),
+        (Self::RecoverWithoutNeed, 3),
+        (Self::Repeat, 0),
+        (Self::GiveUpOpenings, 0),
+        (Self::Rollback, 0),
+        (Self::RecoverGroup, 0),
+        (Self::RecoverWithLearners, 0),
+        (Self::RecoverWithOthers, 0),
+        (Self::KeepOldHosts, 0),
+    ];
+}
+
+pub(crate) struct Operator {
+    dice: Dice,
+    tasks: BTreeSet<Task>,
+    /// The sorts of the groups. The first group has the first one.
+    sorts: Vec<Sort>,
+    /// The machines that the operator wants as members.
+    pub(crate) members: BTreeSet<usize>,
+    /// The members that do not vote.
+    pub(crate) learners: BTreeSet<usize>,
+    pub(crate) changes: Vec<Change>,
+    /// The further groups on all hosts, and those that were deleted.
+    pub(crate) groups: BTreeMap<u64, Group>,
+    pub(crate) deleted: BTreeSet<u64>,
+    /// The last backup of each group on all hosts, and the state in it.
+    pub(crate) backups: BTreeMap<u64, (Vec<u8>, Point)>,
+    pub(crate) placed: Placing,
+    pub(crate) rollout: Rollout,
+    procedure: Option<Procedure>,
+    /// Whether closed groups stay closed for their whole time, and failed ones often wait.
+    pub(crate) is_patient: bool,
+    /// Whether hosts often open their groups late.
+    pub(crate) is_distracted: bool,
+    /// Whether the operator corrects a program that has diverged.
+    pub(crate) corrects_programs: bool,
+    /// A machine that the operator knows to be broken, and does not call.
+    pub(crate) broken: Option<usize>,
+}
+
+/// Returns whether an error names a cause that the operator can remove without losing the directory.
+pub(crate) fn has_outside_cause(error: &str) -> bool {
+    [
+        "simulated",
+        "no storage space",
+        "disk is full",
+        "Install the program",
+    ]
+    .iter()
+    .any(|it| error.contains(it))
+}
+
+impl Operator {
+    pub(crate) fn new(mut dice: Dice, plan: &Plan) -> Self {
+        Self {
+            rollout: Rollout::draw(&mut dice, plan),
+            dice,
+            tasks: plan.tasks.clone(),
+            sorts: plan.sorts.clone(),
+            members: (0..plan.climate.listed).collect(),
+            learners: BTreeSet::new(),
+            changes: Vec::new(),
+            groups: BTreeMap::new(),
+            deleted: BTreeSet::new(),
+            backups: BTreeMap::new(),
+            placed: Placing::new(plan),
+            procedure: None,
+            is_patient: false,
+            is_distracted: false,
+            corrects_programs: false,
+            broken: None,
+        }
+    }
+
+    pub(crate) fn has_task(&self, task: Task) -> bool {
+        self.tasks.contains(&task)
+    }
+
+    /// Returns whether a change of the members or a procedure is unfinished.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.changes.is_empty() || self.procedure.is_some()
+    }
+
+    pub(crate) fn voters(&self) -> usize {
+        self.members.len() - self.learners.len()
+    }
+
+    /// Returns the ids of all groups on all hosts.
+    pub(crate) fn group_ids(&self) -> Vec<u64> {
+        [FIRST]
+            .into_iter()
+            .chain(self.groups.keys().copied())
+            .collect()
+    }
+
+    pub(crate) fn sort_of(&self, group: u64) -> Option<Sort> {
+        let further = || self.groups.get(&group).map(|it| it.sort);
+        let placed = self.placed.known.get(&group).map(|it| it.sort);
+        placed
+            .or_else(further)
+            .or((group == FIRST).then_some(self.sorts[0]))
+    }
+
+    pub(crate) fn has_sort(&self, sort: Sort) -> bool {
+        self.sorts.contains(&sort)
+    }
+
+    fn any_sort(&mut self) -> Sort {
+        self.sorts[self.dice.position(self.sorts.len())]
+    }
+
+    fn any_group(&mut self) -> u64 {
+        let ids = self.group_ids();
+        ids[self.dice.position(ids.len())]
+    }
+
+    /// Returns a random member whose host takes part in the cluster.
+    pub(crate) fn any_member(&mut self, console: &Console<'_, '_>) -> Option<usize> {
+        let (first, only) = (self.dice.position(console.machines().end), self.only_host());
+        let takes_part = |&at: &usize| {
+            let runs =
+                |it: &&Application| !it.is_leaving && it.first.status().state == State::Running;
+            self.members.contains(&at)
+                && self.broken != Some(at)
+                && only.is_none_or(|it| it == at)
+                && console.application(at).filter(runs).is_some()
+        };
+        (first..console.machines().end)
+            .chain(0..first)
+            .find(takes_part)
+    }
+
+    /// Returns the status of each group on each member, if all of them are open.
+    pub(crate) fn statuses<'h>(
+        &self,
+        handle: impl Fn(usize, u64) -> Option<&'h Handle>,
+    ) -> Option<Vec<(usize, u64, Status)>> {
+        let groups = self.group_ids();
+        let all = self
+            .members
+            .iter()
+            .flat_map(|&at| groups.iter().map(move |&group| (at, group)));
+        all.map(|(at, group)| Some((at, group, handle(at, group)?.status())))
+            .collect()
+    }
+
+    /// Begins a task on a random member.
+    pub(crate) fn begin(&mut self, console: &mut Console<'_, '_>, task: Task) {
+        let (Some(at), group) = (self.any_member(console), self.any_group()) else {
+            return;
+        };
+        match task {
+            Task::CreateGroup if self.groups.len() < 2 => self.create_group(console, false),
+            Task::CloseGroup if group != FIRST => self.close_group(console, at, group, None),
+            Task::DeleteGroup
+                if console.handle(at, group).is_some()
+                    && self.has_release(console)
+                    && !self.placed.adopting.contains(&group) =>
+            {
+                self.delete_group(group)
+            }
+            Task::TransferLeader => self.transfer_leader(console, at, group),
+            Task::BackUp => self.back_up(console, at, group),
+            Task::Verify if console.settings().is_compared || self.dice.chance(100) => {
+                Self::verify(console, at, group)
+            }
+            Task::HandOver => Self::hand_over(console, at),
+            Task::AddGhost => Self::add_ghost(console, at),
+            Task::ChangeMembers => self.change_members(console, at),
+            Task::ChangeRole => self.change_role(console, at),
+            Task::RemoveTwo => self.remove_two(console, at),
+            Task::Reinstall => self.rollout.reinstall(console, at),
+            Task::Create
+            | Task::Split
+            | Task::Copy
+            | Task::Delete
+            | Task::SetPolicy
+            | Task::Pause
+            | Task::Adopt
+            | Task::Move
+            | Task::RequestLeader
+            | Task::Inspect => {
+                self.manage_placed(console, at, task);
+            }
+            Task::ReplaceDirectories => self.replace_directories(console, at),
+            Task::Interrupt => self.interrupt(console, at),
+            Task::RecoverWithoutNeed => self.recover_without_need(console, at),
+            Task::CreateGroup | Task::CloseGroup | Task::DeleteGroup | Task::Verify => {}
+            Task::Repeat
+            | Task::GiveUpOpenings
+            | Task::Rollback
+            | Task::RecoverGroup
+            | Task::RecoverWithLearners
+            | Task::RecoverWithOthers
+            | Task::KeepOldHosts => {}
+        }
+    }
+
+    /// The operator makes the dropped call again on the same host, if it still wants it.
+    fn interrupt(&mut self, console: &mut Console<'_, '_>, at: usize) {
+        let mut kinds = vec![
+            "delete group",
+            "transfer",
+            "verify",
+            "create",
+            "split",
+            "move",
+            "policy",
+            "delete",
+            "adopt",
+        ];
+        kinds.extend(self.changes.iter().map(Change::kind));
+        if console.give_up(at, &kinds) {
+            console.note(format_args!("{} drops a call", name(at)));
+            self.changes.iter_mut().for_each(|it| it.stay_with(at));
+        }
+    }
+
+    /// Looks at all machines, and does what is due.
+    pub(crate) fn look(&mut self, console: &mut Console<'_, '_>) {
+        for at in console.machines() {
+            if console.application(at).is_some() {
+                self.look_at_host(console, at);
+            } else if console.starts_at(at).is_some_and(|it| it <= console.now()) {
+                self.start(console, at);
+            }
+        }
+        self.continue_deletions(console);
+        self.continue_changes(console);
+        self.continue_placement(console);
+        self.continue_procedure(console);
+        self.rollout.proceed(console, &mut self.dice);
+    }
+
+    pub(crate) fn start(&mut self, console: &mut Console<'_, '_>, at: usize) {
+        self.rollout.install(console, &mut self.dice, at);
+        if let Err(error) = console.start(at) {
+            Self::cannot_open(console, at, error);
+        }
+    }
+
+    fn look_at_host(&mut self, console: &mut Console<'_, '_>, at: usize) {
+        self.end_neglected(console, at);
+        for group in self.group_ids() {
+            let Some(status) = console.handle(at, group).map(Handle::status) else {
+                self.open_when_due(console, at, group);
+                continue;
+            };
+            if matches!(&status.state, State::Failed(reason) if has_outside_cause(reason)) {
+                self.start_again(console, at, group);
+            } else if matches!(status.state, State::Failed(_) | State::Outdated) {
+                return Self::give_up_directory(console, at, status.state.to_string());
+            } else if group == FIRST {
+                if status.leader.is_some() {
+                    console.forbid_bootstrap();
+                }
+                status
+                    .problems
+                    .iter()
+                    .for_each(|it| self.remedy(console, at, it));
+            }
+        }
+    }
+
+    /// Follows the remedy of a problem. The other remedies ask to end a fault, or to upgrade a host. The world and the rollout do this.
+    fn remedy(&mut self, console: &mut Console<'_, '_>, at: usize, problem: &Problem) {
+        if let Problem::MajorityLost { group, name, .. } = problem {
+            self.recover_group(console, at, *group, name);
+        } else if matches!(problem, Problem::Diverged { .. }) && self.corrects_programs {
+            console.totals().divergences += 1;
+            Self::give_up_directory(console, at, problem.to_string());
+        } else if let Problem::GroupFailed {
+            group: CATALOG,
+            error,
+            ..
+        } = problem
+        {
+            match has_outside_cause(error) {
+                true => self.start_again(console, at, FIRST),
+                false => Self::give_up_directory(console, at, problem.to_string()),
+            }
+        }
+    }
+
+    fn start_again(&mut self, console: &mut Console<'_, '_>, at: usize, group: u64) {
+        match group {
+            _ if self.is_patient && self.dice.chance(700) => {}
+            FIRST => {
+                console.shut_down(at);
+            }
+            _ => self.close_group(console, at, group, None),
+        }
+    }
+
+    /// Reacts to an error of opening a host or a group. If its cause can end, the operator tries again later.
+    fn cannot_open(console: &mut Console<'_, '_>, at: usize, error: OpenError) {
+        if has_outside_cause(&error.to_string()) {
+            console.note(format_args!("{} cannot open: {error}", name(at)));
+            console.record(Record::CannotOpen(at, error));
+        } else {
+            Self::give_up_directory(console, at, error.to_string());
+        }
+    }
+
+    /// Starts a host with an empty directory, because it cannot use its data.
+    fn give_up_directory(console: &mut Console<'_, '_>, at: usize, reason: String) {
+        console.note(format_args!("{} reports: {reason}", name(at)));
+        console.record(Record::GivingUp(at, reason));
+        let directory = console.directory(at);
+        // The checks first have to see the directory.
+        console.signal(Signal::then(move |_, console| {
+            if console.directory(at) == directory {
+                console.totals().damaged += 1;
+                console.totals().replaced += 1;
+                console.empty_directory(at);
+                console.correct_program(at);
+            }
+        }));
+    }
+
+    fn hand_over(console: &mut Console<'_, '_>, at: usize) {
+        if let Some(host) = console.handle(at, FIRST).cloned() {
+            console.call(at, ("hand over", 0), async move {
+                host.hand_over().await;
+                Signal::then(move |_, console| {
+                    console.shut_down(at);
+                })
+            });
+        }
+    }
+}

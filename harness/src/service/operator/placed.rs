@@ -1,0 +1,566 @@
+//! The placed groups: the operator creates, moves, splits, copies, adopts, recovers and deletes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia_host::{Placement, PlacementError, PlacementReport, Policy};
+
+use super::{Operator, Task};
+use crate::service::checks::{Record, Split, Ticket};
+use crate::service::cluster::{
+    Console, Either, FIRST, PlacedHandle, SECOND, Signal, Time, backup_reader, name,
+};
+use crate::service::code::{COPY, Sort};
+use crate::service::plan::Plan;
+
+/// The id of the catalog.
+pub(crate) const CATALOG: u64 = 1 << 52;
+/// Further groups are not created.
+const MAX_GROUPS: usize = 5;
+
+#[derive(Clone)]
+pub(crate) struct Known {
+    pub(crate) name: String,
+    pub(super) sort: Sort,
+}
+
+/// What the operator knows about placement.
+#[derive(Default)]
+pub(crate) struct Placing {
+    /// The lowest and the highest number of replicas in a policy. `None` if the operator does not use placement.
+    pub(crate) replicas: Option<(usize, usize)>,
+    pub(crate) is_enabled: bool,
+    /// The number of groups that the operator creates as soon as it can.
+    pub(crate) to_create: usize,
+    /// The groups whose creation has returned, by their ids.
+    pub(crate) known: BTreeMap<u64, Known>,
+    /// The names for which a deletion has begun, and those for which it has returned.
+    pub(crate) doomed: BTreeSet<String>,
+    pub(crate) deleted: BTreeSet<String>,
+    /// The groups on all hosts for which an adoption has begun.
+    pub(crate) adopting: BTreeSet<u64>,
+    /// The names of the members whose replicas the operator takes for lost.
+    pub(crate) lost: BTreeSet<String>,
+    /// The time between two reports, if the operator asks for them. While it is not patient, it then also ends a pause of the planner.
+    pub(crate) report_period: Option<Time>,
+    next_report: Time,
+    /// The last report, and the time at which its call began.
+    pub(crate) report: Option<(PlacementReport, Time)>,
+    /// The time before which a report need not show the last change of the catalog.
+    changed: Time,
+    pub(crate) trusts_status: bool,
+}
+
+impl Placing {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Self {
+            replicas: plan.replicas,
+            trusts_status: plan.trusts_status,
+            ..Self::default()
+        }
+    }
+
+    /// Forgets everything about a cluster that is lost.
+    pub(super) fn begin_again(&mut self) {
+        let (replicas, trusts_status) = (self.replicas, self.trusts_status);
+        *self = Self {
+            replicas,
+            trusts_status,
+            to_create: 1,
+            report_period: self.report_period,
+            ..Self::default()
+        };
+    }
+
+    /// Ignores the reports that begin until this time.
+    pub(crate) fn expire_report(&mut self, until: Time) {
+        self.changed = self.changed.max(until);
+    }
+
+    /// Returns the last report, unless it need not show the calls that have returned.
+    pub(crate) fn current_report(&self) -> Option<&PlacementReport> {
+        self.report
+            .as_ref()
+            .filter(|it| it.1 > self.changed)
+            .map(|it| &it.0)
+    }
+}
+
+/// Returns the search for the handle of a placed group on a machine. `None` if the group is not known, or the host does not run.
+pub(crate) fn find_placed(
+    operator: &Operator,
+    console: &Console<'_, '_>,
+    at: usize,
+    id: u64,
+) -> Option<impl Future<Output = Result<PlacedHandle, Signal>> + use<>> {
+    let (Known { name, sort }, application) = (
+        operator.placed.known.get(&id)?.clone(),
+        console.application(at)?,
+    );
+    let (handles, placement) = (application.placed.clone(), application.first.placement());
+    Some(async move {
+        if let Some(handle) = handles.borrow().get(&id) {
+            return Ok(handle.clone());
+        }
+        match PlacedHandle::find(&placement, &name, sort).await {
+            Ok(handle) if handle.id() == id => {
+                Ok(handles.borrow_mut().entry(id).or_insert(handle).clone())
+            }
+            Ok(_) => Err(Signal::Record(Record::OtherGroup(name))),
+            Err(error) => Err(Record::refusal("find", &name, error)),
+        }
+    })
+}
+
+/// Returns the reaction to a call that changes the catalog.
+fn on_success<T: 'static>(
+    (what, group): (&'static str, String),
+    result: Result<T, PlacementError>,
+    then: impl FnOnce(&mut Operator, &mut Console<'_, '_>, T) + 'static,
+) -> Signal {
+    Signal::then(move |operator, console| {
+        operator.placed.expire_report(console.now());
+        match result {
+            Ok(value) => then(operator, console, value),
+            Err(error) => console.signal(Record::refusal(what, &group, error)),
+        }
+    })
+}
+
+/// Begins a call of `Placement` on a machine.
+fn ask<F: Future<Output = Signal> + 'static>(
+    console: &mut Console<'_, '_>,
+    at: usize,
+    what: (&'static str, u64),
+    call: impl FnOnce(Placement) -> F,
+) {
+    if let Some(call) = console.handle(at, FIRST).map(|it| call(it.placement())) {
+        console.call(at, what, call);
+    }
+}
+
+impl Operator {
+    /// Enables placement, creates the first groups, and asks for reports.
+    pub(super) fn continue_placement(&mut self, console: &mut Console<'_, '_>) {
+        let is_due =
+            self.placed.report_period.is_some() && console.now() >= self.placed.next_report;
+        if self.placed.replicas.is_none()
+            || self.placed.is_enabled && self.placed.to_create == 0 && !is_due
+        {
+            return;
+        }
+        let Some(at) = self.any_member(console) else {
+            return;
+        };
+        if !self.placed.is_enabled {
+            if self.has_release(console) && console.callers(("enable", 0)).all(|it| it != at) {
+                ask(console, at, ("enable", 0), |it| async move {
+                    on_success(
+                        ("enable", String::new()),
+                        it.enable().await,
+                        |operator, _, ()| operator.placed.is_enabled = true,
+                    )
+                });
+            }
+        } else if self.placed.to_create > 0 {
+            (0..std::mem::take(&mut self.placed.to_create))
+                .for_each(|_| self.create_something(console, at));
+        } else if console.callers(("report", 0)).all(|it| it != at) {
+            self.placed.next_report = console.now() + self.placed.report_period.unwrap_or(SECOND);
+            self.ask_for_report(console, at);
+        }
+    }
+
+    pub(crate) fn ask_for_report(&self, console: &mut Console<'_, '_>, at: usize) {
+        let since = console.now();
+        ask(console, at, ("report", 0), |it| async move {
+            match it.report().await {
+                Ok(report) => Signal::then(move |operator, console| {
+                    operator.reported(console, at, (report, since))
+                }),
+                Err(error) => Record::refusal("report", "", error),
+            }
+        });
+    }
+
+    fn reported(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        report: (PlacementReport, Time),
+    ) {
+        // The call of an adoption may have ended with its host.
+        self.groups
+            .retain(|id, _| report.0.groups.iter().all(|it| it.id != *id));
+        // A pause would also keep a member from being drained.
+        let is_watching = !self.is_patient && self.placed.report_period.is_some();
+        if report.0.is_paused && is_watching && !self.is_maintaining() {
+            Self::set_paused(console, at, false);
+        }
+        if self
+            .placed
+            .report
+            .as_ref()
+            .is_none_or(|it| it.1 <= report.1)
+        {
+            self.placed.report = Some(report);
+        }
+    }
+
+    pub(super) fn manage_placed(&mut self, console: &mut Console<'_, '_>, at: usize, task: Task) {
+        if !self.placed.is_enabled {
+            return;
+        }
+        let known = &self.placed.known;
+        let may_add = known.len() < MAX_GROUPS;
+        let Some(&id) = known.keys().nth(self.dice.position(known.len())) else {
+            return self.create_something(console, at);
+        };
+        #[expect(
+            clippy::wildcard_enum_match_arm,
+            reason = "the other tasks do not concern placement"
+        )]
+        match task {
+            Task::Create if may_add => self.create_something(console, at),
+            Task::Split if may_add => self.split_placed(console, at, id),
+            Task::Copy if may_add => self.copy_placed(console, at, id),
+            Task::Delete => {
+                self.delete_placed(console, at, id, self.placed.known[&id].name.clone())
+            }
+            Task::SetPolicy => {
+                let policy = self.any_policy(console);
+                self.change_policy(console, at, id, policy);
+            }
+            Task::Pause => Self::set_paused(console, at, self.dice.chance(700)),
+            Task::Adopt => self.adopt(console, at),
+            Task::Move | Task::RequestLeader => self.place_by_hand(console, at, id, task),
+            Task::Inspect => ask(console, at, ("inspect", 0), |it| async move {
+                it.local_replicas()
+                    .await
+                    .iter()
+                    .for_each(|it| drop(it.status()));
+                it.names().await.map_or_else(
+                    |error| Record::refusal("inspect", "", error),
+                    |_| Signal::Nothing,
+                )
+            }),
+            _ => {}
+        }
+    }
+
+    fn any_policy(&mut self, console: &Console<'_, '_>) -> Policy {
+        let (least, most) = self.placed.replicas.unwrap_or((1, 1));
+        let policy = Policy::replicas(least + self.dice.position(1 + most - least));
+        match self.dice.chance(200) {
+            true => policy.leader_zone(console.settings().zone(self.dice.position(3))),
+            false => policy,
+        }
+    }
+
+    fn remember(&mut self, console: &mut Console<'_, '_>, group: &PlacedHandle, sort: Sort) {
+        let (id, name) = (group.id(), group.name().to_owned());
+        console.note(format_args!("{name} exists with the id {id}: {sort:?}"));
+        self.placed.known.insert(id, Known { name, sort });
+    }
+
+    /// Writes a call into the events, and returns the name of its group.
+    fn announce(
+        &self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        id: u64,
+        what: impl std::fmt::Display,
+    ) -> String {
+        let group = self.placed.known[&id].name.clone();
+        console.note(format_args!("{} asks for {group}: {what}", name(at)));
+        group
+    }
+
+    fn create_something(&mut self, console: &mut Console<'_, '_>, at: usize) {
+        let (sort, policy) = (self.any_sort(), self.any_policy(console));
+        Self::create_placed(console, at, sort, policy);
+    }
+
+    pub(crate) fn create_placed(
+        console: &mut Console<'_, '_>,
+        at: usize,
+        sort: Sort,
+        policy: Policy,
+    ) {
+        let name = format!("group {}", console.next_number());
+        ask(console, at, ("create", 0), |it| async move {
+            let created = match sort {
+                Sort::Disk => it
+                    .create(sort.kind(), &name, policy)
+                    .await
+                    .map(Either::Disk),
+                Sort::Memory | Sort::Service => it
+                    .create(sort.kind(), &name, policy)
+                    .await
+                    .map(Either::Memory),
+            };
+            on_success(
+                ("create", name),
+                created,
+                move |operator, console, group| {
+                    operator.remember(console, &group, sort);
+                    console.totals().groups_created += 1;
+                },
+            )
+        });
+    }
+
+    pub(crate) fn set_paused(console: &mut Console<'_, '_>, at: usize, is_paused: bool) {
+        console.note(format_args!(
+            "{} asks that the planner is paused: {is_paused}",
+            name(at)
+        ));
+        ask(console, at, ("pause", 0), |it| async move {
+            let result = if is_paused {
+                it.pause().await
+            } else {
+                it.resume().await
+            };
+            on_success(("pause", String::new()), result, |_, _, ()| {})
+        });
+    }
+
+    /// Chooses the hosts by the last report, which may be outdated.
+    fn place_by_hand(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64, task: Task) {
+        let groups = self.placed.report.iter().flat_map(|it| &it.0.groups);
+        let replicas: Vec<&String> = groups
+            .filter(|it| it.id == id)
+            .flat_map(|it| &it.replicas)
+            .collect();
+        let (hosts, others): (Vec<usize>, _) = self
+            .members
+            .iter()
+            .partition(|&&it| replicas.contains(&&name(it)));
+        match [hosts, others].map(|it| it.get(self.dice.position(it.len())).copied()) {
+            [Some(from), Some(to)] if task == Task::Move => {
+                self.move_placed(console, at, id, [from, to])
+            }
+            [Some(to), _] if task == Task::RequestLeader => {
+                let group = self.announce(console, at, id, format_args!("the leader {}", name(to)));
+                ask(console, at, ("request leader", id), |it| async move {
+                    let result = it.request_leader(&group, &name(to)).await;
+                    on_success(("request leader", group), result, |_, _, ()| {})
+                });
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn move_placed(
+        &self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        id: u64,
+        hosts: [usize; 2],
+    ) {
+        let [from, to] = hosts.map(name);
+        let group = self.announce(console, at, id, format_args!("a move from {from} to {to}"));
+        ask(console, at, ("move", id), |it| async move {
+            let result = it.move_replica(&group, &from, &to).await;
+            on_success(("move", group), result, |_, console, ()| {
+                console.totals().manual_moves += 1
+            })
+        });
+    }
+
+    pub(crate) fn change_policy(
+        &self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        id: u64,
+        policy: Policy,
+    ) {
+        let group = self.announce(console, at, id, format_args!("{policy:?}"));
+        ask(console, at, ("policy", id), |it| async move {
+            let result = it.set_policy(&group, policy).await;
+            on_success(("policy", group), result, |_, console, ()| {
+                console.totals().policies_changed += 1
+            })
+        });
+    }
+
+    fn delete_placed(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64, group: String) {
+        console.note(format_args!("{} asks for {group}: its deletion", name(at)));
+        self.placed.doomed.insert(group.clone());
+        ask(console, at, ("delete", id), |it| async move {
+            let result = it.delete(&group).await;
+            on_success(
+                ("delete", group.clone()),
+                result,
+                move |operator, console, ()| {
+                    operator.placed.known.remove(&id);
+                    operator.placed.deleted.insert(group);
+                    console.totals().groups_deleted += 1;
+                },
+            )
+        });
+    }
+
+    pub(crate) fn split_placed(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64) {
+        let (sort, child) = (
+            self.placed.known[&id].sort,
+            format!("{COPY} {}", console.next_number()),
+        );
+        let parent = self.announce(console, at, id, format_args!("a split into {child}"));
+        let [own, new] = [(); 2].map(|()| {
+            let typed = (sort == Sort::Service)
+                .then(|| console.typed_command(at, None, &mut self.dice, None));
+            match typed.flatten() {
+                Some((command, text)) => console.numbered(&command, 0, Some(text)),
+                None => console.numbered(&console.plain_command(&mut self.dice), 0, None),
+            }
+        });
+        let Some(found) = find_placed(self, console, at, id) else {
+            return;
+        };
+        console.record(Record::Splitting(Split {
+            parent: id,
+            name: child.clone(),
+            numbers: [own.0, new.0],
+        }));
+        console.call(at, ("split", id), async move {
+            let result = match found.await {
+                Ok(group) => group.split(&child, [own.1, new.1]).await,
+                Err(refusal) => return refusal,
+            };
+            on_success(
+                ("split", parent),
+                result,
+                move |operator, console, child| {
+                    console.record(Record::Split([id, child.id()], own.0));
+                    operator.remember(console, &child, sort);
+                    console.totals().splits += 1;
+                },
+            )
+        });
+    }
+
+    /// Takes a backup, and restores it under another name.
+    fn copy_placed(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64) {
+        let (sort, policy) = (self.placed.known[&id].sort, self.any_policy(console));
+        let ticket = Ticket {
+            number: console.next_number(),
+            at,
+            group: id,
+        };
+        let copy = format!("{COPY} {}", ticket.number);
+        let original = self.announce(console, at, id, format_args!("a backup for {copy}"));
+        let Some(found) = find_placed(self, console, at, id) else {
+            return;
+        };
+        console.record(Record::Began(ticket));
+        console.call(at, ("backup", id), async move {
+            let content = match found.await {
+                Ok(group) => group.backup_content().await,
+                Err(refusal) => return refusal,
+            };
+            on_success(("backup", original), content, move |_, console, content| {
+                console.totals().backups += 1;
+                ask(console, at, ("restore", id), |it| async move {
+                    let backup = || backup_reader(content.clone());
+                    let restored = match sort {
+                        Sort::Disk => it
+                            .restore_from(sort.kind(), &copy, policy, backup)
+                            .await
+                            .map(Either::Disk),
+                        Sort::Memory | Sort::Service => it
+                            .restore_from(sort.kind(), &copy, policy, backup)
+                            .await
+                            .map(Either::Memory),
+                    };
+                    on_success(
+                        ("restore", copy),
+                        restored,
+                        move |operator, console, group: PlacedHandle| {
+                            console.record(Record::Copied(ticket, group.id()));
+                            operator.remember(console, &group, sort);
+                            console.totals().groups_restored += 1;
+                        },
+                    )
+                });
+            })
+        });
+    }
+
+    /// Adopts a further group on all hosts.
+    fn adopt(&mut self, console: &mut Console<'_, '_>, at: usize) {
+        let mut groups = self.groups.iter().filter(|it| !it.1.is_to_delete);
+        let Some((id, sort, group)) =
+            groups.find_map(|(&id, it)| Some((id, it.sort, console.handle(at, id)?.clone())))
+        else {
+            return;
+        };
+        let (policy, adopted) = (self.any_policy(console), format!("adopted {id}"));
+        console.note(format_args!(
+            "{} adopts group {id} with {policy:?}",
+            name(at)
+        ));
+        self.placed.adopting.insert(id);
+        ask(console, at, ("adopt", id), |it| async move {
+            let result = match &group {
+                Either::Memory(group) => it
+                    .adopt(sort.kind(), &adopted, policy, group)
+                    .await
+                    .map(Either::Memory),
+                Either::Disk(group) => it
+                    .adopt(sort.kind(), &adopted, policy, group)
+                    .await
+                    .map(Either::Disk),
+            };
+            on_success(
+                ("adopt", adopted),
+                result,
+                move |operator, console, group| {
+                    operator.groups.remove(&id);
+                    operator.remember(console, &group, sort);
+                    console.totals().adoptions += 1;
+                },
+            )
+        });
+    }
+
+    /// Follows the remedy of `Problem::MajorityLost`.
+    pub(super) fn recover_group(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        id: u64,
+        group: &str,
+    ) {
+        let may_call = self.has_task(Task::RecoverGroup)
+            && self.may_recover_groups_on(at)
+            && !console.is_calling("recover group");
+        if !may_call || self.dice.chance(500) {
+            return;
+        }
+        let (group, lost) = (group.to_owned(), self.placed.lost.clone());
+        console.note(format_args!(
+            "{} recovers {group} without {lost:?}",
+            name(at)
+        ));
+        console.record(Record::RecoveringGroup(id));
+        ask(console, at, ("recover group", id), |it| async move {
+            let result = it.recover(&group, lost).await;
+            Signal::then(move |operator, console| {
+                console.note(format_args!("the recovery of {group} returns {result:?}"));
+                console.record(Record::RecoveredGroup(id, result.clone()));
+                operator.placed.expire_report(console.now());
+                match result {
+                    Ok(()) => console.totals().groups_recovered += 1,
+                    Err(PlacementError::NoData(_)) => {
+                        operator.delete_placed(console, at, id, group)
+                    }
+                    // This host has come back with an empty directory.
+                    Err(PlacementError::Member(member, _)) => {
+                        operator.placed.lost.retain(|it| *it != member)
+                    }
+                    Err(_) => {}
+                }
+            })
+        });
+    }
+}

@@ -1,0 +1,286 @@
+//! What a seed draws: the cluster, the groups, the faults and the tasks of the operator.
+//!
+//! The dimensions are independent. A random part of the faults and of the tasks is turned off, so that the remaining ones meet more often.
+//! Afterwards, `known` turns off the combinations that fail because of known faults of the host.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::cluster::{Climate, SECOND};
+use super::code::{Sort, Upgrade};
+use super::faults::Fault;
+use super::known::{KNOWN_FAULTS, KnownFault};
+use super::operator::Task;
+use crate::Dice;
+
+/// The largest number of machines in a random run.
+pub(crate) const MAX_MACHINES: usize = 9;
+
+/// The part of the simulated world from which runs are drawn. By default, this is the whole world without the combinations that
+/// [known faults](KNOWN_FAULTS) turn off.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// Whether all runs have services, or none. The same for placed groups.
+    services: Option<bool>,
+    placement: Option<bool>,
+    /// The ids of the known faults whose combinations are turned on.
+    included: BTreeSet<&'static str>,
+}
+
+impl Selection {
+    /// Selects only runs with services, or only runs without them.
+    #[must_use]
+    pub const fn services(mut self, has_services: bool) -> Self {
+        self.services = Some(has_services);
+        self
+    }
+
+    /// Selects only runs with placed groups, or only runs without them.
+    #[must_use]
+    pub const fn placement(mut self, has_placement: bool) -> Self {
+        self.placement = Some(has_placement);
+        self
+    }
+
+    /// Turns the combination of a known fault on again. Some runs then fail.
+    #[must_use]
+    pub fn including(mut self, fault: &KnownFault) -> Self {
+        self.included.insert(fault.id);
+        self
+    }
+
+    /// Returns the known faults whose combinations are turned off.
+    pub fn excluded(&self) -> impl Iterator<Item = &'static KnownFault> {
+        KNOWN_FAULTS
+            .iter()
+            .filter(|it| !self.included.contains(it.id))
+    }
+
+    /// Returns the command that repeats a run.
+    pub(super) fn command(&self, seed: u64) -> String {
+        let mut command = "almadia-harness host".to_owned();
+        for (flag, value) in [("services", self.services), ("placement", self.placement)] {
+            command.extend(value.map(|it| format!(" --{}{flag}", if it { "" } else { "no-" })));
+        }
+        if !self.included.is_empty() {
+            let ids = Vec::from_iter(self.included.iter().copied());
+            command += &format!(" --known-faults {}", ids.join(","));
+        }
+        format!("{command} --seeds 1 --from {seed}")
+    }
+}
+
+/// The properties of one run.
+#[derive(Clone, Debug)]
+pub(crate) struct Plan {
+    pub(crate) climate: Climate,
+    pub(crate) machines: usize,
+    /// The number of the first members that vote. The others become learners.
+    pub(crate) voters: usize,
+    /// The sorts of the groups. The first group has the first one.
+    pub(crate) sorts: Vec<Sort>,
+    /// The lowest and the highest number of replicas in a policy, if the run has placed groups.
+    pub(crate) replicas: Option<(usize, usize)>,
+    pub(crate) faults: BTreeSet<Fault>,
+    /// The fault that one machine gets for good.
+    pub(crate) permanent: Option<Fault>,
+    pub(crate) tasks: BTreeSet<Task>,
+    /// Whether the operator takes a healthy status for a sign that placed groups are complete. Otherwise, it also asks for a report.
+    pub(crate) trusts_status: bool,
+    /// Decides which of two things is turned off, if only their combination has to be.
+    coin: bool,
+}
+
+impl Plan {
+    /// Returns the plan of a scenario: no faults, and no tasks.
+    pub(super) fn quiet(dice: &mut Dice, hosts: usize, sort: Sort) -> Self {
+        Self {
+            climate: Climate::draw(dice, hosts, sort),
+            machines: 5,
+            voters: usize::MAX,
+            sorts: vec![sort],
+            replicas: None,
+            faults: BTreeSet::new(),
+            permanent: None,
+            tasks: BTreeSet::new(),
+            trusts_status: false,
+            coin: dice.chance(500),
+        }
+    }
+
+    /// Returns the plan of a random run with the simulator's own state machines.
+    pub(super) fn draw(dice: &mut Dice, selection: &Selection) -> Self {
+        let [has_services, has_placement] = [(selection.services, 400), (selection.placement, 450)]
+            .map(|(selected, chance)| {
+                // The same seed gives the same run in each selection that contains this run.
+                let drawn = dice.chance(chance);
+                selected.unwrap_or(drawn)
+            });
+        let mut sorts = vec![if dice.chance(300) {
+            Sort::Disk
+        } else {
+            Sort::Memory
+        }];
+        match dice.below(3) {
+            0 | 1 if has_services => sorts[0] = Sort::Service,
+            _ => sorts.extend(has_services.then_some(Sort::Service)),
+        }
+        sorts.extend(
+            [Sort::Memory, Sort::Disk]
+                .into_iter()
+                .filter(|_| dice.chance(300)),
+        );
+        let upgrade = [
+            Upgrade::None,
+            Upgrade::None,
+            Upgrade::Declared,
+            Upgrade::Declared,
+            Upgrade::Undeclared,
+        ][dice.position(5)];
+        let upgrade = if has_services { upgrade } else { Upgrade::None };
+        let mut plan = Self::with(dice, (sorts, upgrade), has_placement);
+        plan.climate.is_compared |= dice.chance(250);
+        plan.avoid(selection);
+        plan
+    }
+
+    /// Returns the plan of a random run with the state machine of a user.
+    pub(super) fn for_user(dice: &mut Dice, sort: Sort, upgrade: Upgrade) -> Self {
+        let mut plan = Self::with(dice, (vec![sort], upgrade), false);
+        // Only the simulator's own state machines can deviate on request.
+        plan.faults
+            .retain(|it| !matches!(it, Fault::Divergence | Fault::StuckTimer));
+        plan.avoid(&Selection::default());
+        plan
+    }
+
+    fn with(dice: &mut Dice, (sorts, upgrade): (Vec<Sort>, Upgrade), has_placement: bool) -> Self {
+        // Small clusters change their members in other ways. For example, a single member cannot leave before another member has a
+        // vote. Large ones take much time.
+        let hosts = match has_placement {
+            _ if dice.chance(70) => 6 + dice.position(4),
+            true => [1, 2, 3, 3, 3, 3, 4, 4, 4, 4, 4, 5, 5, 5][dice.position(14)],
+            false => [3, 3, 1, 3, 5, 3, 2, 3, 4][dice.position(9)],
+        };
+        let mut plan = Self::quiet(dice, hosts, sorts[0]);
+        plan.machines = (hosts + 2).clamp(if has_placement { 0 } else { 5 }, MAX_MACHINES);
+        if has_placement || hosts > 5 || dice.chance(300) {
+            plan.voters = [1, 2, 3, 3, 3, 3, 3, 5, 5, 5][dice.position(10)];
+        }
+        let climate = &mut plan.climate;
+        (climate.upgrade, climate.is_compared) = (upgrade, sorts.contains(&Sort::Service));
+        climate.forgets_keys = dice.chance(150);
+        if dice.chance(200) {
+            climate.lower_limits(dice, plan.machines);
+        }
+        // The first release has no services.
+        if dice.chance(180) && !sorts.contains(&Sort::Service) {
+            climate.begin_with_older_release();
+        }
+        plan.sorts = sorts;
+        if has_placement {
+            plan.draw_placement(dice, hosts);
+        }
+        plan.draw_events(dice);
+        plan
+    }
+
+    fn draw_placement(&mut self, dice: &mut Dice, hosts: usize) {
+        let climate = &mut self.climate;
+        climate.has_kinds = true;
+        climate.without_kinds = (hosts > 1 && dice.chance(150)).then(|| dice.position(hosts));
+        // Only groups with at least three replicas can bear losses.
+        let least = if hosts >= 3 && dice.chance(600) { 3 } else { 1 };
+        self.replicas = Some((least, (3 + dice.position(5) / 2).min(hosts)));
+        climate.zones = [1, 2, 3, 3][dice.position(4)];
+        // With the shortest time, the planner takes many running hosts for lost.
+        climate.repair_after = [1, 2, 4][dice.position(3)] * SECOND;
+        climate.max_moves = [1, 2, 16][dice.position(3)];
+        climate.snapshot_padding = climate.snapshot_padding.min(12 << 10);
+        self.trusts_status = true;
+    }
+
+    fn draw_events(&mut self, dice: &mut Dice) {
+        let [faults, tasks] = [(); 2].map(|()| [500, 800, 1000, 1000][dice.position(4)]);
+        let possible: Vec<Fault> = Fault::all()
+            .filter(|it| it.is_possible(&self.sorts, self.is_placed()))
+            .collect();
+        self.faults = possible
+            .iter()
+            .copied()
+            .filter(|_| dice.chance(faults))
+            .collect();
+        self.tasks = Task::ALL
+            .iter()
+            .map(|it| it.0)
+            .filter(|_| dice.chance(tasks))
+            .collect();
+        let lasting: Vec<Fault> = possible.into_iter().filter(|it| it.can_last()).collect();
+        self.permanent = Some(lasting[dice.position(lasting.len())]).filter(|_| dice.chance(250));
+    }
+
+    fn avoid(&mut self, selection: &Selection) {
+        selection.excluded().for_each(|it| (it.turn_off)(self));
+    }
+
+    pub(crate) const fn is_placed(&self) -> bool {
+        self.replicas.is_some()
+    }
+
+    pub(super) fn drop_task(&mut self, task: Task) {
+        self.tasks.remove(&task);
+    }
+
+    pub(super) fn drop_faults(&mut self, is_fault: impl Fn(Fault) -> bool) {
+        self.faults.retain(|&it| !is_fault(it));
+        self.drop_permanent(is_fault);
+    }
+
+    pub(super) fn drop_permanent(&mut self, is_fault: impl Fn(Fault) -> bool) {
+        self.permanent.take_if(|it| is_fault(*it));
+    }
+
+    /// Turns off either these faults or these tasks.
+    pub(super) fn separate(&mut self, is_fault: impl Fn(Fault) -> bool, tasks: &[Task]) {
+        if self.coin && tasks.iter().any(|it| self.tasks.contains(it)) {
+            self.drop_faults(is_fault);
+        } else if self
+            .faults
+            .iter()
+            .chain(&self.permanent)
+            .any(|&it| is_fault(it))
+        {
+            self.tasks.retain(|it| !tasks.contains(it));
+        }
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            climate,
+            machines,
+            voters,
+            sorts,
+            replicas,
+            ..
+        } = self;
+        let faults = Fault::all()
+            .filter(|it| it.is_possible(sorts, self.is_placed()) && !self.faults.contains(it));
+        let tasks = Task::ALL
+            .iter()
+            .map(|it| it.0)
+            .filter(|it| !self.tasks.contains(it));
+        write!(
+            f,
+            "{machines} machines, {} voters, {sorts:?}, replicas {replicas:?}, {climate:?}",
+            climate.listed.min(*voters)
+        )?;
+        write!(
+            f,
+            ", without {:?} and {:?}",
+            Vec::from_iter(faults),
+            Vec::from_iter(tasks)
+        )
+    }
+}

@@ -1,0 +1,93 @@
+//! The scenarios about the time and the memory for which services keep keys.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use almadia_host::host_engine::{Key, REPEATED};
+use bytes::Bytes;
+
+use crate::Dice;
+use crate::service::checks::Ticket;
+use crate::service::clients::{FEW_BYTES, KEY_TIME, key};
+use crate::service::cluster::{FIRST, SECOND};
+use crate::service::code::LIST_BYTES;
+use crate::service::world::World;
+
+/// Makes a call with a new command, and returns its result.
+fn call_once(world: &mut World<'_>, at: usize, key: &Key) -> Bytes {
+    let mut number = 0;
+    let mut dice = Dice::new(world.dice.below(u64::MAX));
+    world.use_clients(|clients, operator, console| {
+        let command = console.typed_command(at, console.handle(at, FIRST), &mut dice, Some(key));
+        let (command, text) = command.expect("the host runs");
+        let numbered = console.numbered(&command, 0, Some(text));
+        number = numbered.0;
+        clients.send(
+            operator,
+            console,
+            Ticket {
+                number,
+                at,
+                group: FIRST,
+            },
+            (numbered.1, false),
+        );
+    });
+    world.wait_until("a call does not return", 10 * SECOND, |it| {
+        !it.is_calling("write")
+    });
+    let result = world.cluster.history.lock().group(FIRST).result(number);
+    result.expect("the call was applied")
+}
+
+fn is_kept(world: &mut World<'_>, at: usize, key: &Key) -> bool {
+    let is_kept = call_once(world, at, key)[0] == REPEATED;
+    world.cluster.totals.retries += u64::from(is_kept);
+    is_kept
+}
+
+/// A late clock in the only majority holds the time of the group back, which then jumps ahead.
+pub(super) fn keys_are_kept_for_their_time(world: &mut World<'_>) {
+    let leader = world.calm();
+    let (late, away) = ((leader + 1) % 3, (leader + 2) % 3);
+    world.cluster.end_process(away, false);
+    world.cluster.machines[away].starts_at = Some(world.cluster.now + 20 * SECOND);
+    world.cluster.machines[late]
+        .clock_error
+        .store(-86_400_000, Relaxed);
+    world.cluster.jump(3600 * SECOND);
+    world.pass(4 * SECOND);
+    let key = key(1, 8000, u64::MAX);
+    assert!(!is_kept(world, late, &key), "a new key is known");
+    world.cluster.machines[late].clock_error.store(0, Relaxed);
+    for _ in 0..3 {
+        world.pass(2 * SECOND);
+        assert!(is_kept(world, leader, &key), "a key expires early");
+    }
+    world.pass(3 * SECOND);
+    assert!(!is_kept(world, late, &key), "a key does not expire");
+    world.cluster.totals.forgotten_keys += 1;
+}
+
+pub(super) fn keys_stay_within_their_memory(world: &mut World<'_>) {
+    world.calm();
+    world.cluster.climate.forgets_keys = true;
+    let (at, key) = (world.dice.position(3), |name| {
+        key(name, KEY_TIME, FEW_BYTES)
+    });
+    let is_list = |&name: &u64| call_once(world, at, &key(name)).len() > LIST_BYTES && name > 4;
+    let last = (0..).find(is_list).expect("the search has no end");
+    assert_eq!(
+        call_once(world, at, &key(last)),
+        [REPEATED][..],
+        "replies exceed their memory"
+    );
+    assert!(
+        is_kept(world, at, &key(last - 3)),
+        "a key is dropped although it fits"
+    );
+    assert!(
+        !is_kept(world, at, &key(last - 4)),
+        "keys exceed their memory"
+    );
+    world.cluster.totals.forgotten_keys += 1;
+}

@@ -1,0 +1,204 @@
+//! The scenarios about leaders, leases and the status.
+
+use almadia_host::{Problem, WriteError};
+
+use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, name};
+use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::world::World;
+
+pub(super) fn broken_leaders_hand_over(world: &mut World<'_>) {
+    let leader = world.calm();
+    let other = (leader + 1) % 3;
+    match world.has_disk() {
+        true => world.break_database(leader, FOREVER),
+        false => world.cluster.machines[leader].add_defect(Defect::new(
+            Hook::Snapshot,
+            Mishap::Fails,
+            FOREVER,
+        )),
+    }
+    (0..18).for_each(|_| world.write(other, FIRST, SMALL_LOG_BYTES / 16));
+    world.wait_until("a broken leader does not hand over", 4 * SECOND, |world| {
+        world.cluster.leader().is_some_and(|it| it != leader)
+    });
+    world.wait_until(
+        "a broken state machine is not reported",
+        2 * SECOND,
+        |world| world.has_problem(leader, |it| matches!(it, Problem::Machine { .. })),
+    );
+    world.pass(SECOND);
+    let term = world.status(other, FIRST).term;
+    let host = world
+        .cluster
+        .handle(other, FIRST)
+        .cloned()
+        .expect("the host runs");
+    world.cluster.call(other, ("transfer", FIRST), async move {
+        let _any = host.transfer_leader(name(leader)).await;
+        Signal::Nothing
+    });
+    world.pass(SECOND);
+    assert_eq!(
+        world.status(other, FIRST).term,
+        term,
+        "a broken replica was chosen as the leader"
+    );
+}
+
+pub(super) fn a_status_is_as_recent_as_a_result(world: &mut World<'_>) {
+    let leader = world.calm();
+    let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+    let term = world.status(first, FIRST).term;
+    world.stop_for_long(leader);
+    for at in [first, second] {
+        let host = world
+            .cluster
+            .handle(at, FIRST)
+            .cloned()
+            .expect("the host runs");
+        world.cluster.call(at, ("read", FIRST), async move {
+            host.read().await.expect("the host runs");
+            assert!(host.status().term > term, "a read is ahead of the status");
+            Signal::Nothing
+        });
+    }
+    world.wait_until("a read does not end", 15 * SECOND, |it| {
+        !it.is_calling("read")
+    });
+    let other = if world.cluster.leader() == Some(first) {
+        second
+    } else {
+        first
+    };
+    let host = world
+        .cluster
+        .handle(other, FIRST)
+        .cloned()
+        .expect("the host runs");
+    world.cluster.call(other, ("transfer", FIRST), async move {
+        host.transfer_leader(name(other))
+            .await
+            .expect("the host runs");
+        assert!(host.is_leader(), "a transfer is ahead of the status");
+        Signal::Nothing
+    });
+    world.wait_until("a transfer does not end", 15 * SECOND, |it| {
+        !it.is_calling("transfer")
+    });
+}
+
+pub(super) fn leaving_hosts_are_not_chosen(world: &mut World<'_>) {
+    let leader = world.calm();
+    let stays = (leader + 1 + world.dice.position(4)) % 5;
+    let term = world.status(stays, FIRST).term;
+    for at in (0..5)
+        .filter(|&it| it != stays && it != leader)
+        .chain([leader])
+    {
+        let host = world
+            .cluster
+            .handle(at, FIRST)
+            .cloned()
+            .expect("the host runs");
+        world.cluster.call(at, ("hand over", FIRST), async move {
+            host.hand_over().await;
+            Signal::Nothing
+        });
+        world.pass(SECOND / 50);
+    }
+    world.pass(SECOND);
+    let status = world.status(stays, FIRST);
+    assert!(
+        status.is_leader && status.term == term + 1,
+        "a leaving host was chosen as the leader"
+    );
+}
+
+/// The answer to the first read is older than the write, and arrives after the second read has begun.
+pub(super) fn a_later_read_asks_again(world: &mut World<'_>) {
+    let leader = world.calm();
+    let follower = (leader + 1) % 3;
+    world.cluster.network.cut_until[leader][follower] = world.cluster.now + SECOND / 2;
+    world.cluster.machines[follower].slow_until = FOREVER;
+    world.read(follower, FIRST);
+    world.pass(SECOND / 10);
+    world.write(leader, FIRST, 0);
+    world.pass(SECOND / 10);
+    world.read(follower, FIRST);
+    world.pass(SECOND);
+}
+
+pub(super) fn a_lease_expires_during_a_pause(world: &mut World<'_>) {
+    world.cluster.climate.has_leases = true;
+    let leader = world.calm();
+    world.cluster.machines[leader].paused_until = world.cluster.now + 6 * SECOND;
+    (0..3).for_each(|other| world.cluster.network.cut_until[other][leader] = FOREVER);
+    world.write((leader + 1) % 3, FIRST, 0);
+    world.pass(5 * SECOND);
+    world.read(leader, FIRST);
+    world.pass(2 * SECOND);
+}
+
+pub(super) fn waiting_calls_name_members(world: &mut World<'_>) {
+    let group = world.second_group();
+    world.operator.is_patient = true;
+    (1..3).for_each(|at| world.close_for_long(at, group));
+    world.write(0, group, 0);
+    world.wait_until("a call waits without a reason", 4 * SECOND, |world| {
+        world.has_problem(
+            0,
+            |it| matches!(it, Problem::CallsWait { members, .. } if !members.is_empty()),
+        )
+    });
+}
+
+pub(super) fn old_hosts_get_no_new_formats(world: &mut World<'_>) {
+    world.cluster.climate.has_old_release = true;
+    world.cluster.machines[2].is_new = false;
+    world.cluster.climate.limits.listed_groups = 0;
+    let group = world.second_group();
+    world.operator.is_patient = true;
+    let host = world
+        .cluster
+        .handle(0, FIRST)
+        .cloned()
+        .expect("the host runs");
+    world.cluster.call(0, ("delete", group), async move {
+        assert_eq!(
+            host.delete_group(group).await,
+            Err(WriteError::NeedsUpgrade),
+            "an old host gets a new command"
+        );
+        Signal::Nothing
+    });
+    (0..12).for_each(|_| world.write(0, group, SMALL_LOG_BYTES / 16));
+    world.pass(SECOND / 2);
+    world.close_for_long(0, group);
+    world.fill_log(0, FIRST);
+    world.pass(3 * SECOND);
+}
+
+/// The only host with the whole log has a state machine that is stuck before a membership change.
+pub(super) fn a_stuck_host_leads_if_no_other_can(world: &mut World<'_>) {
+    let leader = world.calm();
+    let (stuck, behind) = ((leader + 1) % 3, (leader + 2) % 3);
+    world.break_database(stuck, FOREVER);
+    world.write(leader, FIRST, 0);
+    world.begin_change(Some(3), None);
+    world.wait_until("a member is not added", 10 * SECOND, |world| {
+        world.status(leader, FIRST).members.len() == 4
+    });
+    world.pass(SECOND / 2);
+    [behind, 3]
+        .into_iter()
+        .for_each(|at| world.cluster.network.cut_until[leader][at] = FOREVER);
+    world.write(leader, FIRST, 0);
+    world.pass(SECOND / 5);
+    world.stop_for_long(leader);
+    world.write(behind, FIRST, 0);
+    world.wait_until(
+        "no host leads although a majority runs",
+        15 * SECOND,
+        |world| !world.is_calling("write"),
+    );
+}

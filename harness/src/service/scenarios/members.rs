@@ -1,0 +1,211 @@
+//! The scenarios about changes of the members.
+
+use almadia_host::{Obstacle, Problem, State, WriteError};
+
+use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, name};
+use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::world::World;
+
+pub(super) fn a_removal_waits_for_closed_groups(world: &mut World<'_>) {
+    let group = world.second_group();
+    world.operator.is_patient = true;
+    world.close_for_long(0, group);
+    world.close_for_long(1, group);
+    world.begin_change(None, Some(1));
+    world.pass(3 * SECOND);
+    assert!(
+        !world.operator.changes.is_empty(),
+        "a member was removed although a closed group needs it"
+    );
+    world.wait_until("no host names the closed group", 3 * SECOND, |world| {
+        let mut changes = (0..2).flat_map(|at| world.status(at, FIRST).pending_changes);
+        changes.any(|it| it.obstacle == Obstacle::ClosedGroups(vec![group]))
+    });
+    world.set_presence(1, group, Presence::Closed(0));
+    world.pass(2 * SECOND);
+    assert_ne!(
+        world.status(1, FIRST).state,
+        State::Removed,
+        "a host counts as removed although a group needs it"
+    );
+}
+
+/// The other host has a slow disk, and crashes before it has stored that the removal is committed.
+pub(super) fn a_removed_host_stays_while_it_is_needed(world: &mut World<'_>) {
+    let leader = world.calm();
+    let leaves = if world.dice.chance(500) {
+        leader
+    } else {
+        1 - leader
+    };
+    // With a single member, the operator calls that host.
+    let other = world.dice.position(2);
+    world.operator.members.remove(&other);
+    world.begin_change(None, Some(leaves));
+    world.look();
+    world.operator.members.insert(other);
+    for _ in 0..40 {
+        let end = world.cluster.now + SECOND / 3;
+        world.cluster.machines[1 - leaves].hangs_until = end;
+        while !world.operator.changes.is_empty() && world.step(end) {}
+    }
+    world.cluster.crash(1 - leaves);
+}
+
+/// The last keepalive that the removed host receives reports a full disk.
+pub(super) fn a_removed_host_passes_its_groups_on(world: &mut World<'_>) {
+    let group = world.second_group();
+    let leaves = usize::from(world.status(1, group).is_leader);
+    world.cluster.machines[1 - leaves].fill_disk(FOREVER);
+    world.cluster.machines[1 - leaves].add_defect(Defect::new(
+        Hook::Snapshot,
+        Mishap::Fails,
+        FOREVER,
+    ));
+    (0..12).for_each(|_| world.write(leaves, group, SMALL_LOG_BYTES / 16));
+    world.pass(SECOND);
+    world.begin_change(None, Some(leaves));
+    world.pass(3 * SECOND);
+}
+
+pub(super) fn lost_members_can_be_removed(world: &mut World<'_>) {
+    world.calm();
+    (3..5).for_each(|at| world.cluster.retire(at));
+    world.pass(3 * SECOND);
+    assert!(
+        world.has_problem(0, |it| matches!(it, Problem::Unreachable { .. })),
+        "a lost member is not reported"
+    );
+    for at in 3..5 {
+        world.begin_change(None, Some(at));
+        world.wait_until("a lost member cannot be removed", 10 * SECOND, |world| {
+            world.operator.changes.is_empty()
+        });
+    }
+}
+
+pub(super) fn names_stay_consistent(world: &mut World<'_>) {
+    world.calm();
+    world.cluster.machines[0].adjust = |it| it.name("z");
+    world.cluster.end_process(0, false);
+    world.start(0);
+    world.next_look = world.cluster.now + 5 * SECOND;
+    world.wait_until("a host runs under another name", 4 * SECOND, |world| {
+        matches!(world.status(0, FIRST).state, State::Failed(_))
+    });
+    world.cluster.machines[0].adjust = std::convert::identity;
+    world.cluster.end_process(0, false);
+    world.next_look = world.cluster.now;
+    a_replacement_is_refused_only_with_current_members(world);
+}
+
+fn a_replacement_is_refused_only_with_current_members(world: &mut World<'_>) {
+    world.calm();
+    (1..3).for_each(|at| world.stop_for_long(at));
+    let host = world
+        .cluster
+        .handle(0, FIRST)
+        .cloned()
+        .expect("the host runs");
+    world.cluster.call(0, ("replace", FIRST), async move {
+        let result = host.replace_member(name(1), name(2)).await;
+        assert_eq!(result, Err(WriteError::AlreadyMember));
+        Signal::Nothing
+    });
+    world.pass(SECOND);
+    assert!(
+        world.is_calling("replace"),
+        "a host refuses a change although its members may be outdated"
+    );
+}
+
+/// A host misses that an addition is cancelled, and is asked to replace a member by the same name.
+pub(super) fn an_outdated_list_refuses_no_replacement(world: &mut World<'_>) {
+    world.calm();
+    let [first, second] = [0, 1].map(|at| {
+        world
+            .cluster
+            .handle(at, FIRST)
+            .cloned()
+            .expect("the host runs")
+    });
+    let is_wanted =
+        |world: &World<'_>, at| world.status(at, FIRST).wanted_members.contains(&name(4));
+    world.cluster.call(0, ("add", FIRST), async move {
+        let _any = first.add_member(name(4)).await;
+        Signal::Nothing
+    });
+    world.wait_until("a member is not wanted", 5 * SECOND, |it| {
+        is_wanted(it, 0) && is_wanted(it, 1)
+    });
+    world.cluster.network.isolate(0, FOREVER);
+    world.cluster.call(1, ("cancel", FIRST), async move {
+        let _any = second.remove_member(name(4)).await;
+        Signal::Nothing
+    });
+    world.wait_until("an addition is not cancelled", 20 * SECOND, |it| {
+        !is_wanted(it, 1)
+    });
+    // The operator calls only members.
+    let others = std::mem::replace(&mut world.operator.members, [0].into());
+    world.begin_change(Some(4), Some(2));
+    world.look();
+    world.operator.members.extend(others);
+}
+
+/// The host that has lost its directory does not open a group again.
+pub(super) fn an_incomplete_replacement_is_reported(world: &mut World<'_>) {
+    let group = world.second_group();
+    world.pass(SECOND);
+    world.operator.is_patient = true;
+    world.cluster.wipe(2);
+    world.start(2);
+    world.set_presence(2, group, Presence::Closed(FOREVER));
+    let obstacles = [
+        Obstacle::Groups(vec![group]),
+        Obstacle::ClosedGroups(vec![group]),
+    ];
+    world.wait_until("a group silently lacks a replica", 20 * SECOND, |world| {
+        let reports = |(at, obstacle)| {
+            world
+                .status(at, FIRST)
+                .pending_changes
+                .iter()
+                .any(|it| it.obstacle == obstacle)
+        };
+        [0, 2].into_iter().zip(obstacles.clone()).all(reports)
+    });
+}
+
+/// The removed member no longer learns that the creation of the group is committed, but the group needs its vote. Returns whether the
+/// member has forgotten the group. This depends on the `delay` between the two calls.
+#[cfg(test)]
+pub(super) fn a_removed_member_opens_a_group_that_it_has_forgotten(
+    world: &mut World<'_>,
+    delay: u64,
+) -> bool {
+    let leaving = 1 - world.calm();
+    // The creation and the removal should be on their way at the same time.
+    world.cluster.network.latency = SECOND / 5;
+    world.begin_change(None, Some(leaving));
+    world.pass(delay);
+    world.create_group();
+    let group = world.operator.group_ids()[1];
+    world.set_presence(leaving, group, Presence::Closed(FOREVER));
+    world.operator.is_patient = true;
+    world.pass(3 * SECOND);
+    if world.operator.changes.is_empty() {
+        // The group was created after the removal.
+        return false;
+    }
+    world.cluster.crash(leaving);
+    world.cluster.network.cut_all(world.cluster.now + SECOND);
+    world.start(leaving);
+    world.pass(SECOND / 2);
+    let has_forgotten = world
+        .cluster
+        .handle(leaving, FIRST)
+        .is_some_and(|it| !it.groups().contains(&group));
+    world.heal();
+    has_forgotten
+}

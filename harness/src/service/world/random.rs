@@ -1,0 +1,326 @@
+//! The course of a random run.
+//!
+//! 1. The cluster forms, often without faults, and gets its learners and its first groups.
+//! 2. In a *storm*, clients call, faults come and go, and the operator works on its tasks.
+//! 3. The operator completes an upgrade or goes back. The faults end, and everything has to heal.
+//! 4. In some runs, one machine then gets a permanent fault, around which the cluster has to work.
+//! 5. Most runs end with a disaster: hosts or data are lost. The operator follows the manual, and everything has to heal again.
+//!
+//! This module uses the truth about the cluster to decide what happens next. It lets a loss or a risky task begin only while the
+//! cluster can bear it, so that each run can heal.
+
+use super::{World, disasters};
+use crate::service::checks;
+use crate::service::cluster::{MILLISECOND, SECOND, Time};
+use crate::service::code::Upgrade;
+use crate::service::faults::Fault;
+use crate::service::operator::{Rollout, Task};
+
+pub(crate) fn run(world: &mut World<'_>) {
+    world.cluster.note(format_args!("{}", world.plan));
+    world.clients.is_varied = true;
+    begin(world);
+    storm(
+        world,
+        if world.operator.rollout.is_undecided() {
+            4
+        } else {
+            6
+        } * SECOND,
+    );
+    complete_rollout(world);
+    world.heal();
+    if world.cluster.climate.is_compared
+        && world.operate(|operator, console| operator.has_release(console))
+    {
+        verify(world);
+    }
+    if let Some(fault) = world.plan.permanent {
+        disasters::endure(world, fault);
+    }
+    let has_happened = disasters::cause_one(world);
+    if !has_happened
+        && world
+            .dice
+            .chance(if world.plan.is_placed() { 400 } else { 850 })
+    {
+        lose_in_turn(world);
+    }
+}
+
+fn begin(world: &mut World<'_>) {
+    let (plan, has_release) = (&world.plan, !world.plan.climate.has_old_release);
+    let learners =
+        plan.voters.min(plan.climate.listed)..if has_release { plan.climate.listed } else { 0 };
+    if let Some((least, _)) = plan.replicas {
+        world.operator.placed.to_create = (1 + world.dice.position(3)).max(3 / least);
+    }
+    if !plan.is_placed()
+        && learners.is_empty()
+        && !world.operator.rollout.is_undecided()
+        && world.dice.chance(300)
+    {
+        return;
+    }
+    // The cluster forms without faults, and gets some data. Losses and changes of the members are then possible at once.
+    let groups = world.dice.below(if world.plan.is_placed() { 2 } else { 3 });
+    (0..groups)
+        .for_each(|_| world.operate(|operator, console| operator.create_group(console, false)));
+    if !learners.is_empty() {
+        world.wait_until("the cluster does not form", 30 * SECOND, |it| {
+            it.cluster.leader().is_some()
+        });
+        learners.for_each(|at| {
+            world.operate(|operator, console| operator.begin_role(console, at, true))
+        });
+    }
+    load(world, SECOND);
+    if has_release {
+        world.wait_until(
+            "the cluster does not get its learners and its placed groups",
+            60 * SECOND,
+            |it| {
+                it.operator.changes.is_empty()
+                    && it.operator.placed.to_create == 0
+                    && !it.is_calling("create")
+            },
+        );
+    }
+    load(world, SECOND / 2);
+}
+
+fn call_something(world: &mut World<'_>) {
+    let pause = world.dice.below(100 * MILLISECOND);
+    world.pass(pause);
+    world.use_clients(|clients, operator, console| clients.call_something(operator, console));
+}
+
+/// Lets the clients call for this time.
+pub(super) fn load(world: &mut World<'_>, duration: Time) {
+    let end = world.now() + duration;
+    while world.now() < end {
+        call_something(world);
+    }
+}
+
+pub(super) fn all_groups(world: &World<'_>) -> Vec<u64> {
+    world
+        .operator
+        .placed
+        .known
+        .keys()
+        .copied()
+        .chain(world.operator.group_ids())
+        .collect()
+}
+
+pub(super) fn storm(world: &mut World<'_>, duration: Time) {
+    let end = world.now() + duration;
+    (
+        world.operator.is_patient,
+        world.operator.is_distracted,
+        world.cluster.is_stormy,
+    ) = (true, true, true);
+    world.operator.placed.report_period = Some(SECOND);
+    world.cluster.crashes_in_jobs = world.faults.is_enabled(Fault::CrashInJob);
+    if world.cluster.crashes_in_jobs {
+        world.faults.mark(Fault::CrashInJob, end);
+    }
+    // Few faults let the operator complete changes, and many faults overlap.
+    let fault_chance = [30, 70, 170][world.dice.position(3)];
+    while world.now() < end {
+        call_something(world);
+        if world.dice.chance(fault_chance) {
+            let groups = all_groups(world);
+            world.faults.break_something(&mut world.cluster, &groups);
+            world.count_pairs();
+        }
+        let least = world.plan.replicas.map_or(3, |it| it.0);
+        let is_outvoted = world.operator.voters() > 2
+            && least > 2
+            && world.whole_since.is_some()
+            && !world.operator.is_busy();
+        world.faults.disturb_clocks(&mut world.cluster, is_outvoted);
+        give_tasks(world);
+        if world.whole_since.is_some() && world.dice.chance(100) {
+            lose_something(world);
+        }
+    }
+}
+
+/// Returns whether all groups keep their majority and their data if any one directory is lost now.
+pub(super) fn can_bear_loss(world: &World<'_>) -> bool {
+    let view = world.view();
+    world.whole_since.is_some()
+        && world.operator.voters() > 2
+        && view.is_whole()
+        && view.has_copies()
+        && world.checks.replicas.can_bear_loss(view)
+}
+
+fn give_tasks(world: &mut World<'_>) {
+    for (task, chance) in Task::ALL {
+        if !world.operator.has_task(task) || !world.dice.chance(chance) {
+            continue;
+        }
+        let is_whole = || world.whole_since.is_some() && world.view().is_whole();
+        #[expect(
+            clippy::wildcard_enum_match_arm,
+            reason = "the other tasks are always safe"
+        )]
+        match task {
+            Task::CreateGroup if world.operator.groups.len() < 2 && is_whole() => {
+                world.operate(|operator, console| operator.create_group(console, true))
+            }
+            Task::ChangeMembers | Task::ChangeRole | Task::RemoveTwo if is_whole() => {
+                change_members(world, task)
+            }
+            Task::ChangeMembers | Task::ChangeRole | Task::RemoveTwo => {}
+            Task::ReplaceDirectories if !can_bear_loss(world) => {}
+            // A copy begins with a single replica. A recovery needs the hosts that a fault keeps from working.
+            Task::Copy | Task::RecoverWithoutNeed if !is_stable(world) => {}
+            _ => world.operate(|operator, console| operator.begin(console, task)),
+        }
+    }
+}
+
+/// Returns whether no directory is about to be emptied, and no fault is permanent.
+pub(super) fn is_stable(world: &World<'_>) -> bool {
+    world.operator.procedure().is_none()
+        && world.faults.permanent().is_none()
+        && world.cluster.machines.iter().all(|it| !it.is_damaged)
+}
+
+fn change_members(world: &mut World<'_>, task: Task) {
+    // Often a member is removed because it is lost.
+    let is_lost = world.faults.is_enabled(Fault::LostDirectory)
+        && world.dice.chance(300)
+        && can_bear_loss(world);
+    world.operate(|operator, console| operator.begin(console, task));
+    let [change] = world.operator.changes[..] else {
+        return world.faults.drop_old_copy();
+    };
+    world.faults.drop_old_copy();
+    world.clients.forget_keys();
+    if let Some(at) = change.remove.filter(|_| is_lost) {
+        world
+            .faults
+            .mark(Fault::LostDirectory, world.now() + 2 * SECOND);
+        world.cluster.retire(at);
+    }
+}
+
+fn lose_something(world: &mut World<'_>) {
+    let is_settled = world
+        .whole_since
+        .is_some_and(|since| world.now() - since > SECOND / 2);
+    let Some((at, loss)) = world
+        .any_member()
+        .zip(world.faults.any_loss())
+        .filter(|_| is_settled && can_bear_loss(world))
+    else {
+        return;
+    };
+    world.whole_since = None;
+    if loss == Fault::DamagedLog {
+        let crashes_in_jobs = std::mem::take(&mut world.cluster.crashes_in_jobs);
+        world.cluster.shut_down(at, world.now() + 4 * SECOND);
+        let limit = world.now() + 3 * SECOND;
+        while world.cluster.machines[at].running.is_some() && world.step(limit) {}
+        world.cluster.crashes_in_jobs = crashes_in_jobs;
+        let machine = &mut world.cluster.machines[at];
+        if machine.running.is_some() {
+            return;
+        }
+        machine.starts_at = Some(world.cluster.now);
+    }
+    world.faults.lose(&mut world.cluster, loss, at);
+    world.count_pairs();
+    world.settle();
+}
+
+/// Causes one loss after the other, each with other faults. In a storm, the cluster is seldom whole for long enough.
+fn lose_in_turn(world: &mut World<'_>) {
+    for _ in 0..if world.plan.is_placed() { 1 } else { 3 } {
+        world.pass(SECOND);
+        if !can_bear_loss(world) {
+            break;
+        }
+        if world.faults.is_enabled(Fault::OldCopy) && world.dice.chance(200) {
+            // The next loss puts the copy back.
+            world.faults.drop_old_copy();
+            world
+                .any_member()
+                .inspect(|&at| world.faults.lose(&mut world.cluster, Fault::OldCopy, at));
+            world.heal();
+            world.pass(SECOND);
+        }
+        if world.operator.has_task(Task::ReplaceDirectories)
+            && world
+                .dice
+                .chance(if world.plan.is_placed() { 400 } else { 100 })
+            && can_bear_loss(world)
+        {
+            world.operate(|operator, console| operator.begin(console, Task::ReplaceDirectories));
+        }
+        lose_something(world);
+        storm(world, SECOND);
+        world.heal();
+    }
+}
+
+/// Lets all hosts go back, or lets the mixed cluster heal, where the software allows this. Then upgrades all hosts.
+fn complete_rollout(world: &mut World<'_>) {
+    let climate = &world.cluster.climate;
+    let needs_new =
+        world.plan.is_placed() && (climate.has_old_release || climate.without_kinds.is_some());
+    if let Rollout::Trial(held, may_go_back) = world.operator.rollout {
+        if climate.upgrade != Upgrade::Undeclared && !needs_new {
+            if may_go_back && world.dice.chance(400) {
+                world.operator.rollout = Rollout::Back(held);
+                storm(world, SECOND);
+            }
+            world.heal();
+        }
+    } else if !needs_new {
+        return;
+    }
+    world.operator.rollout = Rollout::Forward;
+    let limit = world.now() + 6 * SECOND;
+    while world.now() < limit
+        && world
+            .operator
+            .members
+            .iter()
+            .any(|&at| !world.cluster.machines[at].is_new)
+    {
+        storm(world, SECOND / 2);
+    }
+    storm(world, 2 * SECOND);
+}
+
+/// Ends the first part of a run with a comparison that has to include all members.
+fn verify(world: &mut World<'_>) {
+    let groups = world.operator.group_ids();
+    let (Some(at), group) = (
+        world.any_member(),
+        groups[world.dice.position(groups.len())],
+    ) else {
+        return;
+    };
+    for attempt in 0..4 {
+        // A replica that has just restored a snapshot can miss a comparison. The group also heals while two followers have yet to
+        // replace a dead connection.
+        world.pass(if attempt == 3 { 5 * SECOND } else { 0 });
+        if world
+            .try_to_verify(at, group)
+            .is_some_and(|it| it.is_confirmed())
+        {
+            return;
+        }
+    }
+    panic!(
+        "`verify` does not compare all members{}",
+        checks::describe(world.view())
+    );
+}
