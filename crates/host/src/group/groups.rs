@@ -266,7 +266,11 @@ impl Groups {
         // All groups then wake up at the next tick.
         let has_new_members = self.timetable.conditions.member_changes != self.member_changes;
         for (id, group) in &self.running {
-            let is_due = has_new_members || self.touched.contains(id);
+            // Time alone makes a clock count as wrong. A dozing group reports this at its next tick.
+            let mut checks = group.checks.iter();
+            let is_late = group.activity == Activity::Dozing
+                && checks.any(|it| it.has_wrong_clock(group.raft.now()));
+            let is_due = has_new_members || self.touched.contains(id) || is_late;
             let is_planned =
                 self.timetable.is_planned(group) && (is_due || group.may_stay_asleep());
             assert!(is_planned, "group {id} lacks the ticks that it needs");
