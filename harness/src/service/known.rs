@@ -132,6 +132,16 @@ pub const KNOWN_FAULTS: &[KnownFault] = &[
             plan.drop_faults(|it| it == Fault::Divergence && !is_service);
         },
     },
+    KnownFault {
+        id: "W3",
+        combination: "a disk that hangs for good",
+        failure: "an idle leader with a full log keeps leading, and writes wait",
+        turn_off: |plan| {
+            // With placed groups, this is a part of B1.
+            let is_placed = plan.is_placed();
+            plan.drop_permanent(|it| it == Fault::HangingDisk && !is_placed);
+        },
+    },
 ];
 
 const fn stops_others(fault: Fault) -> bool {

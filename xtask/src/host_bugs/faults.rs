@@ -64,7 +64,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("second-cluster", "a backup starts a second cluster", Scenario("a_backup_starts_no_second_cluster")),
     ("recovery-of-majority", "a cluster is recovered although a majority runs", Scenario("a_living_cluster_is_not_recovered")),
     ("recovered-log", "a recovered cluster lacks the end of the log", Runs(GROUPS, 0)),
-    ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", Scenario("a_recovery_needs_the_logs_of_all_remaining_hosts")),
+    ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", Runs(GROUPS, 0)),
     // A member leaves only when no group needs it.
     ("snapshot-replicas", "a snapshot has the first replicas, and not the present ones", Runs(GROUPS, 0)),
     ("removal-unconfirmed", "a host reports its own removal before the others know it", Test("a_host_reports_its_own_removal_only_after_the_confirmation")),
