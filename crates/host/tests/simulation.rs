@@ -106,7 +106,7 @@ fn each_seed_gives_the_same_run_twice() {
 
 /// Each known fault with a seed whose run finds it, and with words from the failure.
 const FINDINGS: [(&str, u64, &str); 8] = [
-    ("A1", 394, "acknowledged writes are missing"),
+    ("A1", 594, "acknowledged writes are missing"),
     ("A3", 11, "two sets of hosts serve group"),
     ("A4", 187, "acknowledged writes are missing"),
     ("B1", 941, "is not replaced"),
