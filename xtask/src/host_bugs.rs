@@ -99,7 +99,14 @@ impl Hunt {
             hunt.simulator = program::build("almadia-harness", &mut build)?;
         }
         if finders.any(|it| matches!(it, Finder::Test(_))) {
-            let mut build = cargo(&["test", "--no-run", "-p", "almadia-host", "--test", "all"]);
+            let mut build = cargo(&[
+                "test",
+                "--no-run",
+                "-p",
+                "almadia-host-tests",
+                "--test",
+                "all",
+            ]);
             let program = program::build("all", &mut build)?;
             let list = step::quietly(Command::new(&program).arg("--list"))?;
             let names = list.lines().filter_map(|it| it.strip_suffix(": test"));

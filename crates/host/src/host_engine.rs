@@ -9,7 +9,7 @@ pub use crate::jobs::Queue;
 pub use crate::machine::opening::Backup;
 pub use crate::machine::replica::Replica;
 pub use crate::machine::shared::SharedReplica;
-pub use crate::machine::{Agenda, CheckKind as Evidence, IsSame, Rules, Stamp};
+pub use crate::machine::{Agenda, CheckKind, IsSame, Rules, Stamp};
 pub use crate::membership::features::Features;
 pub use crate::node::Engine;
 pub use crate::node::event::{Call, Done, Effect, Event, Job, JobContext, Process};

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use almadia_host::host_engine::{Evidence, IsSame};
+use almadia_host::host_engine::{CheckKind, IsSame};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -213,7 +213,7 @@ impl Facts {
             .and_then(|it| it.step(before.count))
             .map(|it| it.result.clone())
         {
-            Some(first) if self.is_same(group, Evidence::Results, &first, result) => return,
+            Some(first) if self.is_same(group, CheckKind::Results, &first, result) => return,
             Some(_) => format!("two hosts have different results for the same command. {ADVICE}"),
             None => match self.group(group).extend(
                 before,
@@ -235,7 +235,7 @@ impl Facts {
     pub(crate) fn is_same(
         &self,
         group: u64,
-        evidence: Evidence,
+        evidence: CheckKind,
         first: &[u8],
         second: &[u8],
     ) -> bool {
@@ -271,7 +271,7 @@ impl Facts {
             !steps.is_empty(),
             "a write has returned, but no host has applied it"
         );
-        let is_right = |it: &&Step| self.is_same(group, Evidence::Results, &it.result, result);
+        let is_right = |it: &&Step| self.is_same(group, CheckKind::Results, &it.result, result);
         // A write that was repeated after a recovery is on several branches.
         let step = steps
             .iter()

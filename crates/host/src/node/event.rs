@@ -65,11 +65,11 @@ pub struct Job {
     pub run: Work,
     /// Whether the job will probably end soon, and the engine can wait for it. If its queue is empty, the thread of the engine may then run it,
     /// which saves waking two threads.
-    pub is_brief: bool,
+    pub is_inline: bool,
 }
 
 impl Job {
-    /// The engine continues after this time, even if a brief job has not ended.
+    /// The engine continues after this time, even if an inline job has not ended.
     pub const MAX_DELAY: Duration = Duration::from_millis(10);
 
     /// Lets the results of the job of a part return as events.
@@ -84,7 +84,7 @@ impl Job {
         Self {
             queue: job.queue,
             run: Box::new(run),
-            is_brief: job.is_inline,
+            is_inline: job.is_inline,
         }
     }
 }

@@ -74,11 +74,11 @@ impl Engine {
         // An inline job delays everything after it.
         let is_alone = jobs.len() == 1 && inline.is_none();
         for mut job in jobs {
-            job.is_brief &= is_alone;
+            job.is_inline &= is_alone;
             self.effects.push_back(Effect::Run(job));
         }
         if let Some(mut job) = inline {
-            job.is_brief = true;
+            job.is_inline = true;
             self.effects.push_back(Effect::Run(job));
         }
     }

@@ -76,7 +76,7 @@ impl Workers {
             Queue::Copy | Queue::Background => Err(Duration::ZERO),
             Queue::After(pause) => Err(pause),
         };
-        let inline = queue.ok().filter(|_| job.is_brief && may_claim());
+        let inline = queue.ok().filter(|_| job.is_inline && may_claim());
         if let Some(claim) = inline.and_then(Sender::claim) {
             return Some(move || claim.run(|| (job.run)(&self.context)));
         }

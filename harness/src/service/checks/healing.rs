@@ -1,6 +1,6 @@
 //! The checks that everything heals when the faults end.
 
-use almadia_host::host_engine::{Agenda, Evidence};
+use almadia_host::host_engine::{Agenda, CheckKind};
 use almadia_host::{Problem, Status};
 
 use super::{View, running_replicas};
@@ -152,7 +152,7 @@ pub(crate) fn check_states(view: View<'_, '_>, group: u64) {
                 cluster
                     .history
                     .lock()
-                    .is_same(group, Evidence::States, &own, &other)
+                    .is_same(group, CheckKind::States, &own, &other)
             })
     };
     for (_, other) in handles {

@@ -195,7 +195,7 @@ impl Cluster<'_> {
         };
         running.activity.log_jobs += u64::from(queue.0 == Queue::Log);
         let jobs = running.jobs.entry(queue).or_default();
-        if job.is_brief && jobs.is_empty() {
+        if job.is_inline && jobs.is_empty() {
             running.inline_job.get_or_insert((queue, latest));
         }
         jobs.push_back(Work::Job(job));

@@ -8,7 +8,7 @@ use std::io::{self, Cursor, Read};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::host_engine::{Agenda, Evidence, Rules, Stamp};
+use almadia_host::host_engine::{Agenda, CheckKind, Rules, Stamp};
 use almadia_host::{Command, Machine, Output, Placeable};
 use bytes::{Buf, BufMut, Bytes};
 
@@ -289,7 +289,7 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
             version,
             stamp_command: encode(0, &stamp_command, 0).into(),
             is_same: Arc::new(move |evidence, own, other, flag| {
-                let head = if evidence == Evidence::States {
+                let head = if evidence == CheckKind::States {
                     head
                 } else {
                     0
