@@ -1,7 +1,6 @@
 //! The timeouts and the limits of all parts of the engine. A change of these values changes no format.
 //!
-//! Most times are numbers of ticks, and so follow the election timeout. [`Limits`](crate::api::settings::Limits) contains the values that
-//! the simulator lowers.
+//! Most times are numbers of ticks, and so follow the election timeout. `Limits` contains the values that the simulator lowers.
 
 use std::time::Duration;
 
@@ -13,16 +12,16 @@ pub(crate) const HAND_OVER_TICKS: u64 = 2 * ELECTION_TICKS;
 
 // The engine
 
-/// Callers are expected for this time after their results.
+/// A round lingers for callers that have just got their results. They are expected for this time.
 pub(super) const LINGER_WINDOW: Duration = Duration::from_micros(200);
 
-/// The shortest possible sleep. Linux adds about 50 microseconds.
+/// The pause of a lingering round is the shortest possible sleep. Linux adds about 50 microseconds.
 pub(super) const LINGER_PAUSE: Duration = Duration::from_micros(1);
 
 /// An engine that polls during a pause ends it after this time without an event.
 pub(super) const LINGER_GAP: Duration = Duration::from_micros(80);
 
-/// A wait is brief if it is shorter than this.
+/// For polling, a wait is brief if it is shorter than this.
 pub(super) const BRIEF_WAIT: Duration = Duration::from_micros(500);
 
 /// A brief wait adds one to the credit, and a long one takes one for each [`BRIEF_WAIT`]. So a burst of events starts no polling.
@@ -50,13 +49,13 @@ pub(crate) const CLEAN_TICKS: u64 = 10;
 /// The number of ticks between two checks that the files of the log still exist.
 pub(crate) const LOG_CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// A write is brief up to this size, if the last one has taken at most this time.
+/// A write is an inline job up to this size, if the last one has taken at most this time.
 pub(crate) const INLINE_WRITE_BYTES: usize = 32 << 10;
 pub(crate) const INLINE_WRITE_TIME: Duration = Duration::from_millis(1);
 
 // Connections and snapshot transfers
 
-/// The longest time between two calls of [`Transport::tick`].
+/// The longest time between two ticks of the transport.
 pub(crate) const MAX_TRANSPORT_TICK: Duration = Duration::from_millis(100);
 
 /// The time between two checks whether the TLS files have changed.
@@ -127,7 +126,7 @@ pub(crate) const TRANSFER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
 /// A transfer fails after this time without progress. It is long, because the receiver has to write to its disk.
 pub(crate) const TRANSFER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time between two questions to the same address.
+/// Before its start, a host asks the same address for its greeting again after this time.
 pub(crate) const GREETING_INTERVAL: Duration = Duration::from_millis(500);
 
 // State machines and consistency checks
@@ -136,7 +135,7 @@ pub(crate) const GREETING_INTERVAL: Duration = Duration::from_millis(500);
 /// for a whole backlog. A state machine on a disk gets all entries, because each transaction has a fixed cost.
 pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
 
-/// For each such time that a task has taken, one more task has to be faster before a job is expected to be brief. A single late task
+/// For each such time that a task has taken, one more task has to be faster before a job runs inline. A single late task
 /// is often no fault of the state machine: a caller that it has woken can take its processor.
 pub(crate) const INLINE_APPLY_TIME: Duration = Duration::from_micros(200);
 pub(crate) const MAX_DOUBTS: u8 = 64;
@@ -180,7 +179,7 @@ pub(crate) const MAX_SAVES: usize = 4;
 /// Saves that hang do not count at all, up to this total number. Each of them occupies a thread.
 pub(crate) const MAX_HANGING_SAVES: usize = 64;
 
-/// A pause takes this many times as long as the work since the last one.
+/// The pause of a save takes this many times as long as the work since the last one.
 pub(crate) const SAVE_PAUSE_FACTOR: f64 = 3.0;
 
 /// A slow state machine does not occupy the disk, so longer pauses would not help.
@@ -307,7 +306,7 @@ pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(3);
 pub(crate) const MAX_GROUP_PROBLEMS: usize = 64;
 
 /// A host may have failed if no message from it has arrived for this number of ticks. A host with several groups sends a
-/// keepalive message every [`ALIVE_TICKS`].
+/// keepalive message every [`ALIVE_TICKS`](crate::membership::ALIVE_TICKS).
 pub(crate) const SILENCE_TICKS: u64 = 7;
 
 // Placement
@@ -348,7 +347,7 @@ pub(crate) const MAX_ROUTE_PATIENCE: u64 = 400;
 /// The longest pause between two searches for the leader, in ticks. A replica also reports by itself when it is elected.
 pub(crate) const MAX_SEARCH_PAUSE: u64 = ELECTION_TICKS;
 
-/// The writes that are on their way fill at most this number of messages.
+/// The routed writes that are on their way fill at most this number of messages.
 pub(crate) const ROUTE_WINDOW: u64 = 16;
 
 /// A replica forgets a calling host or a copy after this number of ticks without a call. This is longer than the patience of a route.
