@@ -57,7 +57,7 @@ fn replicate(input: &[u8]) -> (Vec<String>, String) {
     (answers.collect(), stderr)
 }
 
-/// The acts are told of, each after the one before.
+/// Checks that the output reports all acts in their order.
 fn assert_all_acts(stderr: &str) {
     let mut rest = stderr;
     for act in [
@@ -96,7 +96,7 @@ fn number_after(text: &str, before: &str) -> u64 {
     number.unwrap_or_else(|| panic!("no number follows `{before}` in:\n{text}"))
 }
 
-/// What was told of the end is what the table shows: five nodes without the one that was removed,
+/// Checks that the final report agrees with the table: five nodes without the one that was removed,
 /// and with the one that came.
 fn assert_final_members(table: &[&str], stderr: &str) {
     let listed = |row: &&str| row.split_whitespace().next().map(str::to_owned);
