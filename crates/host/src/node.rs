@@ -104,8 +104,8 @@ impl Engine {
             neighbors: Neighbors::new(settings.clone(), storage.me()),
             members: MemberChanges::new(),
             hand_over: HandOver::default(),
+            placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),
-            placement: PlacementParts::new(&storage),
             linger: Linger::default(),
             polling: Polling::new(settings.may_poll),
             effects: VecDeque::new(),
@@ -167,7 +167,7 @@ impl Engine {
         self.take_jobs(&mut jobs);
         jobs.push(Job::of(self.storage.job(LogJob::Close), Outcome::Log));
         self.effects.extend(jobs.into_iter().map(Effect::Run));
-        self.placement = PlacementParts::new(&self.storage);
+        self.placement = PlacementParts::new(&self.storage, self.published());
         self.life_cycle.end_all(&State::Closed, &mut self.groups);
         *self.reporter.published.host.lock() = HostStatus::default();
     }
@@ -204,6 +204,11 @@ impl Process for Engine {
             return;
         }
         self.needs_round = true;
+        // The most frequent events leave nothing for other parts.
+        let is_data = matches!(
+            event,
+            Event::Call(Call(Request::Read(..) | Request::Write(..)))
+        );
         match event {
             Event::Call(Call(request)) => self.call(request),
             Event::Net(event) => {
@@ -215,7 +220,9 @@ impl Process for Engine {
                 self.take_reports();
             }
         }
-        self.follow_up();
+        if !is_data {
+            self.follow_up();
+        }
         if self.pause().is_some() {
             self.polling.expects(now, LINGER_GAP);
         }

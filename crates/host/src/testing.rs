@@ -78,6 +78,7 @@ pub(crate) struct Parts {
     pub(crate) transport: Transport,
     pub(crate) groups: Groups,
     pub(crate) life_cycle: LifeCycle,
+    pub(crate) published: Arc<Published>,
     random: Random,
     /// What the parts have left for higher ones.
     pub(crate) events: Vec<LifeEvent>,
@@ -94,13 +95,14 @@ impl Parts {
             Arc::new(settings),
             Arc::new(SharedReplica::new(Probe::default())),
         );
-        let mut life_cycle = LifeCycle::new(Arc::clone(&settings), published, first, &storage);
+        let mut life_cycle = LifeCycle::new(settings.clone(), published.clone(), first, &storage);
         life_cycle.begin();
         Self {
             storage,
             transport,
             groups: Groups::new(settings, now),
             life_cycle,
+            published,
             random: directory.random,
             events: Vec::new(),
             written: Vec::new(),

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use tokio::sync::oneshot::Receiver;
 
@@ -76,7 +75,7 @@ impl<M: Machine> Replicated<M> {
     #[must_use]
     pub fn groups(&self) -> Vec<u64> {
         let published = &self.host.published;
-        let is_catalog = |id| id == CATALOG.0 && published.has_catalog.load(Ordering::Relaxed);
+        let is_catalog = |id| id == CATALOG.0 && published.has_placement();
         let groups = published.groups.lock();
         Vec::from_iter(groups.iter().copied().filter(|&id| !is_catalog(id)))
     }

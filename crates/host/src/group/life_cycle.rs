@@ -18,7 +18,6 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use almadia::NodeId;
 use bytes::Bytes;
@@ -151,11 +150,7 @@ impl LifeCycle {
     }
 
     pub(crate) fn has_placement(&self) -> bool {
-        self.published.has_catalog.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn enable_placement(&self) {
-        self.published.has_catalog.store(true, Ordering::Relaxed);
+        self.published.has_placement()
     }
 
     pub(crate) fn is_adopted(&self, id: GroupId) -> bool {

@@ -16,10 +16,10 @@ impl Engine {
             match report {
                 Report::Frame(from, frame) => self.receive(from, frame),
                 Report::Greeted(address, greeting) => {
-                    let (neighbors, identity) = (&mut self.neighbors, greeting.identity.clone());
+                    let (neighbors, now) = (&mut self.neighbors, groups.now());
                     match &mut self.bootstrap {
                         Some(bootstrap) => bootstrap.greeted(&address, *greeting, transport),
-                        None => neighbors.greeted(address, identity, groups.now(), transport),
+                        None => neighbors.greeted(address, greeting.identity, now, transport),
                     }
                     self.advance_bootstrap();
                 }

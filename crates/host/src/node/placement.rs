@@ -2,10 +2,12 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::Arc;
 
 use almadia::NodeId;
 
 use super::Engine;
+use crate::api::status::published::Published;
 use crate::cluster::OwnRequest;
 use crate::jobs::reply;
 use crate::membership::{CATALOG, Features};
@@ -31,9 +33,9 @@ pub(super) struct PlacementParts {
 }
 
 impl PlacementParts {
-    pub(super) fn new(storage: &Storage) -> Self {
+    pub(super) fn new(storage: &Storage, published: Arc<Published>) -> Self {
         Self {
-            catalog: CatalogCopy::new(storage),
+            catalog: CatalogCopy::new(storage, published),
             coordinator: Coordinator::default(),
             reconciler: Reconciler::default(),
             router: Router::new(storage.me(), storage.about.starts),
@@ -72,7 +74,6 @@ impl Engine {
 
     pub(super) fn resume_placement(&mut self) {
         if self.placement.catalog.is_enabled() {
-            self.life_cycle.enable_placement();
             self.placement
                 .reconciler
                 .resume(&mut self.life_cycle, &self.storage);

@@ -113,7 +113,6 @@ impl Engine {
             self.groups.set_wanted(Wanted { members, roles });
             if self.groups.wanted().roles().has_placement {
                 self.placement.catalog.enable(&mut self.storage);
-                self.life_cycle.enable_placement();
             }
             self.publish_hosts();
         }

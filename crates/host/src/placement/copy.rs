@@ -22,6 +22,7 @@ use super::request::{Orderer, Outlook, Watcher};
 use super::view::ClusterView;
 use crate::api::error::OpenError;
 use crate::api::problem::Problem;
+use crate::api::status::published::Published;
 use crate::cluster::PlacedGroups;
 use crate::group::{Groups, LifeCycle, OpenRequest, Opened, Proposals, RunningGroup};
 use crate::jobs::reply;
@@ -48,7 +49,7 @@ struct Proposal {
 
 pub(crate) struct CatalogCopy {
     pub(super) view: ClusterView,
-    is_enabled: bool,
+    published: Arc<Published>,
     /// Whether the replica of the catalog runs, and whether it has stopped for good.
     is_running: bool,
     is_lost: bool,
@@ -68,11 +69,14 @@ pub(crate) struct CatalogCopy {
 
 impl CatalogCopy {
     /// Continues placement if this directory has had it. The first group may learn only from a leader that it is enabled.
-    pub(crate) fn new(storage: &Storage) -> Self {
+    pub(crate) fn new(storage: &Storage, published: Arc<Published>) -> Self {
         let acted = read_acted(&storage.log(CATALOG));
+        if acted.is_some() {
+            published.enable_placement();
+        }
         Self {
             view: ClusterView::default(),
-            is_enabled: acted.is_some(),
+            published,
             is_running: false,
             is_lost: false,
             acted: acted.unwrap_or(0),
@@ -87,8 +91,8 @@ impl CatalogCopy {
         }
     }
 
-    pub(crate) const fn is_enabled(&self) -> bool {
-        self.is_enabled
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.published.has_placement()
     }
 
     pub(crate) const fn is_lost(&self) -> bool {
@@ -105,7 +109,8 @@ impl CatalogCopy {
     }
 
     pub(crate) fn enable(&mut self, storage: &mut Storage) {
-        if !mem::replace(&mut self.is_enabled, true) {
+        if !self.is_enabled() {
+            self.published.enable_placement();
             self.store_acted(Written::Nothing, storage);
         }
     }
@@ -117,7 +122,7 @@ impl CatalogCopy {
 
     /// Notes the condition of the replica of the catalog.
     pub(crate) fn observe(&mut self, groups: &Groups, life_cycle: &LifeCycle) {
-        if self.is_enabled {
+        if self.is_enabled() {
             let is_out = groups
                 .get(CATALOG)
                 .map(|it| it.raft.is_removed() || it.is_paused());
@@ -240,11 +245,11 @@ impl CatalogCopy {
         let replica = groups.get(CATALOG);
         let outlook = Outlook {
             view: &self.view,
-            is_enabled: self.is_enabled,
+            is_enabled: self.is_enabled(),
             has_leader: replica.is_some_and(|it| it.raft.node().leader().is_some()),
             waited: groups.now() - since,
         };
-        let is_done = self.is_lost || (!self.is_enabled || self.is_usable()) && watcher(&outlook);
+        let is_done = self.is_lost || (!self.is_enabled() || self.is_usable()) && watcher(&outlook);
         if !is_done {
             self.watchers.push((watcher, since));
         }
@@ -304,6 +309,6 @@ impl PlacedGroups for CatalogCopy {
         let is_known = |name| registered().any(|it| it.1 == name);
         let is_drained = |name: &String| self.replicas_of(name, members) == 0;
         let is_ready = change.add.iter().all(is_known) && change.remove.iter().all(is_drained);
-        !self.is_enabled || self.is_lost || is_ready
+        !self.is_enabled() || self.is_lost || is_ready
     }
 }

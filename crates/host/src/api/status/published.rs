@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use almadia::NoLeader;
@@ -217,8 +217,8 @@ pub(crate) struct Published {
     /// Wakes the callers that wait for a status, at each tick and at the end.
     pub(crate) ticked: Notify,
     pub(crate) key_limits: (Duration, u64),
-    /// Whether `groups` contains the catalog, which users do not see.
-    pub(crate) has_catalog: AtomicBool,
+    /// Whether placement is enabled. Then `groups` contains the catalog, which users do not see.
+    has_placement: AtomicBool,
 }
 
 impl Published {
@@ -230,8 +230,16 @@ impl Published {
             groups: Mutex::default(),
             ticked: Notify::new(),
             key_limits,
-            has_catalog: AtomicBool::new(false),
+            has_placement: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn has_placement(&self) -> bool {
+        self.has_placement.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn enable_placement(&self) {
+        self.has_placement.store(true, Ordering::Relaxed);
     }
 
     /// Adds the facts about the host to the status of a group.

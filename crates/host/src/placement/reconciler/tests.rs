@@ -41,9 +41,8 @@ impl Subject {
             move |_| Ok(Probe(Arc::clone(&alive))),
             Arc::new(remove),
         );
-        let mut catalog = CatalogCopy::new(&parts.storage);
+        let mut catalog = CatalogCopy::new(&parts.storage, Arc::clone(&parts.published));
         catalog.enable(&mut parts.storage);
-        parts.life_cycle.enable_placement();
         reconciler.resume(&mut parts.life_cycle, &parts.storage);
         let request = catalog.next_opening(0).unwrap();
         parts
