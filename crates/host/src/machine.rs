@@ -29,7 +29,7 @@ use almadia::LogIndex;
 
 pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport, Saved};
 pub(crate) use self::callers::{
-    Caller, Callers, Delivery, QUEUE_BYTES, WRITE_BYTES, Waiter, answer,
+    Caller, Callers, Delivery, QUEUE_BYTES, Reader, WRITE_BYTES, Waiter, answer,
 };
 pub(crate) use self::command::{Decoded, LogCommand, is_routed, is_thaw, is_write};
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};

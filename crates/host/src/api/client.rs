@@ -76,7 +76,7 @@ impl Client {
     /// Waits until this host has applied all changes of the first group that have returned.
     pub(super) async fn read_first_group(&self) -> Outcome<()> {
         let read = self.host.ask(|reader| Request::Read(None, true, reader));
-        let read = read.await.ok().and_then(Result::ok);
+        let read = read.await.ok().and_then(Result::ok).map(drop);
         read.ok_or(PlacementError::Stopped)
     }
 
@@ -89,7 +89,7 @@ impl Client {
             }
         }
         let read = self.ask(PlacementRequest::Read).await?;
-        read.map_err(|_| PlacementError::Stopped)
+        read.map(drop).map_err(|_| PlacementError::Stopped)
     }
 
     /// Like [`read`](Self::read), but returns false if the catalog has no leader, or does not answer soon.

@@ -21,7 +21,7 @@ use super::status::{State, Status, Verification};
 use super::stopwatch::Stopwatch;
 use super::writing::WritePath;
 use super::{Host, backup};
-use crate::machine::{AnyReplica, Machine, QUEUE_BYTES, SharedReplica};
+use crate::machine::{AnyReplica, Delivery, Machine, QUEUE_BYTES, SharedReplica};
 use crate::membership::CallTarget;
 use crate::node::Engine;
 use crate::node::event::{Destination, Request};
@@ -154,6 +154,8 @@ impl<M: Machine> Replicated<M> {
     /// The closure runs on the caller's thread. It should be short, because no command can be applied while it runs. It must not
     /// wait for any group of this host. Groups share threads, so the closure could wait for its own end.
     ///
+    /// Polling the future can wake the tasks of other reads. As with a channel, do not hold a lock meanwhile that their wakers need.
+    ///
     /// # Errors
     ///
     /// If this host stops, or if it lacks the latest writes because its disk is full.
@@ -183,7 +185,8 @@ impl<M: Machine> Replicated<M> {
     /// Waits until the state contains all writes that have returned.
     pub(super) async fn confirm(&self, needs_majority: bool) -> Result<(), ReadError> {
         let read = |reader| Request::Read(self.target, needs_majority, reader);
-        self.host.ask(read).await.unwrap_or(Err(ReadError::STOPPED))
+        let answer = self.host.ask(read).await.unwrap_or(Err(ReadError::STOPPED));
+        answer.map(Delivery::accept).map(drop)
     }
 
     /// Returns the error for a state that cannot be read.

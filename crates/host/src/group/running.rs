@@ -11,7 +11,6 @@ use std::sync::Arc;
 use almadia::{LogId, LogIndex, NoLeader, NodeId, RoleKind, Term};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::oneshot::Sender;
 
 pub(crate) use self::activity::{Activity, Line, Rest};
 use self::retention::Retention;
@@ -23,14 +22,12 @@ use crate::api::problem::{Operation, Problem};
 use crate::api::status::State;
 use crate::api::status::published::GroupStatus;
 use crate::jobs::reply;
-use crate::machine::{Applier, Caller, Purpose};
+use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer};
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, MAX_SAVE_FAILURES};
 use crate::service::Checks;
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
-
-type Reply<E> = Sender<Result<(), E>>;
 
 /// An operation of the state machine that has failed, and will be tried again.
 pub(crate) struct Failure {
@@ -67,9 +64,11 @@ pub(crate) struct RunningGroup {
     /// The tick since which the disk is full.
     full_since: Option<u64>,
     /// The callers of the reads by their numbers, and the tick at which each began to wait.
-    readers: BTreeMap<u64, (Reply<ReadError>, u64)>,
+    readers: BTreeMap<u64, (Reader, u64)>,
+    /// Whether the engine reads for other hosts. It needs the answers at once, so no other thread may send them.
+    pub(crate) has_guests: bool,
     /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
-    transfers: Vec<(String, Reply<WriteError>, u64)>,
+    transfers: Vec<(String, Waiter, u64)>,
     /// Whether the last snapshot file is missing or damaged, and must not be sent.
     pub(super) has_bad_snapshot: bool,
     /// Whether the group is in the queue of those that wait for room in the log.
@@ -102,6 +101,7 @@ impl RunningGroup {
             status,
             waiting: VecDeque::new(),
             readers: BTreeMap::new(),
+            has_guests: false,
             transfers: Vec::new(),
             full_since: None,
             handed: applied,
@@ -208,7 +208,7 @@ impl RunningGroup {
         }
     }
 
-    pub(crate) fn read(&mut self, needs_majority: bool, reader: Sender<Result<(), ReadError>>) {
+    pub(crate) fn read(&mut self, needs_majority: bool, reader: Reader) {
         if self.raft.is_removed() {
             return;
         }
@@ -223,14 +223,19 @@ impl RunningGroup {
     }
 
     pub(super) fn answer_reads(&mut self, reads: &[u64]) {
+        let mut taken = Vec::with_capacity(reads.len());
         for (reader, _) in reads.iter().filter_map(|read| self.readers.remove(read)) {
             self.served = self.raft.now();
-            reply(reader, Ok(()));
+            match self.has_guests {
+                true => reply(reader, Ok(Delivery::default())),
+                false => taken.push((reader, None)),
+            }
         }
+        answer(taken);
     }
 
     /// Begins to transfer leadership to the member with this name.
-    pub(crate) fn transfer(&mut self, to: String, caller: Sender<Result<(), WriteError>>) {
+    pub(crate) fn transfer(&mut self, to: String, caller: Waiter) {
         if !self.raft.is_removed() {
             self.transfers.push((to, caller, self.raft.now()));
             self.continue_transfers();
@@ -357,7 +362,7 @@ impl RunningGroup {
             self.applier.callers.fail(WriteError::DiskHasFilled);
         }
         let lacks_entries = full_for(ELECTION_TICKS) && self.other_leader().is_some();
-        let is_over = |(reader, since): &(Sender<_>, u64)| {
+        let is_over = |(reader, since): &(Reader, u64)| {
             reader.is_closed() || lacks_entries && now - since >= 2 * ELECTION_TICKS
         };
         if !self.readers.is_empty() && self.readers.values().any(is_over) {

@@ -1,4 +1,4 @@
-//! The callers on this host that wait for the results of their writes.
+//! The callers on this host that wait for the results of their calls.
 //!
 //! Owns the mapping from writes to callers. The thread that applies a write also sends the result to the caller. So the
 //! result does not have to pass through another thread.
@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::replica::Applied;
 use super::results::{MAX_UNFINISHED, Origin};
-use crate::api::error::WriteError;
+use crate::api::error::{ReadError, WriteError};
 use crate::jobs::reply;
 use crate::small::grow_queue;
 
@@ -26,21 +26,32 @@ pub(crate) const QUEUE_BYTES: usize = MAX_UNFINISHED as usize * WRITE_BYTES;
 pub(crate) type Waiter = oneshot::Sender<Result<(), WriteError>>;
 
 /// A caller that waits for the result of a request.
-#[derive(Debug)]
 pub(crate) struct Caller {
     pub(crate) result: oneshot::Sender<Result<Delivery, WriteError>>,
     /// The memory that is reserved for this request. When the permit is dropped, other writes can use that memory.
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
-impl Caller {
-    fn deliver(self, result: Option<Bytes>, others: Option<Arc<Unanswered>>) {
+/// A caller that waits until the state is recent enough for a read.
+pub(crate) type Reader = oneshot::Sender<Result<Delivery, ReadError>>;
+
+pub(crate) trait Recipient: Send + 'static {
+    fn deliver(self, result: Option<Bytes>, others: Option<Others>);
+}
+
+impl Recipient for Caller {
+    fn deliver(self, result: Option<Bytes>, others: Option<Others>) {
         reply(self.result, Ok(Delivery { result, others }));
     }
 }
 
+impl Recipient for Reader {
+    fn deliver(self, result: Option<Bytes>, others: Option<Others>) {
+        reply(self, Ok(Delivery { result, others }));
+    }
+}
+
 /// The callers on this host that wait for one group.
-#[derive(Debug)]
 pub(crate) struct Callers {
     pub(crate) origin: Origin,
     /// The memory that is left for unfinished writes. If the thread of a caller allocated it, it would lie between the short tasks of
@@ -49,7 +60,7 @@ pub(crate) struct Callers {
     waiting: Mutex<Waiting>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Waiting {
     /// The number of the write to which the first caller in the list belongs.
     first: u64,
@@ -123,19 +134,20 @@ impl Callers {
     }
 }
 
-/// The result of a write on its way to the caller.
-#[derive(Debug)]
+/// The result of a call on its way to the caller.
+#[derive(Default)]
 pub(crate) struct Delivery {
     result: Option<Bytes>,
-    others: Option<Arc<Unanswered>>,
+    others: Option<Others>,
 }
 
-type Unanswered = Mutex<std::vec::IntoIter<(Caller, Option<Bytes>)>>;
+/// Sends the results that [`answer`] has not taken yet.
+type Others = Arc<dyn Fn() + Send + Sync>;
 
 impl Delivery {
-    /// Returns the result, or `None` if it is lost. First sends the results that [`answer`] has not taken yet.
+    /// Returns the result, or `None` if it is lost. First answers the other callers.
     pub(crate) fn accept(self) -> Option<Bytes> {
-        self.others.as_deref().into_iter().for_each(answer_all);
+        self.others.inspect(|it| it());
         self.result
     }
 }
@@ -144,21 +156,21 @@ impl Delivery {
 ///
 /// A woken thread often takes the processor from the one that has woken it. With many callers on one thread, the two would take turns
 /// for each result. So the first caller sends the other results if it runs first. Nothing depends on that, because it may never be polled.
-pub(crate) fn answer(taken: Vec<(Caller, Option<Bytes>)>) {
+pub(crate) fn answer<C: Recipient>(taken: Vec<(C, Option<Bytes>)>) {
     let mut taken = taken.into_iter();
     let Some((first, result)) = taken.next() else {
         return;
     };
-    let others = (taken.len() > 0).then(|| Arc::new(Mutex::new(taken)));
-    first.deliver(result, others.clone());
-    others.as_deref().into_iter().for_each(answer_all);
-}
-
-fn answer_all(callers: &Unanswered) {
-    let callers = std::mem::take(&mut *callers.lock());
-    for (caller, result) in callers {
-        caller.deliver(result, None);
+    if taken.len() == 0 {
+        return first.deliver(result, None);
     }
+    let others = Mutex::new(taken);
+    let answer_others = Arc::new(move || {
+        let others = std::mem::take(&mut *others.lock());
+        others.for_each(|(caller, result)| caller.deliver(result, None));
+    });
+    first.deliver(result, Some(answer_others.clone()));
+    answer_others();
 }
 
 #[cfg(test)]

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
-use crate::api::error::{ReadError, WriteError};
+use crate::api::error::WriteError;
 use crate::api::status::Verification;
 use crate::group::{CompactionDone, GroupDone, LifeDone, OpenRequest};
 use crate::jobs::{Queue, TypedJob, Worker};
-use crate::machine::{Caller, Waiter};
+use crate::machine::{Caller, Reader, Waiter};
 use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
 use crate::placement::{CoordinatorDone, Outgoing, PlacementRequest};
 use crate::storage::LogReport;
@@ -127,7 +127,7 @@ pub(crate) enum Destination {
 pub(crate) enum Request {
     Write(Destination, Bytes, Caller),
     /// Answer when the state is recent enough for a linearizable read. If the flag is true, a majority must confirm the read.
-    Read(CallTarget, bool, Sender<Result<(), ReadError>>),
+    Read(CallTarget, bool, Reader),
     /// Transfer leadership to the member with this name.
     Transfer(CallTarget, String, Waiter),
     Verify(CallTarget, Sender<Result<Verification, WriteError>>),

@@ -12,9 +12,8 @@ use super::relay::Question;
 use super::report::PlacementReport;
 use super::view::{ClusterView, Sighting};
 use super::{GroupInfo, PlacementError};
-use crate::api::error::ReadError;
 use crate::api::status::published::GroupStatus;
-use crate::machine::{AnyReplica, Backup};
+use crate::machine::{AnyReplica, Backup, Reader};
 use crate::storage::log::GroupId;
 
 /// Receives the id of the group that an order has created or changed. `None` if the order has to be given again.
@@ -44,7 +43,7 @@ pub(crate) struct Outlook<'a> {
 pub(crate) enum PlacementRequest {
     Enable(Sender<Result<(), PlacementError>>),
     /// Answer when the copy of the catalog is recent enough for a linearizable read.
-    Read(Sender<Result<(), ReadError>>),
+    Read(Reader),
     Watch(Watcher),
     Order(Order, Orderer),
     /// The first sender receives the reason if the backup cannot be restored.

@@ -20,7 +20,7 @@ use super::relay::{Outbox, Outgoing, Question, Relay, Ticket};
 use crate::api::error::{MAX_WRITE_BYTES, ReadError};
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
-use crate::machine::{AnyReplica, Applied};
+use crate::machine::{AnyReplica, Applied, Delivery};
 use crate::membership::{host_of, is_route};
 use crate::node::tuning::{ELECTION_TICKS, GUEST_TICKS};
 use crate::storage::log::GroupId;
@@ -31,7 +31,7 @@ const MAX_RESULT_BYTES: usize = 3 * MAX_WRITE_BYTES;
 
 /// Questions of a host that wait for a read.
 struct Waiting {
-    read: Receiver<Result<(), ReadError>>,
+    read: Receiver<Result<Delivery, ReadError>>,
     from: u64,
     questions: Vec<(Ticket, Question)>,
     kind: Arc<Kind>,
@@ -141,6 +141,7 @@ impl Server {
             let needs_majority = questions
                 .iter()
                 .any(|it| matches!(it.1, Question::Confirmed(_)));
+            group.has_guests = true;
             group.read(needs_majority, reader);
             self.guests.get_mut(&id)?.waiting.push(Waiting {
                 read,
@@ -193,7 +194,7 @@ impl Server {
         for mut waiting in mem::take(&mut guests.waiting) {
             match waiting.read.try_recv() {
                 Err(TryRecvError::Empty) => guests.waiting.push(waiting),
-                Ok(Ok(())) if !is_unborn => {
+                Ok(Ok(_)) if !is_unborn => {
                     self.jobs.push(guests.answer_job(waiting, group, groups))
                 }
                 Ok(_) | Err(TryRecvError::Closed) => {}

@@ -10,6 +10,7 @@ use super::PlacedGroups;
 use crate::api::error::{ReadError, WriteError};
 use crate::api::problem::Obstacle;
 use crate::group::{Group, Groups, LifeCycle, RunningGroup};
+use crate::machine::Delivery;
 use crate::machine::Waiter;
 use crate::membership::{CATALOG, FIRST_GROUP, NamesChange, Wanted};
 use crate::node::tuning::BLIND_TICKS;
@@ -23,7 +24,7 @@ pub(super) struct MemberCall {
     is_learner: bool,
     pub(super) caller: Waiter,
     /// A read of each group. Before it is answered (`None`), this host may still see the members of an earlier time.
-    reads: BTreeMap<GroupId, Option<Receiver<Result<(), ReadError>>>>,
+    reads: BTreeMap<GroupId, Option<Receiver<Result<Delivery, ReadError>>>>,
     /// The last entry of the first group when it had completed the change. Groups that are created later have the new members.
     completed_at: Option<LogIndex>,
     /// The number of ticks for which this host has been removed, and has had no news of an incomplete group.
@@ -141,10 +142,10 @@ impl MemberCall {
     /// Returns whether a read of the group has ended since the change was requested. If there is no such read, begins one.
     fn has_read(&mut self, group: &mut RunningGroup) -> bool {
         let (id, read) = (group.id(), self.reads.get_mut(&group.id()));
-        match read.map(|it| it.as_mut().map_or(Ok(Ok(())), Receiver::try_recv)) {
-            Some(Ok(Ok(()))) => return self.reads.insert(id, None).is_some(),
-            Some(Err(TryRecvError::Empty)) => {}
-            Some(Ok(Err(_)) | Err(TryRecvError::Closed)) | None => {
+        match read.map(|it| it.as_mut().map(Receiver::try_recv)) {
+            Some(None | Some(Ok(Ok(_)))) => return self.reads.insert(id, None).is_some(),
+            Some(Some(Err(TryRecvError::Empty))) => {}
+            Some(Some(Ok(Err(_)) | Err(TryRecvError::Closed))) | None => {
                 let (reader, read) = oneshot::channel();
                 group.read(true, reader);
                 self.reads.insert(id, Some(read));
