@@ -124,7 +124,10 @@ impl Engine {
             self.backlog = Some(Vec::new());
             return Ok(());
         }
-        self.resume_placement();
+        if self.placement.catalog.is_enabled() {
+            let reconciler = &mut self.placement.reconciler;
+            reconciler.resume(&mut self.life_cycle, &self.storage);
+        }
         let plan = self.join().ok_or(OpenError::Identity)?;
         let (life_cycle, random) = (&mut self.life_cycle, &mut self.random);
         life_cycle.open_first_now(&plan, &mut self.groups, &mut self.storage, random)?;

@@ -231,7 +231,7 @@ impl RunningGroup {
                 false => taken.push((reader, None)),
             }
         }
-        answer(taken);
+        answer(taken, |reader, it| reply(reader, Ok(it)));
     }
 
     /// Begins to transfer leadership to the member with this name.

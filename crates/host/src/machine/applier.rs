@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use almadia::{Entries, Payload, Snapshot};
 use parking_lot::Mutex;
 
-use super::callers::{Callers, answer};
+use super::callers::{Caller, Callers, answer};
 use super::command::is_verify;
 use super::replica::{Applied, Task};
 use super::saving::{Saving, Step};
@@ -222,7 +222,7 @@ impl Applier {
         let has_restored = matches!(task, Some(Task::Restore(_)));
         // The engine gets its report before any later call of these callers.
         report(MachineReport::Applied(writes, summary, has_restored));
-        answer(taken);
+        answer(taken, Caller::deliver);
         Ok(())
     }
 

@@ -32,24 +32,14 @@ pub(crate) struct Caller {
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
+impl Caller {
+    pub(crate) fn deliver(self, delivery: Delivery) {
+        reply(self.result, Ok(delivery));
+    }
+}
+
 /// A caller that waits until the state is recent enough for a read.
 pub(crate) type Reader = oneshot::Sender<Result<Delivery, ReadError>>;
-
-pub(crate) trait Recipient: Send + 'static {
-    fn deliver(self, result: Option<Bytes>, others: Option<Others>);
-}
-
-impl Recipient for Caller {
-    fn deliver(self, result: Option<Bytes>, others: Option<Others>) {
-        reply(self.result, Ok(Delivery { result, others }));
-    }
-}
-
-impl Recipient for Reader {
-    fn deliver(self, result: Option<Bytes>, others: Option<Others>) {
-        reply(self, Ok(Delivery { result, others }));
-    }
-}
 
 /// The callers on this host that wait for one group.
 pub(crate) struct Callers {
@@ -138,11 +128,9 @@ impl Callers {
 #[derive(Default)]
 pub(crate) struct Delivery {
     result: Option<Bytes>,
-    others: Option<Others>,
+    /// Sends the results that [`answer`] has not taken yet.
+    others: Option<Arc<dyn Fn() + Send + Sync>>,
 }
-
-/// Sends the results that [`answer`] has not taken yet.
-type Others = Arc<dyn Fn() + Send + Sync>;
 
 impl Delivery {
     /// Returns the result, or `None` if it is lost. First answers the other callers.
@@ -156,20 +144,21 @@ impl Delivery {
 ///
 /// A woken thread often takes the processor from the one that has woken it. With many callers on one thread, the two would take turns
 /// for each result. So the first caller sends the other results if it runs first. Nothing depends on that, because it may never be polled.
-pub(crate) fn answer<C: Recipient>(taken: Vec<(C, Option<Bytes>)>) {
+pub(crate) fn answer<C: Send + 'static>(taken: Vec<(C, Option<Bytes>)>, deliver: fn(C, Delivery)) {
+    let send = move |(caller, result), others| deliver(caller, Delivery { result, others });
     let mut taken = taken.into_iter();
-    let Some((first, result)) = taken.next() else {
+    let Some(first) = taken.next() else {
         return;
     };
     if taken.len() == 0 {
-        return first.deliver(result, None);
+        return send(first, None);
     }
     let others = Mutex::new(taken);
     let answer_others = Arc::new(move || {
         let others = std::mem::take(&mut *others.lock());
-        others.for_each(|(caller, result)| caller.deliver(result, None));
+        others.for_each(|it| send(it, None));
     });
-    first.deliver(result, Some(answer_others.clone()));
+    send(first, Some(answer_others.clone()));
     answer_others();
 }
 
@@ -212,7 +201,7 @@ mod tests {
         for has_left in [false, true] {
             let (taken, mut receivers) = callers();
             let _first = Some(receivers.remove(0)).filter(|_| !has_left);
-            answer(taken);
+            answer(taken, Caller::deliver);
             assert_eq!(results(receivers), [1, 2]);
         }
     }
@@ -232,7 +221,7 @@ mod tests {
         let waker = Waker::from(Arc::clone(&thread));
         let polled = Pin::new(&mut thread.0.lock()[0]).poll(&mut Context::from_waker(&waker));
         assert!(polled.is_pending());
-        answer(taken);
+        answer(taken, Caller::deliver);
         assert!(thread.0.lock().is_empty());
     }
 }

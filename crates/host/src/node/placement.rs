@@ -72,14 +72,6 @@ impl Engine {
         self.placement.catalog.size_bytes()
     }
 
-    pub(super) fn resume_placement(&mut self) {
-        if self.placement.catalog.is_enabled() {
-            self.placement
-                .reconciler
-                .resume(&mut self.life_cycle, &self.storage);
-        }
-    }
-
     pub(super) fn place(&mut self, request: PlacementRequest) {
         let (now, groups, parts) = (self.groups.now(), &mut self.groups, &mut self.placement);
         let (catalog, reconciler) = (&mut parts.catalog, &mut parts.reconciler);

@@ -83,7 +83,7 @@ impl Route {
     pub(super) fn finish(&mut self, results: impl Iterator<Item = (u64, Option<Bytes>)>) {
         self.pause = 0;
         let taken = results.filter_map(|(number, result)| Some((self.take(number)?, result)));
-        answer(taken.collect());
+        answer(taken.collect(), Caller::deliver);
     }
 
     pub(super) fn answer(&mut self, number: u64, answer: Result<Bytes, String>) {
