@@ -280,12 +280,42 @@ fn test(root: &Path, target: &Path, release: &Release, part: Part) -> Outcome<()
         }
         println!("  without {}: {}", exception.scope, exception.reason);
     }
-    let output = step::run(&format!("testing {package}"), &mut command)
-        .map_err(|error| only_failures(&error.to_string()))?;
+    let output = keeping_examples(target, || {
+        step::run(&format!("testing {package}"), &mut command)
+    })?
+    .map_err(|error| only_failures(&error.to_string()))?;
     let passed = passed(&output);
     println!("  {passed} tests passed");
     if passed == 0 {
         return Err(format!("no test of {package} was run").into());
+    }
+    Ok(())
+}
+
+/// Cargo links each example to a file with only its name, where the tests look for it. Released examples have the names of current
+/// ones, so this function puts the current files aside during `work`.
+fn keeping_examples<T>(target: &Path, work: impl FnOnce() -> T) -> Outcome<T> {
+    let (examples, aside) = (
+        target.join("debug/examples"),
+        target.join("released/examples"),
+    );
+    move_examples(&examples, &aside)?;
+    let result = work();
+    move_examples(&aside, &examples)?;
+    Ok(result)
+}
+
+/// Moves the files whose names do not end with a hash of cargo.
+fn move_examples(from: &Path, to: &Path) -> Outcome<()> {
+    fs::create_dir_all(from)?;
+    fs::create_dir_all(to)?;
+    for file in fs::read_dir(from)? {
+        let name = file?.file_name();
+        let text = name.to_string_lossy();
+        let is_hash = |it: &str| it.len() == 16 && u64::from_str_radix(it, 16).is_ok();
+        if !text.split(['-', '.']).any(is_hash) {
+            fs::rename(from.join(&name), to.join(&name))?;
+        }
     }
     Ok(())
 }
@@ -354,7 +384,29 @@ fn compare_api(root: &Path, release: &Release, parts: &[Part]) -> Outcome<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{only_failures, passed};
+    use std::fs;
+
+    use super::{keeping_examples, only_failures, passed};
+
+    #[test]
+    fn a_released_example_does_not_replace_the_current_one() {
+        let target = std::env::temp_dir().join(format!("almadia-examples-{}", std::process::id()));
+        let examples = target.join("debug/examples");
+        let (linked, built) = (
+            examples.join("queue-2"),
+            examples.join("queue_2-0123456789abcdef"),
+        );
+        fs::create_dir_all(&examples).unwrap();
+        fs::write(&linked, "current").unwrap();
+        fs::write(&built, "current").unwrap();
+        let build = || {
+            assert!(built.exists(), "cargo would build the example again");
+            fs::write(&linked, "released").unwrap();
+        };
+        keeping_examples(&target, build).unwrap();
+        assert_eq!(fs::read_to_string(linked).unwrap(), "current");
+        fs::remove_dir_all(target).unwrap();
+    }
 
     #[test]
     fn passed_tests_are_added_up() {
