@@ -83,7 +83,7 @@ impl Hunt {
             cargo
                 .args(arguments)
                 .env("CARGO_TARGET_DIR", &folder)
-                .env("RUSTFLAGS", "--cfg almadia_planted -C debuginfo=0")
+                .env("RUSTFLAGS", "--cfg almadia_planted")
                 .current_dir(root);
             cargo
         };
@@ -94,7 +94,7 @@ impl Hunt {
             output: folder.join("output.txt"),
         };
         if finders.clone().any(|it| !matches!(it, Finder::Test(_))) {
-            let mut build = cargo(&["build", "--release", "-p", "almadia-harness"]);
+            let mut build = cargo(&["build", "--profile", "test", "-p", "almadia-harness"]);
             build.args(["--no-default-features", "--features", "cli"]);
             hunt.simulator = program::build("almadia-harness", &mut build)?;
         }
