@@ -48,7 +48,7 @@
 // * `cluster` runs the hosts, with the state machines of `code`. `faults` breaks it.
 // * `operator` and `clients` use the cluster through its public calls, and see nothing else.
 // * `checks` reads everything, and changes nothing. `history` is the order of the commands on which it relies.
-// * `world` holds these parts together, and makes the random runs. `scenarios` contains the runs with a fixed course.
+// * `world` holds these parts together, and makes the random runs. `scenarios` contains the runs with fixed steps.
 // * `totals` and `pairs` count what has happened. `bootstrap` tests only how hosts form a cluster.
 mod bootstrap;
 mod checks;
@@ -242,9 +242,9 @@ fn run_for_user(seed: u64, sort: Sort, upgrade: Upgrade, code: Code<'_>) -> Tota
 fn run(
     mut world: World<'_>,
     (seed, repetition): (u64, &str),
-    course: impl FnOnce(&mut World<'_>),
+    steps: impl FnOnce(&mut World<'_>),
 ) -> (Totals, Pairs) {
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| course(&mut world))) {
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| steps(&mut world))) {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let message = text
             .or(panic.downcast_ref().copied())

@@ -111,7 +111,7 @@ const FINDINGS: [(&str, u64, &str); 8] = [
     ("A4", 187, "acknowledged writes are missing"),
     ("B1", 941, "is not replaced"),
     ("B2", 1878, "itself healthy"),
-    ("B3", 16_571, "stops group"),
+    ("B3", 3803, "stops group"),
     ("B4", 472, "waits, although a majority works"),
     ("S2", 92, "this program cannot use"),
 ];

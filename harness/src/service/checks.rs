@@ -9,7 +9,7 @@
 //! | `hosts` | A host stops or raises an alarm only with a cause, and its log keeps its limit. |
 //! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
 //! | `health` | A cluster that calls itself healthy is healthy. |
-//! | `endurance` | The cluster works around a permanent fault. |
+//! | `endurance` | The cluster works around permanent faults. |
 //! | `healing`, `rest` | Everything heals when the faults end, and the planner comes to rest. |
 
 mod calls;
@@ -28,7 +28,7 @@ use bytes::Bytes;
 
 use self::calls::Calls;
 pub(crate) use self::calls::Split;
-pub(crate) use self::endurance::shortfall;
+pub(crate) use self::endurance::{joint_shortfall, shortfall};
 pub(crate) use self::healing::{MAX_OFFSET, check_states, describe, illness};
 use self::health::Health;
 use self::hosts::Hosts;
@@ -278,7 +278,7 @@ impl<'v> View<'v, '_> {
         };
         let statuses = || self.operator.statuses(|at, group| self.handle(at, group));
         !self.operator.is_busy()
-            && self.faults.permanent().is_none()
+            && self.faults.permanent().is_empty()
             && self.operator.members.iter().all(is_well)
             && statuses().is_some_and(|it| self.operator.are_members_complete(&it))
     }

@@ -8,7 +8,7 @@ use almadia_host::host_engine::{Key, Settings};
 use bytes::Bytes;
 
 use super::checks::{Record, Ticket};
-use super::cluster::{Console, Signal};
+use super::cluster::{Console, MILLISECOND, SECOND, Signal, Time};
 use super::code::{LIST_BYTES, Sort};
 use super::operator::{Operator, find_placed};
 use crate::Dice;
@@ -34,6 +34,7 @@ pub(crate) struct Clients {
     short_keys: BTreeSet<(u64, u64)>,
     /// Whether the clients also use the rarer ways to write and to read.
     pub(crate) is_varied: bool,
+    pub(crate) has_time_limits: bool,
 }
 
 impl Clients {
@@ -43,12 +44,22 @@ impl Clients {
             keyed: Vec::new(),
             short_keys: BTreeSet::new(),
             is_varied: false,
+            has_time_limits: false,
         }
     }
 
     /// Lets no later call repeat an earlier one, because its key may be gone by then.
     pub(crate) fn forget_keys(&mut self) {
         self.keyed.clear();
+    }
+
+    /// Returns the time at which the caller gives up. Most callers wait for as long as it takes.
+    fn time_limit(&mut self, now: Time) -> Time {
+        if !(self.has_time_limits && self.dice.chance(200)) {
+            return Time::MAX;
+        }
+        let longest = [1, 10 * MILLISECOND, 100 * MILLISECOND, 2 * SECOND][self.dice.position(4)];
+        now + self.dice.below(longest)
     }
 
     /// Makes some random calls on a random member.
@@ -122,9 +133,10 @@ impl Clients {
     ) {
         let Ticket { at, group, .. } = ticket;
         let wrote = move |result| Signal::Record(Record::Wrote(ticket, result, is_reused));
+        let limit = self.time_limit(console.now());
         console.record(Record::Began(ticket));
         if let Some(found) = find_placed(operator, console, at, group) {
-            console.call(at, ("write", group), async move {
+            console.call_until(limit, at, ("write", group), async move {
                 match found.await {
                     Ok(handle) => wrote(handle.write(command).await),
                     Err(refusal) => refusal,
@@ -132,7 +144,7 @@ impl Clients {
             });
         } else if let Some(handle) = console.handle(at, group).cloned() {
             let may_wait = !(self.is_varied && self.dice.chance(100));
-            console.call(at, ("write", group), async move {
+            console.call_until(limit, at, ("write", group), async move {
                 wrote(if may_wait {
                     handle.write(command).await
                 } else {
@@ -203,9 +215,10 @@ impl Clients {
         } else {
             u64::MAX
         };
+        let limit = self.time_limit(console.now());
         console.record(Record::Began(ticket));
         if let Some(placed) = find_placed(operator, console, at, group) {
-            console.call(at, ("read", group), async move {
+            console.call_until(limit, at, ("read", group), async move {
                 let handle = match placed.await {
                     Ok(handle) => handle,
                     Err(refusal) => return refusal,
@@ -218,7 +231,7 @@ impl Clients {
                 answer.map_or_else(|error| Record::refusal("read", handle.name(), error), found)
             });
         } else if let Some(handle) = console.handle(at, group).cloned() {
-            console.call(at, ("read", group), async move {
+            console.call_until(limit, at, ("read", group), async move {
                 let point = match way {
                     0 => handle.read_confirmed().await,
                     1 => handle.wait_for_state().await,

@@ -1,6 +1,6 @@
 //! The faults of a run. They may see and change everything in the cluster.
 //!
-//! Most faults end by themselves, and destroy no durable data. One of them can also be permanent. `losses` contains those that destroy
+//! Most faults end by themselves, and destroy no durable data. Some of them can also be permanent. `losses` contains those that destroy
 //! data. The world decides when a fault begins, because a run can bear a loss only while it is whole.
 
 mod losses;
@@ -197,7 +197,7 @@ pub(crate) struct Faults {
     enabled: BTreeSet<Fault>,
     /// The faults that have begun, with their ends.
     active: Vec<(Fault, Time)>,
-    permanent: Option<Hit>,
+    permanent: Vec<Hit>,
     /// The time from which all hosts can reach each other again.
     connected_from: Time,
     /// A machine, an earlier copy of its disk, and the number of the run before which the copy was taken.
@@ -210,7 +210,7 @@ impl Faults {
             dice,
             enabled,
             active: Vec::new(),
-            permanent: None,
+            permanent: Vec::new(),
             connected_from: 0,
             old_copy: None,
         }
@@ -220,8 +220,8 @@ impl Faults {
         self.enabled.contains(&fault)
     }
 
-    pub(crate) const fn permanent(&self) -> Option<Hit> {
-        self.permanent
+    pub(crate) fn permanent(&self) -> &[Hit] {
+        &self.permanent
     }
 
     pub(crate) const fn connected_from(&self) -> Time {
@@ -292,9 +292,9 @@ impl Faults {
         }
     }
 
-    /// Begins the fault that only [`end_all`](Self::end_all) ends.
+    /// Begins a fault that only [`end_all`](Self::end_all) ends.
     pub(crate) fn break_for_good(&mut self, cluster: &mut Cluster<'_>, hit: Hit) {
-        self.permanent = Some(hit);
+        self.permanent.push(hit);
         self.inflict(cluster, hit, FOREVER);
     }
 
@@ -543,22 +543,22 @@ impl Faults {
         }
     }
 
-    /// Ends all faults except for the permanent one. Dead connections stay dead, because the hosts have to notice them.
+    /// Ends all faults except for the permanent ones. Dead connections stay dead, because the hosts have to notice them.
     pub(crate) fn end_passing(&mut self, cluster: &mut Cluster<'_>) {
         self.end(cluster, FOREVER - 1);
     }
 
     pub(crate) fn end_all(&mut self, cluster: &mut Cluster<'_>) {
-        self.permanent = None;
+        self.permanent.clear();
         self.end(cluster, Time::MAX);
     }
 
     /// Ends the faults that would last at most until `limit`.
     fn end(&mut self, cluster: &mut Cluster<'_>, limit: Time) {
-        cluster.note(if self.permanent.is_some() {
-            "the other faults end"
-        } else {
+        cluster.note(if self.permanent.is_empty() {
             "all faults end"
+        } else {
+            "the other faults end"
         });
         let now = cluster.now;
         (cluster.is_stormy, cluster.crashes_in_jobs) = (false, false);

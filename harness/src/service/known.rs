@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use super::code::{Hook, Mishap, Sort, Upgrade};
+use super::code::{Hook, Mishap, Upgrade};
 use super::faults::Fault;
 use super::operator::Task;
 use super::plan::Plan;
@@ -82,9 +82,15 @@ pub const KNOWN_FAULTS: &[KnownFault] = &[
     },
     KnownFault {
         id: "B3",
-        combination: "a call that opens, restores or removes a state machine, and never returns",
+        combination: "a call that never returns, and that opens, restores or removes a state machine or shares its thread",
         failure: "other groups stop too",
-        turn_off: |plan| plan.drop_permanent(stops_others),
+        turn_off: |plan| {
+            plan.drop_permanent(stops_others);
+            let hangs = |it: &Fault| matches!(it, Fault::Code(_, Mishap::Hangs));
+            if plan.permanent.iter().any(hangs) {
+                plan.climate.apply_threads = None;
+            }
+        },
     },
     KnownFault {
         id: "B4",
@@ -115,31 +121,6 @@ pub const KNOWN_FAULTS: &[KnownFault] = &[
             if plan.is_placed() && plan.climate.upgrade == Upgrade::Declared {
                 plan.climate.upgrade = Upgrade::None;
             }
-        },
-    },
-    KnownFault {
-        id: "W1",
-        combination: "a panic in a transaction that only stores a position",
-        failure: "the host reports an unreadable snapshot, and not the panic",
-        turn_off: |plan| plan.drop_faults(|it| it == Fault::Code(Hook::Flush, Mishap::Panics)),
-    },
-    KnownFault {
-        id: "W2",
-        combination: "the replacement of a diverged replica that is no service",
-        failure: "idle members keep reporting the old replica",
-        turn_off: |plan| {
-            let is_service = plan.climate.first == Sort::Service;
-            plan.drop_faults(|it| it == Fault::Divergence && !is_service);
-        },
-    },
-    KnownFault {
-        id: "W3",
-        combination: "a disk that hangs for good",
-        failure: "an idle leader with a full log keeps leading, and writes wait",
-        turn_off: |plan| {
-            // With placed groups, this is a part of B1.
-            let is_placed = plan.is_placed();
-            plan.drop_permanent(|it| it == Fault::HangingDisk && !is_placed);
         },
     },
 ];

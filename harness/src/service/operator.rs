@@ -316,6 +316,10 @@ impl Operator {
             "policy",
             "delete",
             "adopt",
+            "enable",
+            "pause",
+            "request leader",
+            "inspect",
         ];
         kinds.extend(self.changes.iter().map(Change::kind));
         if console.give_up(at, &kinds) {

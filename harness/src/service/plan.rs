@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use almadia_host::host_engine::Features;
+
 use super::cluster::{Climate, SECOND};
 use super::code::{Sort, Upgrade};
 use super::faults::Fault;
@@ -15,6 +17,8 @@ use crate::Dice;
 
 /// The largest number of machines in a random run.
 pub(crate) const MAX_MACHINES: usize = 9;
+/// Sets the dice of [`Plan::draw_extras`] apart from the others. Another number gives other runs.
+const EXTRA_DICE: u64 = 7561;
 
 /// The part of the simulated world from which runs are drawn. By default, this is the whole world without the combinations that
 /// [known faults](KNOWN_FAULTS) turn off.
@@ -82,11 +86,13 @@ pub(crate) struct Plan {
     /// The lowest and the highest number of replicas in a policy, if the run has placed groups.
     pub(crate) replicas: Option<(usize, usize)>,
     pub(crate) faults: BTreeSet<Fault>,
-    /// The fault that one machine gets for good.
-    pub(crate) permanent: Option<Fault>,
+    /// The faults that machines get for good.
+    pub(crate) permanent: Vec<Fault>,
     pub(crate) tasks: BTreeSet<Task>,
     /// Whether the operator takes a healthy status for a sign that placed groups are complete. Otherwise, it also asks for a report.
     pub(crate) trusts_status: bool,
+    /// Whether some calls of the clients have a time limit.
+    pub(crate) has_time_limits: bool,
     /// Decides which of two things is turned off, if only their combination has to be.
     coin: bool,
 }
@@ -101,9 +107,10 @@ impl Plan {
             sorts: vec![sort],
             replicas: None,
             faults: BTreeSet::new(),
-            permanent: None,
+            permanent: Vec::new(),
             tasks: BTreeSet::new(),
             trusts_status: false,
+            has_time_limits: false,
             coin: dice.chance(500),
         }
     }
@@ -163,6 +170,7 @@ impl Plan {
             false => [3, 3, 1, 3, 5, 3, 2, 3, 4][dice.position(9)],
         };
         let mut plan = Self::quiet(dice, hosts, sorts[0]);
+        let mut extra_dice = Dice::new(dice.clone().below(u64::MAX) ^ EXTRA_DICE);
         plan.machines = (hosts + 2).clamp(if has_placement { 0 } else { 5 }, MAX_MACHINES);
         if has_placement || hosts > 5 || dice.chance(300) {
             plan.voters = [1, 2, 3, 3, 3, 3, 3, 5, 5, 5][dice.position(10)];
@@ -175,14 +183,37 @@ impl Plan {
         }
         // The first release has no services.
         if dice.chance(180) && !sorts.contains(&Sort::Service) {
-            climate.begin_with_older_release();
+            climate.begin_with_release(Features::NONE);
         }
         plan.sorts = sorts;
         if has_placement {
             plan.draw_placement(dice, hosts);
         }
         plan.draw_events(dice);
+        plan.draw_extras(&mut extra_dice);
         plan
+    }
+
+    /// These dimensions have their own dice. So a further one changes only the runs that get it, and known seeds often stay valid.
+    fn draw_extras(&mut self, dice: &mut Dice) {
+        let climate = &mut self.climate;
+        // The runtime has one to four threads. With a thread for each group, the jobs can have the most orders.
+        climate.apply_threads = Some(1 + dice.below(4)).filter(|_| dice.chance(500));
+        self.has_time_limits = dice.chance(400);
+        let later = &Features::RELEASED[1..];
+        if dice.chance(200) && !climate.has_old_release {
+            climate.begin_with_release(later[dice.position(later.len())]);
+        }
+        if dice.chance(200) && self.permanent.is_empty() {
+            let count = 2 + dice.below(2);
+            self.permanent = (0..count).map(|_| self.any_lasting(dice)).collect();
+        }
+    }
+
+    fn any_lasting(&self, dice: &mut Dice) -> Fault {
+        let can_last = |it: &Fault| it.can_last() && it.is_possible(&self.sorts, self.is_placed());
+        let lasting = Vec::from_iter(Fault::all().filter(can_last));
+        lasting[dice.position(lasting.len())]
     }
 
     fn draw_placement(&mut self, dice: &mut Dice, hosts: usize) {
@@ -215,8 +246,8 @@ impl Plan {
             .map(|it| it.0)
             .filter(|_| dice.chance(tasks))
             .collect();
-        let lasting: Vec<Fault> = possible.into_iter().filter(|it| it.can_last()).collect();
-        self.permanent = Some(lasting[dice.position(lasting.len())]).filter(|_| dice.chance(250));
+        let lasting = self.any_lasting(dice);
+        self.permanent.extend(dice.chance(250).then_some(lasting));
     }
 
     fn avoid(&mut self, selection: &Selection) {
@@ -237,7 +268,7 @@ impl Plan {
     }
 
     pub(super) fn drop_permanent(&mut self, is_fault: impl Fn(Fault) -> bool) {
-        self.permanent.take_if(|it| is_fault(*it));
+        self.permanent.retain(|&it| !is_fault(it));
     }
 
     /// Turns off either these faults or these tasks.

@@ -1,4 +1,4 @@
-//! The runs with a fixed course. Each checks one property that holds only without other faults, or a race that random faults seldom
+//! The runs with fixed steps. Each checks one property that holds only without other faults, or a race that random faults seldom
 //! reach.
 //!
 //! A scenario is a function that drives the world, with the help of `steps`. All checks of the world apply to it. The table below gives
@@ -27,7 +27,7 @@ use super::world::World;
 use super::{Totals, run};
 use crate::Dice;
 
-/// A run of simulated hosts with a fixed course, which tests `almadia-host` itself.
+/// A run of simulated hosts with fixed steps, which tests `almadia-host` itself.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
     /// The name for the option `--scenario`, and of its test.
@@ -35,7 +35,7 @@ pub struct Scenario {
     setting: Setting,
     /// The seed selects one of these sorts for all groups.
     sorts: &'static [Sort],
-    course: fn(&mut World<'_>),
+    steps: fn(&mut World<'_>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +60,7 @@ macro_rules! scenarios {
             name: stringify!($name),
             setting: Setting::$setting$(($argument))?,
             sorts: $sorts,
-            course: $module::$name,
+            steps: $module::$name,
         }),*];
 
         #[cfg(test)]
@@ -78,7 +78,9 @@ scenarios! {
     groups::an_opening_can_be_given_up_at_any_time: Hosts(3), BOTH;
     groups::wrong_calls_change_nothing: Hosts(2), BOTH;
     groups::a_panic_stops_only_its_replica: Hosts(3), BOTH;
+    groups::a_panic_at_a_position_is_reported: Hosts(1), DISK;
     leaders::broken_leaders_hand_over: Hosts(3), BOTH;
+    leaders::an_idle_leader_with_a_hanging_disk_hands_over: Hosts(3), BOTH;
     leaders::leaving_hosts_are_not_chosen: Hosts(5), BOTH;
     leaders::a_status_is_as_recent_as_a_result: Hosts(3), BOTH;
     leaders::a_later_read_asks_again: Hosts(3), BOTH;
@@ -169,6 +171,7 @@ scenarios! {
     services::idle_services_outlive_a_host: Services(Upgrade::None), SERVICE;
     services::old_program_is_refused: Services(Upgrade::Declared), SERVICE;
     services::idle_state_machine_reports_divergence: Services(Upgrade::None), BOTH;
+    services::a_removed_replica_no_longer_differs: Hosts(3), BOTH;
     services::unknown_command_pauses_state_machine: Services(Upgrade::None), BOTH;
     keys::keys_are_kept_for_their_time: Services(Upgrade::None), SERVICE;
     keys::keys_stay_within_their_memory: Services(Upgrade::None), SERVICE;
@@ -214,13 +217,13 @@ impl Scenario {
             "run `almadia-harness host --scenario {} --seeds 1 --from {seed}`",
             self.name
         );
-        let course = |world: &mut World<'_>| {
-            (self.course)(world);
+        let steps = |world: &mut World<'_>| {
+            (self.steps)(world);
             if !matches!(self.setting, Setting::Services(_)) {
                 world.heal();
             }
         };
-        run(world, (seed, &repetition), course).0
+        run(world, (seed, &repetition), steps).0
     }
 }
 

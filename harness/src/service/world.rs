@@ -1,10 +1,11 @@
 //! The world holds the parts of a run together, and lets the time pass.
 //!
 //! One step lets one thing happen in the cluster. The world then passes the [`Signal`]s of the cluster on: observations go to the
-//! checks, and results of calls to the operator. `random` and `disasters` decide when clients call, faults begin and the operator gets
+//! checks, and results of calls to the operator. `random`, `endurance` and `disasters` decide when clients call, faults begin and the operator gets
 //! tasks. `errands` runs the programs that prepare a directory.
 
 mod disasters;
+mod endurance;
 mod errands;
 mod random;
 

@@ -213,7 +213,7 @@ impl Groups {
         result.map_err(|error| self.fail(id, &error)).ok()
     }
 
-    fn fail(&mut self, id: GroupId, error: &impl ToString) {
+    pub(super) fn fail(&mut self, id: GroupId, error: &impl ToString) {
         self.failed.entry(id).or_insert_with(|| error.to_string());
     }
 

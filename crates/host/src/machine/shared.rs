@@ -101,6 +101,8 @@ struct Slot<M> {
     replica: Option<Replica<M>>,
     /// False after a change has failed in the middle, because the state may be incomplete.
     is_intact: bool,
+    /// The place and the message of a panic. Each job that finds the state afterwards reports it.
+    panic: Option<Box<(String, String)>>,
     /// The id of this replica, as soon as it is opened.
     id: u64,
     is_service: bool,
@@ -165,6 +167,9 @@ impl<M: Machine> Slot<M> {
         &mut self,
         change: impl FnOnce(&mut Replica<M>) -> Result<(), ReplicaError>,
     ) -> Result<(), ReplicaError> {
+        if let Some((place, message)) = self.panic.as_deref().cloned() {
+            return Err(ReplicaError::Panicked { place, message });
+        }
         let replica = self.replica.as_mut().filter(|_| self.is_intact);
         let replica = replica.ok_or_else(stopped)?;
         let changed = catch_unwind(AssertUnwindSafe(|| change(replica))).unwrap_or_else(|panic| {
@@ -180,6 +185,7 @@ impl<M: Machine> Slot<M> {
                 None if M::IS_TYPED => "while it decoded its data, or in `next_timer`".to_owned(),
                 None => "while it stored a snapshot or a position".to_owned(),
             };
+            self.panic = Some(Box::new((place.clone(), message.clone())));
             Err(ReplicaError::Panicked { place, message })
         });
         // With these errors, the state has not changed.
@@ -243,6 +249,7 @@ impl<M: Machine> SharedReplica<M> {
             slot: StateLock::new(Slot {
                 replica: None,
                 is_intact: true,
+                panic: None,
                 id: 0,
                 is_service: false,
             }),

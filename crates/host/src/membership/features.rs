@@ -26,6 +26,8 @@ impl Features {
     pub const ALL: Self = Self(127);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
+    /// The features of each release: the commits 2f2ccf8 and 9f77f3f.
+    pub const RELEASED: [Self; 2] = [Self::NONE, Self(127)];
 
     pub(crate) const fn has(self, feature: Self) -> bool {
         self.0 & feature.0 == feature.0

@@ -96,7 +96,9 @@ impl Engine {
     fn tick_group(&mut self, id: GroupId, ticks: u32, knows_members: bool) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
-        let may_lead = knows_members && !compaction.is_hanging(id, groups.now());
+        // A group notices a hanging disk from its own writes, but a full log accepts none.
+        let is_blocked = storage.is_hanging() && storage.room() == 0;
+        let may_lead = knows_members && !is_blocked && !compaction.is_hanging(id, groups.now());
         let hosts = &self.neighbors.hosts;
         let Some(ticked) = groups.tick(id, (ticks, may_lead), hosts, storage, transport) else {
             return;

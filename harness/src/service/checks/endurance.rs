@@ -1,16 +1,25 @@
-//! The check that a cluster works around a permanent fault, without help.
+//! The check that a cluster works around permanent faults, without help.
 
 use super::{Replicas, View};
 use crate::service::cluster::{FIRST, name};
 use crate::service::faults::{Fault, Hit};
 
-/// Returns what the cluster still has to achieve in spite of this fault.
+/// Like [`joint_shortfall`], for a single fault.
+pub(crate) fn shortfall(view: View<'_, '_>, replicas: &Replicas, hit: Hit) -> Option<String> {
+    joint_shortfall(view, replicas, &[hit])
+}
+
+/// Returns what the cluster still has to achieve in spite of these faults.
 ///
 /// Each group with a working majority has to answer its calls, and its other replicas have to catch up. A placed group also has to
-/// replace the replica that the fault has stopped, if there is a spare host.
-pub(crate) fn shortfall(view: View<'_, '_>, replicas: &Replicas, hit: Hit) -> Option<String> {
+/// replace the replica that a fault has stopped, if there is a spare host.
+pub(crate) fn joint_shortfall(
+    view: View<'_, '_>,
+    replicas: &Replicas,
+    hits: &[Hit],
+) -> Option<String> {
     let on_all = view.operator.group_ids().into_iter();
-    let on_all = on_all.filter_map(|group| of_group_on_all_hosts(view, hit, group));
+    let on_all = on_all.filter_map(|group| of_group_on_all_hosts(view, hits, group));
     let placed = replicas
         .lasting(view)
         .filter(|it| view.operator.placed.known.contains_key(&it.0));
@@ -19,23 +28,33 @@ pub(crate) fn shortfall(view: View<'_, '_>, replicas: &Replicas, hit: Hit) -> Op
             .iter()
             .map(|&id| replicas.home(view, (group, id)))
             .collect();
-        of_placed_group(view, hit, group, &homes)
+        of_placed_group(view, hits, group, &homes)
     });
     on_all
         .chain(placed)
         .reduce(|all, it| format!("{all}; {it}"))
 }
 
-/// Returns whether the fault may stop a group on a machine.
-fn is_hit(view: View<'_, '_>, hit: Hit, at: usize, group: u64) -> bool {
+/// Returns whether a fault may stop a group on a machine.
+fn is_hit(view: View<'_, '_>, hits: &[Hit], at: usize, group: u64) -> bool {
     let application = view.cluster.machines[at]
         .running
         .as_ref()
         .map(|it| &it.application);
     // All groups of a host depend on the first one. A host that shuts down waits for a call that hangs.
-    let is_of_host =
-        hit.group.is_none_or(|it| it == FIRST) || application.is_none_or(|it| it.is_leaving);
-    hit.fault != Fault::PartialPartition && at == hit.at && (is_of_host || hit.group == Some(group))
+    let is_leaving = application.is_none_or(|it| it.is_leaving);
+    // Together with other faults, one cut can divide the remaining majority.
+    let stops =
+        |hit: &&Hit| hit.at == at && (hit.fault != Fault::PartialPartition || hits.len() > 1);
+    hits.iter()
+        .filter(stops)
+        .any(|hit| is_leaving || hit.group.is_none_or(|it| it == FIRST || it == group))
+}
+
+/// Returns whether a machine cannot reach some other one.
+fn is_cut(hits: &[Hit], at: usize) -> bool {
+    hits.iter()
+        .any(|it| it.fault == Fault::PartialPartition && [it.at, it.other].contains(&at))
 }
 
 fn waiting_call(
@@ -62,25 +81,25 @@ fn waiting_call(
     ))
 }
 
-fn lagging(view: View<'_, '_>, hit: Hit, at: usize, group: u64) -> Option<String> {
-    (view.progress(at, group) < view.best_progress(group)).then(|| match hit.group {
-        Some(other) if at == hit.at => format!("group {other} stops group {group} on {}", name(at)),
-        Some(_) | None => format!(
+fn lagging(view: View<'_, '_>, hits: &[Hit], at: usize, group: u64) -> Option<String> {
+    let broken = hits.iter().filter(|it| it.at == at).find_map(|it| it.group);
+    (view.progress(at, group) < view.best_progress(group)).then(|| match broken {
+        Some(other) => format!("group {other} stops group {group} on {}", name(at)),
+        None => format!(
             "the replica of group {group} on {} does not catch up",
             name(at)
         ),
     })
 }
 
-fn of_group_on_all_hosts(view: View<'_, '_>, hit: Hit, group: u64) -> Option<String> {
+fn of_group_on_all_hosts(view: View<'_, '_>, hits: &[Hit], group: u64) -> Option<String> {
     let operator = view.operator;
     // Such a group cannot move, and its leader has to reach each replica.
-    let is_cut = |at| hit.fault == Fault::PartialPartition && [hit.at, hit.other].contains(&at);
-    let is_excused = |at| is_hit(view, hit, at, group) || is_cut(at);
+    let is_excused = |at| is_hit(view, hits, at, group) || is_cut(hits, at);
     let working = operator
         .members
         .difference(&operator.learners)
-        .filter(|&&at| !is_hit(view, hit, at, group))
+        .filter(|&&at| !is_hit(view, hits, at, group))
         .count();
     if working <= operator.voters() / 2
         || operator
@@ -92,29 +111,28 @@ fn of_group_on_all_hosts(view: View<'_, '_>, hit: Hit, group: u64) -> Option<Str
     }
     let mut others = operator.members.iter().filter(|&&at| !is_excused(at));
     others
-        .find_map(|&at| lagging(view, hit, at, group))
+        .find_map(|&at| lagging(view, hits, at, group))
         .or_else(|| waiting_call(view, group, is_excused))
 }
 
 fn of_placed_group(
     view: View<'_, '_>,
-    hit: Hit,
+    hits: &[Hit],
     group: u64,
     homes: &[Option<usize>],
 ) -> Option<String> {
-    let works = |at: usize| !is_hit(view, hit, at, group);
+    let works = |at: usize| !is_hit(view, hits, at, group);
     if homes.iter().flatten().filter(|&&at| works(at)).count() <= homes.len() / 2 {
         return None;
     }
-    let is_cut = |at| hit.fault == Fault::PartialPartition && [hit.at, hit.other].contains(&at);
     let spare = view
         .operator
         .members
         .iter()
-        .find(|&&at| at != hit.at && !homes.contains(&Some(at)));
-    let replicas = homes.iter().flatten().filter(|&&at| !is_cut(at)).find_map(|&at| match (works(at), spare) {
-        (true, _) => lagging(view, hit, at, group),
-        (false, Some(&spare)) => lagging(view, hit, at, group).map(|_| {
+        .find(|&&at| hits.iter().all(|it| it.at != at) && !homes.contains(&Some(at)));
+    let replicas = homes.iter().flatten().filter(|&&at| !is_cut(hits, at)).find_map(|&at| match (works(at), spare) {
+        (true, _) => lagging(view, hits, at, group),
+        (false, Some(&spare)) => lagging(view, hits, at, group).map(|_| {
             format!("the stopped replica of group {group} on {} is not replaced, although {} is spare", name(at), name(spare))
         }),
         (false, None) => None,

@@ -69,23 +69,33 @@ fn of_group(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Optio
 }
 
 fn of_service(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Option<String> {
-    let (cluster, operator) = (view.cluster, view.operator);
-    operator.sort_of(group).filter(|&it| it == Sort::Service)?;
-    let lowest = operator
-        .members
-        .iter()
-        .map(|&it| cluster.program(it).version())
-        .min()?;
-    let Agenda { passed, timer, .. } = view.handle(at, group)?.read_stale(Observed::agenda).ok()?;
+    view.operator
+        .sort_of(group)
+        .filter(|&it| it == Sort::Service)?;
+    let agenda = view.handle(at, group)?.read_stale(Observed::agenda).ok()?;
+    of_agenda(view, &agenda, status.version)
+}
+
+/// Returns what the timers, the keys or the version of a replica of a service still lack.
+pub(super) fn of_agenda(
+    view: View<'_, '_>,
+    agenda: &Agenda,
+    version: Option<u32>,
+) -> Option<String> {
+    let (cluster, members) = (view.cluster, view.operator.members.iter());
+    let lowest = members.map(|&it| cluster.program(it).version()).min()?;
     assert!(
-        passed <= cluster.now / MILLISECOND * 1020 / 1000 + 1,
+        agenda.passed <= cluster.now / MILLISECOND * 1020 / 1000 + 1,
         "keys age faster than the fastest clock runs"
     );
-    if timer.is_some_and(|it| it.0 < cluster.true_time() - MAX_OFFSET) {
+    if agenda
+        .timer
+        .as_ref()
+        .is_some_and(|it| it.0 < cluster.true_time() - MAX_OFFSET)
+    {
         return Some("a timer stays due. Its command must remove or postpone it".to_owned());
     }
-    (status.version != Some(lowest))
-        .then(|| format!("the version is {:?}, and not {lowest}", status.version))
+    (version != Some(lowest)).then(|| format!("the version is {version:?}, and not {lowest}"))
 }
 
 fn of_host(view: View<'_, '_>, at: usize, status: &Status) -> Option<String> {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use almadia_host::{GroupReport, PlacementReport};
 
+use super::healing::of_agenda;
 use super::{Checks, Replicas, Split, View, running_replicas};
 use crate::service::cluster::{FIRST, name};
 
@@ -32,7 +33,21 @@ pub(crate) fn unrest(view: View<'_, '_>, replicas: &Replicas) -> Option<String> 
     {
         return Some(format!("a group is not complete: {group:?}"));
     }
-    differences(view, replicas, report)
+    differences(view, replicas, report).or_else(|| of_services(view))
+}
+
+/// Returns a placed replica of a service that has a due timer, or not the version of the hosts.
+fn of_services(view: View<'_, '_>) -> Option<String> {
+    let cluster = view.cluster;
+    let mut replicas = running_replicas(cluster, None).into_iter();
+    replicas.find_map(|(at, replica)| {
+        let group = replica.group;
+        let is_service = cluster.history.lock().group(group).is_service;
+        let agendas = cluster.machines[at].breakdown.agendas();
+        let agenda = agendas.get(&group).filter(|_| is_service)?;
+        let illness = of_agenda(view, agenda, Some(agenda.version))?;
+        Some(format!("{illness}: group {group} on {}", name(at)))
+    })
 }
 
 /// Compares the catalog with the engines, the state machines and the files.

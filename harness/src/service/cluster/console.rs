@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Waker};
 
-use almadia_host::host_engine::Key;
+use almadia_host::host_engine::{Features, Key};
 use almadia_host::{OpenError, ReplicaError};
 use bytes::Bytes;
 
@@ -161,6 +161,17 @@ impl<'c, 'a> Console<'c, 'a> {
         self.0.call(at, what, future);
     }
 
+    /// Like [`call`](Self::call), but drops the call if it has not returned at the time `limit`.
+    pub(crate) fn call_until(
+        &mut self,
+        limit: Time,
+        at: usize,
+        what: (&'static str, u64),
+        future: impl Future<Output = Signal> + 'static,
+    ) {
+        self.0.call_until(limit, at, what, future);
+    }
+
     /// Begins a call, but does not wait for the result.
     pub(crate) fn neglect(&mut self, at: usize, mut call: Call) {
         let mut polled = tokio::task::unconstrained(&mut call);
@@ -257,7 +268,7 @@ impl<'c, 'a> Console<'c, 'a> {
                 if is_new { "new" } else { "old" }
             ));
             let (climate, totals) = (&self.0.climate, &mut self.0.totals);
-            totals.upgrades += u64::from(is_new && climate.has_old_release);
+            totals.upgrades += u64::from(is_new && climate.old_features != Features::ALL);
             totals.programs_changed += u64::from(climate.upgrade != Upgrade::None);
         }
     }

@@ -16,7 +16,7 @@ use crate::service::checks::Record;
 use crate::service::code::{Breakdown, Crashing, Hook};
 use crate::storage::Place;
 
-/// Jobs that run in their order. Each background job has a queue of its own, with a number.
+/// Jobs that run in their order. Each background job has a queue of its own, with a number. `Queue::Apply` names a thread here.
 pub(super) type JobQueue = (Queue, u64);
 
 /// The system adds this time to each sleep.
@@ -179,7 +179,11 @@ impl Cluster<'_> {
                 .push_back(Signal::Record(Record::Applying(id.machine, group)));
         }
         let (queue, pause) = match job.queue {
-            Queue::Log | Queue::Copy | Queue::Apply(_) => ((job.queue, 0), 0),
+            Queue::Log | Queue::Copy => ((job.queue, 0), 0),
+            Queue::Apply(group) => {
+                let thread = self.climate.apply_threads.map_or(group, |it| group % it);
+                ((Queue::Apply(thread), 0), 0)
+            }
             Queue::Background => ((Queue::Background, self.next_number()), 0),
             Queue::After(pause) => {
                 self.totals.snapshot_pauses += 1;
@@ -228,14 +232,16 @@ impl Cluster<'_> {
             .running
             .as_ref()
             .and_then(|it| it.jobs.get(&queue)?.front());
-        let hangs = match (queue.0, next) {
-            (_, Some(&Work::Hung((hook, group), _))) => machine.breakdown.hangs(hook, group),
-            // A job that had begun would already answer the callers.
-            (Queue::Apply(group), _) => machine.breakdown.hangs(Hook::Apply, group),
-            (Queue::Background, _) => machine.hanging_jobs.contains(&queue.1),
-            (Queue::Copy, _) => machine.has_hanging_copies,
-            (Queue::Log | Queue::After(_), _) => false,
-        };
+        let hangs = next.is_some_and(|next| match next {
+            &Work::Hung((hook, group), _) => machine.breakdown.hangs(hook, group),
+            Work::Job(job) => match job.queue {
+                // A job that had begun would already answer the callers.
+                Queue::Apply(group) => machine.breakdown.hangs(Hook::Apply, group),
+                Queue::Background | Queue::After(_) => machine.hanging_jobs.contains(&queue.1),
+                Queue::Copy => machine.has_hanging_copies,
+                Queue::Log => false,
+            },
+        });
         match queue.0 {
             _ if hangs => Time::MAX,
             Queue::Apply(_) => machine.paused_until,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use almadia_host::HostBuilder;
-use almadia_host::host_engine::Limits;
+use almadia_host::host_engine::{Features, Limits};
 use almadia_host::log::Files;
 
 use super::network::{MILLISECOND, SECOND, Time};
@@ -35,6 +35,8 @@ pub(crate) struct Climate {
     /// The longest usual time of a job.
     pub(crate) job_time: Time,
     pub(super) latency: Time,
+    /// The number of threads that apply the entries of all groups of a host. `None` if each group has its own.
+    pub(crate) apply_threads: Option<u64>,
     pub(crate) limits: Limits,
     pub(crate) is_cramped: bool,
     /// Whether a diverged replica has to stop.
@@ -45,8 +47,11 @@ pub(crate) struct Climate {
     pub(crate) zones: usize,
     pub(crate) repair_after: Time,
     pub(crate) max_moves: usize,
-    /// What the old software lacks: the features of this release, the new program of the services, and the kinds on one machine.
+    /// The features of the library in the old software.
+    pub(crate) old_features: Features,
+    /// Whether this is the first release, which lacks services, learners and placement.
     pub(crate) has_old_release: bool,
+    /// What else the old software lacks: the new program of the services, and the kinds on one machine.
     pub(crate) upgrade: Upgrade,
     pub(crate) without_kinds: Option<usize>,
 }
@@ -63,6 +68,7 @@ impl Climate {
             snapshot_padding: [0, 3 << 10, 40 << 10][dice.position(3)],
             job_time: [MILLISECOND, 5 * MILLISECOND, 30 * MILLISECOND][dice.position(3)],
             latency: [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)],
+            apply_threads: None,
             limits: Limits::default(),
             is_cramped: false,
             is_compared: first == Sort::Service,
@@ -72,6 +78,7 @@ impl Climate {
             repair_after: 3 * SECOND,
             max_moves: 16,
             has_old_release: false,
+            old_features: Features::ALL,
             upgrade: Upgrade::None,
             without_kinds: None,
         }
@@ -96,15 +103,19 @@ impl Climate {
         };
     }
 
-    pub(crate) fn begin_with_older_release(&mut self) {
-        self.has_old_release = true;
-        // Without confirmations, a dead connection keeps its place for ten minutes.
-        self.limits.accepted = Limits::default().accepted;
+    pub(crate) fn begin_with_release(&mut self, features: Features) {
+        (self.has_old_release, self.old_features) = (features == Features::NONE, features);
+        if self.has_old_release {
+            // Without confirmations, a dead connection keeps its place for ten minutes.
+            self.limits.accepted = Limits::default().accepted;
+        }
     }
 
     /// Returns whether the hosts begin with software that differs from the new one.
     pub(crate) fn has_old_software(&self) -> bool {
-        self.has_old_release || self.upgrade != Upgrade::None || self.without_kinds.is_some()
+        self.old_features != Features::ALL
+            || self.upgrade != Upgrade::None
+            || self.without_kinds.is_some()
     }
 
     pub(crate) fn zone(&self, at: usize) -> String {

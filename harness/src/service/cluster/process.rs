@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use almadia_host::host_engine::{self, AnyFiles, Engine, Features, Mailbox, Replica, Settings};
+use almadia_host::host_engine::{self, AnyFiles, Engine, Mailbox, Replica, Settings};
 use almadia_host::{Divergence, Host, OpenError, ReplicaError, Replicated};
 
 use super::console::{Application, Signal};
@@ -37,6 +37,8 @@ pub(crate) struct Pending {
     /// Its kind and its group.
     pub(crate) what: (&'static str, u64),
     pub(crate) since: Time,
+    /// The time at which the caller drops the call.
+    limit: Time,
     future: Call,
     woken: Arc<Woken>,
 }
@@ -101,8 +103,8 @@ impl Cluster<'_> {
         (settings.limits, settings.has_tls) = (climate.limits, climate.is_cramped);
         settings.clock = self.wall_clock(at);
         settings.max_log_bytes = climate.max_log_bytes.unwrap_or(settings.max_log_bytes);
-        if climate.has_old_release && !machine.is_new {
-            settings.features = Features::NONE;
+        if !machine.is_new {
+            settings.features = climate.old_features;
         }
         settings.seed = self.dice.below(u64::MAX);
         if settings.seed % 2 == 0 {
@@ -254,6 +256,17 @@ impl Cluster<'_> {
         what: (&'static str, u64),
         future: impl Future<Output = Signal> + 'static,
     ) {
+        self.call_until(Time::MAX, at, what, future);
+    }
+
+    /// Like [`call`](Self::call), but drops the call if it still waits at the time `limit`. `with_timeout` does this with a real timer.
+    pub(super) fn call_until(
+        &mut self,
+        limit: Time,
+        at: usize,
+        what: (&'static str, u64),
+        future: impl Future<Output = Signal> + 'static,
+    ) {
         if let Some(running) = &mut self.machines[at].running {
             // The world may run inside a task of Tokio, whose budget must not stop these futures.
             let future = Box::pin(tokio::task::unconstrained(future));
@@ -261,6 +274,7 @@ impl Cluster<'_> {
             running.calls.push(Pending {
                 what,
                 since: self.now,
+                limit,
                 future,
                 woken,
             });
@@ -283,13 +297,14 @@ impl Cluster<'_> {
             return;
         };
         running.calls.retain_mut(|call| {
+            let has_time = self.now < call.limit;
             if !call.woken.0.swap(false, Relaxed) {
-                return true;
+                return has_time;
             }
             let waker = Waker::from(Arc::clone(&call.woken));
             let Poll::Ready(signal) = call.future.as_mut().poll(&mut Context::from_waker(&waker))
             else {
-                return true;
+                return has_time;
             };
             self.signals.push_back(signal);
             false

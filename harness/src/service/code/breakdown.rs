@@ -3,10 +3,13 @@
 //! Jobs run on the thread of the simulator, so a call cannot really hang. It marks its job instead. The cluster then holds back
 //! everything that this job reports afterwards, and the later jobs of its queue, until the defect ends.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::panic::resume_unwind;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use almadia_host::host_engine::Agenda;
 
 use super::ledger::{MACHINE, SKEW, Skew};
 use crate::service::cluster::Time;
@@ -87,6 +90,8 @@ pub(crate) struct Breakdown {
     skew: Mutex<(Skew, Option<u64>)>,
     /// The key, the group and the number of commands of each state machine that exists.
     instances: Mutex<Vec<[u64; 3]>>,
+    /// The last agenda of the service of each group.
+    agendas: Mutex<BTreeMap<u64, Agenda>>,
     crashing: Mutex<Option<Crashing>>,
 }
 
@@ -108,6 +113,10 @@ impl Breakdown {
 
     pub(crate) fn skew(&self) -> MutexGuard<'_, (Skew, Option<u64>)> {
         locked(&self.skew)
+    }
+
+    pub(crate) fn agendas(&self) -> MutexGuard<'_, BTreeMap<u64, Agenda>> {
+        locked(&self.agendas)
     }
 
     pub(crate) fn crashing(&self) -> MutexGuard<'_, Option<Crashing>> {

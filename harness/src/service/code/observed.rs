@@ -312,6 +312,10 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
 
     fn agenda(&self) -> Agenda {
         let agenda = self.0.agenda();
+        self.0
+            .breakdown
+            .agendas()
+            .insert(self.0.group, agenda.clone());
         let timer = agenda
             .timer
             .map(|(time, command)| (time, command.map(|it| encode(0, &it, 0).into())));

@@ -3,7 +3,8 @@
 use almadia_host::{Divergence, OpenError, Problem, State, WriteError};
 
 use super::steps::NEXT_COMMAND_PANICS;
-use crate::service::cluster::{Call, FIRST, FOREVER, Presence, SECOND, Signal};
+use crate::service::cluster::{Call, FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal};
+use crate::service::code::{Defect, Hook, Mishap, PANIC};
 use crate::service::operator::{Group, Operator};
 use crate::service::world::World;
 
@@ -225,6 +226,25 @@ pub(super) fn a_panic_stops_only_its_replica(world: &mut World<'_>) {
     }
     world.wait_until("a panic is not reported", 2 * SECOND, |world| {
         world.has_problem(leader, |it| matches!(it, Problem::GroupFailed { .. }))
+    });
+    world.next_look = world.cluster.now;
+}
+
+pub(super) fn a_panic_at_a_position_is_reported(world: &mut World<'_>) {
+    let group = world.second_group();
+    (0..8).for_each(|_| world.write(0, group, SMALL_LOG_BYTES / 16));
+    world.calm();
+    // The entry of the next term has no command, so the state machine gets its position only when the log is cut.
+    world.cluster.crash(0);
+    world.calm();
+    world.next_look = FOREVER;
+    world.cluster.machines[0].add_defect(Defect {
+        group: Some(group),
+        ..Defect::new(Hook::Flush, Mishap::Panics, FOREVER)
+    });
+    (0..32).for_each(|_| world.write(0, FIRST, SMALL_LOG_BYTES / 16));
+    world.wait_until("the panic is not reported", 10 * SECOND, |world| {
+        matches!(world.status(0, group).state, State::Failed(error) if error.contains(PANIC))
     });
     world.next_look = world.cluster.now;
 }

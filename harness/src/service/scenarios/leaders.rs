@@ -1,5 +1,6 @@
 //! The scenarios about leaders, leases and the status.
 
+use almadia_host::host_engine::Features;
 use almadia_host::{Problem, WriteError};
 
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, name};
@@ -43,6 +44,20 @@ pub(super) fn broken_leaders_hand_over(world: &mut World<'_>) {
         term,
         "a broken replica was chosen as the leader"
     );
+}
+
+/// The log of this leader is full, so its group has no write that could hang.
+pub(super) fn an_idle_leader_with_a_hanging_disk_hands_over(world: &mut World<'_>) {
+    let group = world.second_group();
+    let leader = (0..3).find(|&at| world.status(at, group).is_leader);
+    let leader = leader.expect("the group has a leader");
+    let other = (leader + 1) % 3;
+    world.cluster.machines[leader].hangs_until = FOREVER;
+    world.fill_log(other, FIRST);
+    world.write(other, group, 0);
+    world.wait_until("a write waits for a hanging disk", 5 * SECOND, |world| {
+        !world.is_calling("write")
+    });
 }
 
 pub(super) fn a_status_is_as_recent_as_a_result(world: &mut World<'_>) {
@@ -153,7 +168,7 @@ pub(super) fn waiting_calls_name_members(world: &mut World<'_>) {
 }
 
 pub(super) fn old_hosts_get_no_new_formats(world: &mut World<'_>) {
-    world.cluster.climate.has_old_release = true;
+    world.cluster.climate.begin_with_release(Features::NONE);
     world.cluster.machines[2].is_new = false;
     world.cluster.climate.limits.listed_groups = 0;
     let group = world.second_group();

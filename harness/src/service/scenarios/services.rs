@@ -235,6 +235,30 @@ pub(super) fn idle_state_machine_reports_divergence(world: &mut World<'_>) {
     }
 }
 
+/// The other replicas stop their checks while the host is lost, and get no further command.
+pub(super) fn a_removed_replica_no_longer_differs(world: &mut World<'_>) {
+    world.cluster.climate.is_compared = true;
+    let good = world.calm();
+    let victim = (good + 1) % 3;
+    change_program(world, victim, Skew::Reply);
+    write_for(world, good, 5);
+    world.wait_until("a difference is not reported", 5 * SECOND, |it| {
+        reports(it, good, |it| matches!(it, Problem::MemberDiffers { .. }))
+    });
+    world.stop_for_long(victim);
+    world.pass(10 * SECOND);
+    world.begin_change(None, Some(victim));
+    world.cluster.retire(victim);
+    world.calm();
+    assert!(
+        !reports(world, good, |it| matches!(
+            it,
+            Problem::MemberDiffers { .. }
+        )),
+        "a former replica is reported"
+    );
+}
+
 /// A copy of a state can hold a transaction, so it must be gone before the data is opened again.
 fn closing_waits_for_a_comparison(world: &mut World<'_>, at: usize, group: u64) {
     world.cluster.machines[at].hanging_jobs = world.cluster.counter..u64::MAX;

@@ -1,15 +1,15 @@
-//! The course of a random run.
+//! The stages of a random run.
 //!
 //! 1. The cluster forms, often without faults, and gets its learners and its first groups.
 //! 2. In a *storm*, clients call, faults come and go, and the operator works on its tasks.
 //! 3. The operator completes an upgrade or goes back. The faults end, and everything has to heal.
-//! 4. In some runs, one machine then gets a permanent fault, around which the cluster has to work.
+//! 4. In some runs, machines then get up to three permanent faults, around which the cluster has to work.
 //! 5. Most runs end with a disaster: hosts or data are lost. The operator follows the manual, and everything has to heal again.
 //!
 //! This module uses the truth about the cluster to decide what happens next. It lets a loss or a risky task begin only while the
 //! cluster can bear it, so that each run can heal.
 
-use super::{World, disasters};
+use super::{World, disasters, endurance};
 use crate::service::checks;
 use crate::service::cluster::{MILLISECOND, SECOND, Time};
 use crate::service::code::Upgrade;
@@ -19,6 +19,7 @@ use crate::service::operator::{Rollout, Task};
 pub(crate) fn run(world: &mut World<'_>) {
     world.cluster.note(format_args!("{}", world.plan));
     world.clients.is_varied = true;
+    world.clients.has_time_limits = world.plan.has_time_limits;
     begin(world);
     storm(
         world,
@@ -35,8 +36,10 @@ pub(crate) fn run(world: &mut World<'_>) {
     {
         verify(world);
     }
-    if let Some(fault) = world.plan.permanent {
-        disasters::endure(world, fault);
+    match world.plan.permanent.clone()[..] {
+        [] => {}
+        [fault] => disasters::endure(world, fault),
+        ref faults => endurance::endure_all(world, faults),
     }
     let has_happened = disasters::cause_one(world);
     if !has_happened
@@ -187,7 +190,7 @@ fn give_tasks(world: &mut World<'_>) {
 /// Returns whether no directory is about to be emptied, and no fault is permanent.
 pub(super) fn is_stable(world: &World<'_>) -> bool {
     world.operator.procedure().is_none()
-        && world.faults.permanent().is_none()
+        && world.faults.permanent().is_empty()
         && world.cluster.machines.iter().all(|it| !it.is_damaged)
 }
 

@@ -12,6 +12,7 @@ use almadia::LogId;
 use metrics::counter;
 
 use super::{Compaction, CompactionDone};
+use crate::api::error::replica::ReplicaError;
 use crate::api::problem::Operation;
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
@@ -193,6 +194,10 @@ impl Compaction {
                 (group.raft.compact_durable(batch, position), last)
             }
             Err((operation, error)) => {
+                let cause = error.get_ref().and_then(|it| it.downcast_ref());
+                if let Some(panic @ ReplicaError::Panicked { .. }) = cause {
+                    return groups.fail(id, panic);
+                }
                 group.save_failed(purpose, *operation, error.to_string());
                 self.room.probes.insert(id);
                 self.want(group, purpose);

@@ -228,8 +228,9 @@ impl RunningGroup {
         let Some(checks) = self.checks.as_ref().filter(|_| !self.raft.is_removed()) else {
             return problems;
         };
-        let differences = checks.differences().filter(|_| self.diverged.is_none());
-        for (id, (after, last)) in differences {
+        // The checks of an idle group can still know a former member.
+        let counts = |id| self.diverged.is_none() && self.raft.node().membership().contains(id);
+        for (id, (after, last)) in checks.differences().filter(|it| counts(it.0)) {
             problems.push(Problem::MemberDiffers {
                 group,
                 name: self.raft.name(id).unwrap_or_default(),
