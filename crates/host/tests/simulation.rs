@@ -109,7 +109,7 @@ const FINDINGS: [(&str, u64, &str); 8] = [
     ("A1", 594, "acknowledged writes are missing"),
     ("A3", 11, "two sets of hosts serve group"),
     ("A4", 187, "acknowledged writes are missing"),
-    ("B1", 941, "is not replaced"),
+    ("B1", 900, "is not replaced"),
     ("B2", 1878, "itself healthy"),
     ("B3", 3803, "stops group"),
     ("B4", 472, "waits, although a majority works"),
