@@ -38,6 +38,20 @@ pub struct Config {
     /// the minimum, all timeouts are equal. Nodes that lose their leader at the same time then split
     /// their votes again and again.
     pub(crate) max_election_timeout_ticks: u32,
+    /// The number of ticks that this node adds to each random election timeout. Default: 0.
+    ///
+    /// With a delay, the node usually leaves the election to the other nodes. It still votes for them after
+    /// [`election_timeout_ticks`](Self::election_timeout_ticks).
+    pub(crate) campaign_delay_ticks: u32,
+    /// Whether a leader continues to lead after it has asked its successor to take over (Thesis 3.10).
+    /// Default: false, so the leader steps down at once.
+    ///
+    /// If the successor has just failed, the group then keeps its leader. The leader accepts proposals again
+    /// after an election timeout, or after [`RawNode::cancel_transfer`](crate::RawNode::cancel_transfer).
+    ///
+    /// The request to the successor can arrive at any later time, and then starts an election. So the leader
+    /// uses no [lease](Self::lease_reads) for the rest of its term.
+    pub(crate) lead_until_replaced: bool,
     /// Whether a node asks for pre-votes before it campaigns (Thesis 9.6). Default: true.
     ///
     /// Enable `check_quorum` too. Otherwise, a group can be unable to commit entries, although a majority of
@@ -205,6 +219,8 @@ impl Config {
                 heartbeat_interval_ticks: 1,
                 election_timeout_ticks: 10,
                 max_election_timeout_ticks: 20,
+                campaign_delay_ticks: 0,
+                lead_until_replaced: false,
                 pre_vote: true,
                 check_quorum: true,
                 lease_reads: false,
@@ -303,6 +319,15 @@ impl ConfigBuilder {
         /// Must be greater than the minimum election timeout. About twice the minimum is a good choice.
         /// Nodes can have different values.
         max_election_timeout_ticks: u32,
+        /// Sets the number of ticks that this node adds to each random election timeout. Default: 0.
+        ///
+        /// Nodes can have different values, also with leases.
+        campaign_delay_ticks: u32,
+        /// Sets whether a leader continues to lead after it has asked its successor to take over. Default:
+        /// false.
+        ///
+        /// Nodes can have different values. [`Config::lead_until_replaced`] describes the effect on leases.
+        lead_until_replaced: bool,
         /// Enables or disables pre-votes (Thesis 9.6). Default: true.
         ///
         /// Without pre-votes, a node that returns from a network partition can force a healthy leader to

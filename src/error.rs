@@ -382,6 +382,9 @@ pub enum CampaignError {
     /// The node is a witness, which stores no data and never leads.
     #[error("this node is a witness, which never leads")]
     Witness,
+    /// A [forced](crate::ElectionKind::Forced) election could elect a leader during the lease of another one.
+    #[error("an election cannot be forced with lease_reads; use campaign or transfer_leader")]
+    ForcedWithLeases,
 }
 
 /// The reason why the node has not started a leader transfer.
@@ -413,6 +416,9 @@ pub enum TransferError {
     /// The requested node is a witness, which never leads.
     #[error("node {0} is a witness, which never leads")]
     Witness(NodeId),
+    /// The leader has already asked this other node to take over. Two successors could split the votes.
+    #[error("node {0} is already taking over; wait for the result, or cancel that transfer")]
+    TakingOver(NodeId),
 }
 
 /// The result of a leader transfer that was requested on this node.
@@ -441,6 +447,9 @@ pub enum TransferFailure {
     /// Another transfer was requested before this one had ended, and has replaced it.
     #[error("a later transfer has replaced this one")]
     Superseded,
+    /// The transfer was [cancelled](crate::RawNode::cancel_transfer).
+    #[error("the transfer was cancelled")]
+    Cancelled,
 }
 
 /// The reason why the node has rejected a read.

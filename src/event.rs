@@ -107,7 +107,8 @@ pub enum Event<'a> {
     },
     /// A leader transfer that was requested on this node has ended.
     TransferEnded(&'a TransferOutcome),
-    /// This leader has handed over to another node, and has stepped down.
+    /// This leader has asked another node to take over. It has also stepped down, except with
+    /// [`Config::lead_until_replaced`](crate::Config::lead_until_replaced).
     HandedOver {
         /// The other node.
         successor: NodeId,

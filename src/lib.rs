@@ -213,7 +213,7 @@ pub use crate::message::{
     Proposal, ReadIndexResponse, RequestVote, Token, VoteResponse,
 };
 pub use crate::progress::{Inflight, Progress, ProgressState, Window};
-pub use crate::raw_node::{RawNode, SnapshotStatus};
+pub use crate::raw_node::{ElectionKind, RawNode, SnapshotStatus};
 pub use crate::ready::{ReadState, Ready, ReadyParts};
 pub use crate::status::{BasicStatus, RoleKind, Status, Timers};
 pub use crate::storage::{

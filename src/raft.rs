@@ -17,6 +17,7 @@ mod follower;
 mod invariants;
 mod leader;
 mod output;
+mod preview;
 mod read_index;
 mod reconfigure;
 mod replication;
@@ -38,6 +39,7 @@ use crate::error::{CampaignError, Halted, StartError, StepError};
 use crate::event::{Event, Observing};
 use crate::message::{AppendEntriesResponse, Body, Message, RequestVote, VoteResponse};
 use crate::quorum::Tally;
+use crate::raw_node::ElectionKind;
 use crate::status::RoleKind;
 use crate::storage::{Storage, StorageError};
 use crate::types::{LogIndex, NodeId, Term};
@@ -83,8 +85,7 @@ enum Next {
     StepDown,
     /// Start an election, because the election timeout has passed.
     Campaign,
-    /// Start an election at once, because the leader has stepped down and has chosen this node as its
-    /// successor (Thesis 3.10).
+    /// Start an election at once, because the leader has chosen this node as its successor (Thesis 3.10).
     TakeOver,
     /// Start the election, because this node has won the pre-vote.
     StandForElection,
@@ -369,7 +370,7 @@ impl<S: Storage> Raft<S> {
                 self.become_follower(self.core.current_term, None);
                 Ok(())
             }
-            Next::Campaign => match self.try_campaign() {
+            Next::Campaign => match self.try_campaign(self.usual_election()) {
                 Ok(()) => Ok(()),
                 Err(CampaignError::Halted(halted)) => Err(halted.error),
                 // This node must not campaign now, and tries again after the next timeout. It also forgets
@@ -386,17 +387,30 @@ impl<S: Storage> Raft<S> {
         }
     }
 
+    /// Returns the kind of election that the settings choose.
+    pub(crate) const fn usual_election(&self) -> ElectionKind {
+        if self.core.config.pre_vote {
+            ElectionKind::PreVote
+        } else {
+            ElectionKind::Vote
+        }
+    }
+
     /// Starts an election if this node is allowed to campaign (Raft 5.2).
-    fn try_campaign(&mut self) -> Result<(), CampaignError> {
+    fn try_campaign(&mut self, kind: ElectionKind) -> Result<(), CampaignError> {
         self.check_may_campaign()?;
+        // The voters would ignore a lease that they have confirmed, even if this node has confirmed none.
+        if kind == ElectionKind::Forced && self.core.config.lease_reads {
+            return Err(CampaignError::ForcedWithLeases);
+        }
         let ticks = self.core.lease_ticks_left();
         if ticks > 0 {
             return Err(CampaignError::BoundByLease { ticks });
         }
-        let result = if self.core.config.pre_vote {
-            self.become_pre_candidate()
-        } else {
-            self.become_candidate(false)
+        let result = match kind {
+            ElectionKind::PreVote => self.become_pre_candidate(),
+            ElectionKind::Vote => self.become_candidate(false),
+            ElectionKind::Forced => self.become_candidate(true),
         };
         result.map_err(|error| CampaignError::Halted(Halted { error }))
     }
@@ -413,10 +427,11 @@ impl<S: Storage> Raft<S> {
             Err(CampaignError::Halted(halted)) => Err(halted.error),
             Err(error) => {
                 if let Role::Follower(follower) = &mut self.role {
-                    follower.takes_over = matches!(
+                    let has_to_wait = matches!(
                         error,
                         CampaignError::UnappliedChange | CampaignError::InstallingSnapshot
                     );
+                    follower.chosen_at = has_to_wait.then(|| self.core.log.last_index());
                 }
                 Ok(())
             }

@@ -1,10 +1,11 @@
 //! The public API of a node.
 //!
 //! Owns the calls and their order: inputs ([`RawNode::tick`], [`RawNode::step`]), commands
-//! ([`RawNode::propose`], [`RawNode::campaign`] and others), the output ([`RawNode::ready`]) and its
+//! ([`RawNode::propose`], [`RawNode::read_index`] and others), the output ([`RawNode::ready`]) and its
 //! acknowledgement. Also determines whether the node is idle, so that later calls need not search for work.
 //! All other decisions are in `raft.rs` and in the folder `raft/`.
 
+mod leadership;
 mod queries;
 
 use alloc::boxed::Box;
@@ -14,12 +15,13 @@ use core::num::NonZeroU64;
 
 use bytes::Bytes;
 
+pub use self::leadership::ElectionKind;
 use crate::config::Config;
 use crate::duties::Duties;
 use crate::entry::Payload;
 use crate::error::{
-    AcknowledgeError, CampaignError, ChangeError, DriveError, Halted, ProposeError, ReadError,
-    RequestSnapshotError, StartError, StepError, TransferError,
+    AcknowledgeError, ChangeError, DriveError, Halted, ProposeError, ReadError,
+    RequestSnapshotError, StartError, StepError,
 };
 use crate::event::{Observer, Observing};
 use crate::membership::{ConfState, MembershipChange};
@@ -29,7 +31,7 @@ use crate::quiet::Quiet;
 use crate::raft::{Raft, Steady};
 use crate::ready::Ready;
 use crate::storage::{Purpose, Storage};
-use crate::types::{LogId, LogIndex, NodeId, Term};
+use crate::types::{LogId, LogIndex, NodeId};
 
 /// One node of a Raft group. It receives messages and ticks, and returns the work to do.
 ///
@@ -269,16 +271,6 @@ impl<S: Storage> RawNode<S> {
         Ok(self.membership().to_conf_state())
     }
 
-    /// Starts an election immediately, without waiting for the election timeout. If pre-votes are
-    /// enabled, the node asks for them first.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason if the node is not allowed to campaign.
-    pub fn campaign(&mut self) -> Result<(), CampaignError> {
-        self.active().campaign()
-    }
-
     /// Requests the index that the state machine must have applied before it serves a linearizable read
     /// (Thesis 6.4).
     ///
@@ -324,43 +316,6 @@ impl<S: Storage> RawNode<S> {
     /// Returns the reason if the read was rejected.
     pub fn lease_read(&mut self, context: impl Into<Bytes>) -> Result<(), ReadError> {
         self.active().lease_read(context.into())
-    }
-
-    /// Requests that the voter `transferee` becomes the leader (Thesis 3.10). You can call this method
-    /// on any node that knows the current leader.
-    ///
-    /// During the transfer, the leader rejects proposals and serves no lease reads. It gives up the
-    /// transfer after an election timeout. [`drive`](Self::drive) passes the result to
-    /// [`Duties::end_transfer`], and [`ready`](Self::ready) returns it in [`Ready::transfer_outcomes`].
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason if the transfer was not started.
-    pub fn transfer_leader(&mut self, transferee: NodeId) -> Result<(), TransferError> {
-        self.active().transfer_leader(transferee)
-    }
-
-    /// Makes this follower forget its leader. Call this method if you know from another source that the
-    /// leader has failed.
-    ///
-    /// After this call, the node can vote for another candidate immediately, and need not wait for an
-    /// election timeout. The leader itself is not affected: it continues to lead until a majority has
-    /// elected another node.
-    ///
-    /// Returns whether the node has forgotten a leader. With
-    /// [`Config::lease_reads`](crate::Config::lease_reads), the node keeps its leader while the lease
-    /// of that leader may be valid, and returns `false`.
-    pub fn forget_leader(&mut self) -> bool {
-        self.active().forget_leader()
-    }
-
-    /// Makes this node a follower that knows no leader. If `term` is later than the current term, the node
-    /// also enters this term.
-    ///
-    /// If this node was the leader, the group has no leader until an election timeout has passed. Prefer
-    /// [`transfer_leader`](Self::transfer_leader).
-    pub fn step_down(&mut self, term: Term) {
-        self.active().step_down(term);
     }
 
     /// Makes a leader send heartbeats to all peers with the next call of [`drive`](Self::drive) or
@@ -461,6 +416,15 @@ impl<S: Storage> RawNode<S> {
     /// If the transport has lost a snapshot, also call [`report_snapshot`](Self::report_snapshot).
     pub fn report_unreachable(&mut self, peer: NodeId) {
         self.active().report_unreachable(peer);
+    }
+
+    /// Makes a leader search for the end of this peer's log now, even if it waits for an answer or for a
+    /// snapshot to arrive.
+    ///
+    /// The next message begins with the entry at `next_index`. The leader corrects this index if the peer has
+    /// acknowledged the entry, or if the log ends earlier.
+    pub fn probe(&mut self, peer: NodeId, next_index: LogIndex) {
+        self.active().probe(peer, next_index);
     }
 
     /// Reports whether the snapshot that was sent to this peer has arrived.
@@ -583,6 +547,15 @@ impl<S: Storage> RawNode<S> {
     /// persisted yet.
     pub fn applied(&mut self, index: LogIndex) -> Result<(), AcknowledgeError> {
         self.active().applied(index)
+    }
+
+    /// Allows the node to return further committed entries, although the earlier ones are not applied yet.
+    ///
+    /// The earlier entries then no longer count towards
+    /// [`Config::max_committed_bytes_per_ready`](crate::Config::max_committed_bytes_per_ready). Use this if
+    /// your program limits its unapplied entries itself.
+    pub fn allow_more_committed(&mut self) {
+        self.active().core.allow_more_committed();
     }
 
     // --- Storage ---

@@ -4,7 +4,7 @@
 //! harness can repeat the run, shorten it or print it. `cluster/perform.rs` carries out the actions.
 //! `simulation.rs` chooses the actions of random runs.
 
-use almadia::{Bytes, MembershipChange, Purpose, Window};
+use almadia::{Bytes, ElectionKind, MembershipChange, Purpose, Window};
 
 use crate::duty::Duty;
 use crate::node::Kind;
@@ -125,6 +125,13 @@ pub enum MachineAction {
     /// Sets which kind of node (almadia or raft-rs) the machine runs after its next start. Has no effect if
     /// the machine is up.
     Install(Kind),
+    /// Sets two settings of `Config` for the next start.
+    SetSuccession {
+        /// Whether a leader continues to lead after it has asked its successor to take over.
+        lead_until_replaced: bool,
+        /// The number of ticks that the node adds to each election timeout.
+        campaign_delay_ticks: u32,
+    },
 }
 
 /// A request of a user or an operator to a node.
@@ -191,6 +198,31 @@ pub enum Request {
     EntriesFetched(Purpose),
     /// Report that a peer cannot be reached.
     ReportUnreachable(u64),
+    /// Call a method that overrides a decision of the node. Has no effect on a node of raft-rs.
+    Steer(Steering),
+}
+
+/// A call that overrides a decision of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Steering {
+    /// Start an election of this kind.
+    CampaignAs(ElectionKind),
+    /// Cancel the transfer of a leader.
+    CancelTransfer,
+    /// Set the elapsed time and the election timeout, in ticks.
+    SetElectionClock(u32, u32),
+    /// Enable or disable pre-votes and check-quorum until the next start.
+    SetElectionRules {
+        /// Whether the node asks for pre-votes.
+        pre_vote: bool,
+        /// Whether the node checks its quorum.
+        check_quorum: bool,
+    },
+    /// Probe a peer from this index on.
+    Probe(u64, u64),
+    /// Allow further committed entries, although the earlier ones are not applied.
+    AllowMoreCommitted,
 }
 
 impl MachineAction {

@@ -100,6 +100,9 @@ pub(crate) struct Host<E: Embedder> {
     pub(crate) is_witness: bool,
     /// Whether the node builds its membership from the log.
     pub(crate) replays_members: bool,
+    /// The settings of `Config` with these names.
+    pub(crate) lead_until_replaced: bool,
+    pub(crate) campaign_delay_ticks: u32,
     /// Membership changes that the state machine has applied, but that the node has not received yet. Only
     /// a run loop that omits `Duty::ApplyChangeFirst` delays these changes.
     pub(crate) late_changes: VecDeque<MembershipChange>,
@@ -324,6 +327,8 @@ impl<E: Embedder> Host<E> {
             omits: None,
             is_witness: false,
             replays_members: false,
+            lead_until_replaced: false,
+            campaign_delay_ticks: 0,
             late_changes: VecDeque::new(),
             groups: Groups::default(),
             was_eager: false,
@@ -417,6 +422,8 @@ impl<E: Embedder> Host<E> {
             .incarnation(u32::try_from(self.incarnation).unwrap_or(u32::MAX))
             .witness(self.is_witness)
             .membership_from_log(self.replays_members)
+            .lead_until_replaced(self.lead_until_replaced)
+            .campaign_delay_ticks(self.campaign_delay_ticks)
             .build()
             .unwrap_or_else(|error| {
                 panic!("the settings of node {} are invalid: {error}", self.id)

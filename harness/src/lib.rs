@@ -55,7 +55,7 @@ mod trace;
 mod unreliable;
 mod violation;
 
-pub use crate::action::{Action, MachineAction, OnLink, Request};
+pub use crate::action::{Action, MachineAction, OnLink, Request, Steering};
 pub use crate::checker::{Checks, Impossible};
 pub use crate::cluster::{Cluster, Outcomes, PARTITION_TICKS, RECOVERY_TICKS};
 pub use crate::dice::Dice;

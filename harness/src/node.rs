@@ -12,6 +12,7 @@ use almadia::{
     SnapshotStatus, StepError, StorageError, Term, TransferOutcome, Window,
 };
 
+use crate::action::Steering;
 use crate::disk::Write;
 use crate::embedder::Store;
 #[cfg(feature = "raft-rs")]
@@ -290,12 +291,37 @@ impl<S: Store> Node<S> {
         )
     }
 
-    /// Makes the node forget its leader. Has no effect on raft-rs, which does not have this call.
+    /// Overrides a decision of the node. Has no effect on raft-rs.
+    pub(crate) fn steer(&mut self, steering: Steering) {
+        on!(
+            self,
+            node => match steering {
+                Steering::CampaignAs(kind) => drop(node.campaign_as(kind)),
+                Steering::CancelTransfer => drop(node.cancel_transfer()),
+                Steering::SetElectionClock(elapsed, timeout) => {
+                    node.set_election_clock(elapsed, timeout);
+                }
+                Steering::SetElectionRules { pre_vote, check_quorum } => {
+                    node.set_pre_vote(pre_vote);
+                    node.set_check_quorum(check_quorum);
+                }
+                Steering::Probe(peer, next_index) => {
+                    if let Some(peer) = NodeId::new(peer) {
+                        node.probe(peer, LogIndex(next_index));
+                    }
+                }
+                Steering::AllowMoreCommitted => node.allow_more_committed(),
+            },
+            _node => {}
+        );
+    }
+
     pub(crate) fn step_down(&mut self, terms: u64) {
         let term = Term(self.current_term().0 + terms);
         on!(self, node => node.step_down(term), _node => {});
     }
 
+    /// Makes the node forget its leader. Has no effect on raft-rs, which does not have this call.
     pub(crate) fn forget_leader(&mut self) {
         on!(self, node => drop(node.forget_leader()), _node => {});
     }

@@ -5,6 +5,7 @@
 #[cfg(feature = "raft-rs")]
 mod mixed;
 mod replaying;
+mod steered;
 mod unrepaired;
 mod witness;
 

@@ -91,9 +91,9 @@ use std::sync::Arc;
 
 use almadia::{
     AcknowledgeError, Bytes, CampaignError, ChangeError, ConfState, Config, DriveError, Duties,
-    Halted, LogId, LogIndex, MembershipChange, Message, NodeId, Observer, ProposeError, Purpose,
-    RawNode, ReadError, Ready, RequestSnapshotError, SnapshotStatus, StartError, StepError,
-    Storage, Term, TransferError, Window,
+    ElectionKind, Halted, LogId, LogIndex, MembershipChange, Message, NodeId, Observer,
+    ProposeError, Purpose, RawNode, ReadError, Ready, RequestSnapshotError, SnapshotStatus,
+    StartError, StepError, Storage, Term, TransferError, Window,
 };
 
 use self::call::Call;
@@ -312,6 +312,48 @@ impl<S: Storage> Recorded<S> {
     /// See [`RawNode::step_down`].
     pub fn step_down(&mut self, term: Term) {
         self.run(call::StepDown { term });
+    }
+
+    /// See [`RawNode::campaign_as`].
+    ///
+    /// # Errors
+    ///
+    /// See [`RawNode::campaign_as`].
+    pub fn campaign_as(&mut self, kind: ElectionKind) -> Result<(), CampaignError> {
+        self.run(call::CampaignAs { kind })
+    }
+
+    /// See [`RawNode::cancel_transfer`].
+    pub fn cancel_transfer(&mut self) -> bool {
+        self.run(call::CancelTransfer {})
+    }
+
+    /// See [`RawNode::set_pre_vote`].
+    pub fn set_pre_vote(&mut self, is_enabled: bool) {
+        self.run(call::SetPreVote { is_enabled });
+    }
+
+    /// See [`RawNode::set_check_quorum`].
+    pub fn set_check_quorum(&mut self, is_enabled: bool) {
+        self.run(call::SetCheckQuorum { is_enabled });
+    }
+
+    /// See [`RawNode::set_election_clock`].
+    pub fn set_election_clock(&mut self, elapsed_ticks: u32, timeout_ticks: u32) -> bool {
+        self.run(call::SetElectionClock {
+            elapsed_ticks,
+            timeout_ticks,
+        })
+    }
+
+    /// See [`RawNode::probe`].
+    pub fn probe(&mut self, peer: NodeId, next_index: LogIndex) {
+        self.run(call::Probe { peer, next_index });
+    }
+
+    /// See [`RawNode::allow_more_committed`].
+    pub fn allow_more_committed(&mut self) {
+        self.run(call::AllowMoreCommitted {});
     }
 
     /// See [`RawNode::ping`].

@@ -7,6 +7,7 @@ mod calls;
 mod faults;
 mod partition;
 mod replacement;
+mod steering;
 mod time;
 
 use std::panic::{self, AssertUnwindSafe};
@@ -186,12 +187,18 @@ impl<'a, E: Embedder> Simulation<'a, E> {
         if self.profile.replays_members() {
             self.begin_with_log();
         }
+        if self.profile.is_steered() {
+            self.choose_succession();
+        }
         for phase in 1..=self.profile.phases {
             for _ in 0..self.profile.steps {
                 if self.cluster.violation.is_some() {
                     return;
                 }
                 self.step();
+            }
+            if self.profile.is_steered() {
+                self.stop_steering();
             }
             // This phase comes last, so that it does not change the earlier actions.
             if phase == self.profile.phases {

@@ -100,6 +100,22 @@ fn nodes_that_build_their_membership_from_the_log_keep_every_promise() {
 }
 
 #[test]
+fn forced_elections_and_cancelled_transfers_keep_every_promise() {
+    for profile in Profile::steered() {
+        let runs = (0..40)
+            .map(|seed| run(seed, &profile).unwrap_or_else(|it| panic!("{}: {it}", profile.name)));
+        let (succeeded, failed) = runs.fold((0, 0), |sums, it| {
+            (sums.0 + it.transfers, sums.1 + it.transfers_failed)
+        });
+        assert!(
+            succeeded > 10 && failed > 10,
+            "{}: {succeeded} and {failed} transfers",
+            profile.name
+        );
+    }
+}
+
+#[test]
 fn equal_seeds_make_equal_runs() {
     for seed in 0..32 {
         let profile = Profile::of_seed(seed);

@@ -31,6 +31,24 @@ pub(crate) enum Fetched {
 }
 
 impl<S: Storage> Log<S> {
+    /// Returns a copy that reads from another storage, and returns no entries to apply.
+    pub(crate) fn for_preview<U>(&self, storage: U) -> Log<U> {
+        Log {
+            storage,
+            tail: self.tail.clone(),
+            before_first: self.before_first,
+            last: self.last,
+            incoming: self.incoming.clone(),
+            commit_index: self.commit_index,
+            handed_out: self.handed_out,
+            applying: self.applying,
+            outstanding: self.outstanding.clone(),
+            last_applied: self.last_applied,
+            apply_waits: true,
+            is_of_witness: self.is_of_witness,
+        }
+    }
+
     /// Returns the entries at the end of the log that are in memory.
     pub(crate) fn in_memory(&self) -> impl Iterator<Item = &Entry> {
         self.tail.iter()

@@ -22,6 +22,15 @@ impl<S: Storage> Core<S> {
         }
     }
 
+    /// Stops counting the size of the entries that the embedder has received. They remain unapplied.
+    pub(crate) fn allow_more_committed(&mut self) {
+        if self.log.is_applying() {
+            let applying = self.log.applying();
+            self.log.free_outstanding(applying);
+            self.log.await_applied(applying, 0);
+        }
+    }
+
     /// Notes that the state machine contains everything up to `index`. If this includes a snapshot that was
     /// not restored before, the membership of the snapshot takes effect.
     pub(super) fn restored_through(&mut self, index: LogIndex) {
@@ -182,7 +191,7 @@ impl<S: Storage> Raft<S> {
                 leader.leave_joint_if_due(&mut self.core);
                 Next::Stay
             }
-            Role::Follower(follower) if follower.takes_over => Next::TakeOver,
+            Role::Follower(follower) if follower.is_to_take_over(&self.core) => Next::TakeOver,
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => Next::Stay,
         };
         self.go(next)

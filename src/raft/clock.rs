@@ -73,6 +73,17 @@ impl<S: Storage> Raft<S> {
         matches!(self.role, Role::Candidate(_)) && !self.core.vote_is_durable()
     }
 
+    /// Sets the clock and the election timeout. Returns false if the node depends on the true time: a leader
+    /// for its quorum check, and any node for leases.
+    pub(crate) const fn set_election_clock(&mut self, elapsed: u32, timeout: u32) -> bool {
+        let is_free = !self.core.config.lease_reads && !matches!(self.role, Role::Leader(_));
+        if is_free {
+            self.core.election_elapsed = elapsed;
+            self.core.randomized_election_timeout = timeout;
+        }
+        is_free
+    }
+
     fn hold_clock(&mut self) {
         if self.clock_is_held() {
             self.core.restart_clock();
@@ -205,7 +216,9 @@ impl<S: Storage> Core<S> {
             Xoshiro256PlusPlus::seed_from_u64(seed ^ part).next_u64()
         });
         let extra = draw % u64::from(high - low);
-        self.randomized_election_timeout = low.saturating_add(u32::try_from(extra).unwrap_or(0));
+        self.randomized_election_timeout = low
+            .saturating_add(u32::try_from(extra).unwrap_or(0))
+            .saturating_add(self.config.campaign_delay_ticks);
     }
 
     pub(crate) const fn election_is_due(&self) -> bool {

@@ -11,8 +11,9 @@ use crate::error::{CampaignError, ProposeError, ReadError, RequestSnapshotError,
 use crate::message::Body;
 use crate::progress::{Progress, Window};
 use crate::quorum::CommitGroups;
+use crate::raw_node::ElectionKind;
 use crate::storage::{Purpose, Storage};
-use crate::types::{LogId, NodeId};
+use crate::types::{LogId, LogIndex, NodeId};
 
 impl<S: Storage> Raft<S> {
     /// Appends a proposal to the log if this node leads. On success, moves the payload and the context
@@ -30,9 +31,9 @@ impl<S: Storage> Raft<S> {
         role.propose(&mut self.core, payload, context)
     }
 
-    pub(crate) fn campaign(&mut self) -> Result<(), CampaignError> {
+    pub(crate) fn campaign_as(&mut self, kind: ElectionKind) -> Result<(), CampaignError> {
         self.core.check_running()?;
-        let result = self.try_campaign();
+        let result = self.try_campaign(kind);
         if let Err(CampaignError::Halted(halted)) = &result {
             self.core.halt(halted.error.clone());
         }
@@ -49,6 +50,14 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn report_unreachable(&mut self, peer: NodeId) {
         if let Some(progress) = self.progress_mut(peer) {
             progress.unreachable();
+        }
+    }
+
+    pub(crate) fn probe(&mut self, peer: NodeId, next_index: LogIndex) {
+        let after_log = self.core.log.last_index().next();
+        if let Some(progress) = self.progress_mut(peer) {
+            progress.become_probe(next_index.min(after_log));
+            progress.fetching = false;
         }
     }
 
@@ -120,6 +129,17 @@ impl<S: Storage> Raft<S> {
                 Ok(())
             }
             Role::PreCandidate(_) | Role::Candidate(_) => Err(TransferError::NoLeader),
+        }
+    }
+
+    pub(crate) fn cancel_transfer(&mut self) -> bool {
+        match &mut self.role {
+            Role::Leader(leader) if self.core.halted.is_none() => {
+                leader.cancel_transfer(&mut self.core)
+            }
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
+                false
+            }
         }
     }
 

@@ -93,7 +93,7 @@ pub(crate) struct Core<S> {
     /// Whether `drive` is running. If this is still `true` when the embedder calls the node again, a method
     /// of the embedder's `Duties` has panicked.
     pub(super) is_driving: bool,
-    observer: Observing,
+    pub(super) observer: Observing,
 }
 
 impl<S: Storage> Core<S> {

@@ -72,7 +72,9 @@ impl<S: Storage> Raft<S> {
         let all_applied =
             log.last_index() == log.commit_index() && log.commit_index() == log.last_applied();
         let role_rests = match &self.role {
-            Role::Follower(follower) => follower.leader.is_some() && !follower.takes_over,
+            Role::Follower(follower) => {
+                follower.leader.is_some() && !follower.is_to_take_over(&self.core)
+            }
             Role::PreCandidate(_) | Role::Candidate(_) => false,
             Role::Leader(leader) => leader.is_quiescent(&self.core),
         };

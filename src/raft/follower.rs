@@ -8,23 +8,29 @@ use super::{Next, door};
 use crate::error::{ProposeError, ReadError, StepError, TransferError};
 use crate::message::Body;
 use crate::storage::Storage;
-use crate::types::NodeId;
+use crate::types::{LogIndex, NodeId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Follower {
     /// The leader of the current term. `None` if this node has not heard from it yet.
     pub(crate) leader: Option<NodeId>,
-    /// Whether the leader has chosen this node as its successor, but the node cannot campaign yet. The
-    /// node must first apply a membership change or restore a snapshot. Then it campaigns at once.
-    pub(super) takes_over: bool,
+    /// The end of the log when the leader chose this node as its successor, if the node cannot campaign yet.
+    /// The node must first apply a membership change or restore a snapshot. Then it campaigns at once.
+    pub(super) chosen_at: Option<LogIndex>,
 }
 
 impl Follower {
     pub(super) const fn of(leader: Option<NodeId>) -> Self {
         Self {
             leader,
-            takes_over: false,
+            chosen_at: None,
         }
+    }
+
+    /// Returns whether this node campaigns as soon as it may. A leader appends no entries during a transfer,
+    /// so a longer log shows that the transfer has ended.
+    pub(super) fn is_to_take_over<S: Storage>(&self, core: &Core<S>) -> bool {
+        self.chosen_at == Some(core.log.last_index())
     }
 
     pub(super) fn tick<S: Storage>(&self, core: &mut Core<S>) -> Next {
@@ -61,7 +67,7 @@ impl Follower {
             Body::PreVote(request) => {
                 core.on_pre_vote(from, core.current_term, request, self.leader)?;
             }
-            // The leader has stepped down and has chosen this node as its successor (Thesis 3.10).
+            // The leader has chosen this node as its successor (Thesis 3.10).
             Body::TimeoutNow => {
                 if self.leader == Some(from) || core.membership.contains(from) {
                     self.hear(core, from)?;

@@ -240,7 +240,7 @@ pub(super) struct Rounds {
     requests_asked: usize,
     /// The number of the newest round.
     last: u64,
-    /// The lease of this leader. `None` if leases are disabled. Boxed to save memory in this case.
+    /// The lease of this leader. `None` if leases are disabled or given up. Boxed to save memory in this case.
     lease: Option<Box<Lease>>,
 }
 
@@ -301,6 +301,12 @@ impl Rounds {
             lease: config.lease_reads.then(Box::default),
             ..Self::default()
         }
+    }
+
+    /// Ends the lease for the rest of the term, because the leader has sent TimeoutNow. No answer can prove
+    /// that this message will never arrive.
+    pub(super) fn give_up_lease(&mut self) {
+        self.lease = None;
     }
 
     /// Notes that the clock of the node has restarted at zero after `passed` ticks.

@@ -6,6 +6,9 @@
 //! A leader steps down when it sends TimeoutNow, for two reasons. First, TimeoutNow can arrive late. If the
 //! leader continued to lead until then, the successor would interrupt it with an election. Second, the leader
 //! must give up its lease, because the other nodes ignore leases when they vote for the successor.
+//!
+//! With `Config::lead_until_replaced`, a leader that still has its vote continues to lead instead. It accepts
+//! the risk of an interruption, and gives up its lease for the rest of its term.
 
 use alloc::boxed::Box;
 
@@ -25,11 +28,17 @@ use crate::types::{NodeId, Term};
 pub(super) struct Transfer {
     pub(super) target: Target,
     elapsed: u32,
+    /// Whether the leader has sent TimeoutNow to the target.
+    is_handed_over: bool,
 }
 
 impl Transfer {
     fn to(target: Target) -> Box<Self> {
-        Box::new(Self { target, elapsed: 0 })
+        Box::new(Self {
+            target,
+            elapsed: 0,
+            is_handed_over: false,
+        })
     }
 }
 
@@ -174,6 +183,10 @@ impl Leader {
         }
     }
 
+    fn is_handed_over(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|it| it.is_handed_over)
+    }
+
     pub(super) fn start_transfer<S: Storage>(
         &mut self,
         core: &mut Core<S>,
@@ -191,6 +204,9 @@ impl Leader {
         match self.transfer.as_ref().map(|transfer| transfer.target) {
             Some(Target::MostCaughtUp) => return Err(TransferError::Removed),
             Some(Target::Node(earlier)) if earlier == transferee => return Ok(()),
+            Some(Target::Node(earlier)) if self.is_handed_over() => {
+                return Err(TransferError::TakingOver(earlier));
+            }
             Some(Target::Node(earlier)) => {
                 let superseded = Err(TransferFailure::Superseded);
                 core.end_transfer(earlier, superseded);
@@ -199,6 +215,19 @@ impl Leader {
         }
         self.transfer = Some(Transfer::to(Target::Node(transferee)));
         Ok(())
+    }
+
+    /// Ends a requested transfer. Returns whether there was one. A leader without a vote then looks for any
+    /// successor.
+    pub(super) fn cancel_transfer<S: Storage>(&mut self, core: &mut Core<S>) -> bool {
+        let Some(transferee) = self.transferee() else {
+            return false;
+        };
+        self.transfer = None;
+        core.end_transfer(transferee, Err(TransferFailure::Cancelled));
+        self.adapt_transfer(core);
+        self.leave_joint_if_due(core);
+        true
     }
 
     /// Adapts the transfer to a new membership. If the successor can no longer lead, ends the transfer. If
@@ -230,6 +259,10 @@ impl Leader {
         let Some(target) = self.transfer.as_ref().map(|transfer| transfer.target) else {
             return Ok(Next::Stay);
         };
+        let stays = core.config.lead_until_replaced && core.membership.is_voter(core.id());
+        if self.is_handed_over() {
+            return Ok(if stays { Next::Stay } else { Next::StepDown });
+        }
         let last_index = core.log.last_index();
         let successor = self
             .peers
@@ -250,6 +283,11 @@ impl Leader {
         }
         core.send(successor, || Body::TimeoutNow);
         core.tell(&Event::HandedOver { successor });
+        if let Some(transfer) = self.transfer.as_mut().filter(|_| stays) {
+            transfer.is_handed_over = true;
+            self.rounds.give_up_lease();
+            return Ok(Next::Stay);
+        }
         Ok(Next::StepDown)
     }
 

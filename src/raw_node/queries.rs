@@ -2,6 +2,7 @@
 //!
 //! Owns the read-only part of the public API. No query changes the node.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::RawNode;
@@ -11,8 +12,8 @@ use crate::error::Halted;
 use crate::explain::{NoLeader, NotCommitting, Paused};
 use crate::membership::Membership;
 use crate::progress::Progress;
-use crate::raft::Role;
-use crate::ready::ReadState;
+use crate::raft::{Role, SnapshotWish};
+use crate::ready::{ReadState, Ready};
 use crate::status::{BasicStatus, RoleKind, Status, Timers};
 use crate::storage::{Storage, StorageError};
 use crate::types::{HardState, LogId, LogIndex, NodeId, Term};
@@ -164,6 +165,30 @@ impl<S: Storage> RawNode<S> {
     #[must_use]
     pub fn completed_reads(&self) -> &[ReadState] {
         self.raft.core.next_ready.read_states()
+    }
+
+    /// Returns a copy of the [`Ready`] that [`ready`](Self::ready) would return now, without committed
+    /// entries. Use it only to look at the work: the node returns this work again.
+    ///
+    /// The call copies the node's state, and reads older entries from `storage`. So `storage` must have the
+    /// same content as the node's own storage.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Halted`] if the node has stopped, or if `storage` fails. This does not stop the node.
+    pub fn preview(&self, storage: impl Storage) -> Result<Option<Box<Ready>>, Halted> {
+        self.raft.preview(storage)
+    }
+
+    /// Returns the index that a snapshot must contain, while this node waits for one that it has
+    /// [requested](Self::request_snapshot) or needs to join its group.
+    #[must_use]
+    pub fn requested_snapshot(&self) -> Option<LogIndex> {
+        match self.raft.core.snapshot_wish {
+            SnapshotWish::None => None,
+            SnapshotWish::Waiting => Some(self.last_log().index),
+            SnapshotWish::Asked(index) => Some(index),
+        }
     }
 
     /// Returns the index that this leader must have applied before it accepts a membership change. Returns

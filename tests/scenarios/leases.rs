@@ -44,7 +44,11 @@ fn answer(token: Token) -> Body {
 
 /// A leader of three, ten ticks after the start, that has committed in its term.
 fn leading() -> Node {
-    let mut node = open(with_leases(1), disk(3, &[1]));
+    leading_with(with_leases(1))
+}
+
+fn leading_with(settings: ConfigBuilder) -> Node {
+    let mut node = open(settings, disk(3, &[1]));
     ticks(&mut node, 10);
     while node.role() != RoleKind::PreCandidate {
         ticks(&mut node, 1);
@@ -187,6 +191,37 @@ fn b20_e72_e73_a_transfer_ends_the_lease() {
     tell(&mut node, 3, 2, accepted(2));
     assert_eq!(node.role(), RoleKind::Follower, "TimeoutNow has left");
     assert_eq!(node.lease_read("x"), Err(almadia::ReadError::NoLeader));
+}
+
+#[test]
+fn a_lease_returns_only_if_timeout_now_was_never_sent() {
+    // Node 2 has the whole log, and node 3 does not.
+    for (successor, is_cancelled) in [(3, true), (2, true), (2, false)] {
+        let mut node = leading_with(with_leases(1).lead_until_replaced(true));
+        extend(&mut node, 0);
+        node.transfer_leader(id(successor)).unwrap();
+        assert!(!reads_by_lease(&node));
+        if is_cancelled {
+            assert!(node.cancel_transfer());
+            assert_eq!(reads_by_lease(&node), successor == 3);
+        }
+        (0..30).for_each(|_| extend(&mut node, 0));
+        propose(&mut node, "the transfer has ended");
+        assert_eq!(reads_by_lease(&node), successor == 3);
+    }
+}
+
+#[test]
+fn no_call_overrides_the_promise() {
+    let mut node = bound(2);
+    assert!(!node.set_election_clock(100, 10));
+    node.set_check_quorum(false);
+    assert!(node.config().check_quorum());
+    assert_eq!(node.timers(), bound(2).timers());
+    // This node has confirmed no lease for a long time, but the others may have.
+    ticks(&mut node, 30);
+    let forced = node.campaign_as(almadia::ElectionKind::Forced);
+    assert_eq!(forced, Err(CampaignError::ForcedWithLeases));
 }
 
 #[test]

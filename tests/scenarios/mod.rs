@@ -12,5 +12,6 @@ mod many_groups;
 mod membership;
 mod reads;
 mod snapshots;
+mod steering;
 mod table;
 mod transfer;

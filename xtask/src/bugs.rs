@@ -70,7 +70,7 @@ pub(crate) const BUGS: &[Bug] = &[
     ]),
     bug!("B20", "TimeoutNow does not end the lease", Some("leases-transfers"), ["leases"], [
         ("raft/read_index.rs", "        self.transfer.is_none() && self.has_committed_in_term(core)", "        (self.transfer.is_none() || crate::bug(\"B20\")) && self.has_committed_in_term(core)"),
-        ("raft/transfer.rs", "        core.tell(&Event::HandedOver { successor });\n        Ok(Next::StepDown)", "        core.tell(&Event::HandedOver { successor });\n        Ok(if crate::bug(\"B20\") { Next::Stay } else { Next::StepDown })"),
+        ("raft/transfer.rs", "        }\n        Ok(Next::StepDown)", "        }\n        Ok(if crate::bug(\"B20\") { Next::Stay } else { Next::StepDown })"),
     ]),
     bug!("B23", "an entry of an earlier term commits by counting", None, ["figure-8"], [
         ("raft/leader.rs", "if index < self.term_start {\n            return;", "if index < self.term_start && !crate::bug(\"B23\") {\n            return;"),

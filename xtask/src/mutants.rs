@@ -35,6 +35,7 @@ const FILES: &[&str] = &[
     "log/tail.rs",
     "outstanding.rs",
     "raw_node.rs",
+    "raw_node/leadership.rs",
     "runs.rs",
     "raft.rs",
     "raft/acknowledge.rs",

@@ -70,7 +70,8 @@ fn known() -> impl Iterator<Item = Profile> {
     let all = all
         .chain(Profile::unrepaired())
         .chain(Profile::with_witness())
-        .chain(Profile::replaying());
+        .chain(Profile::replaying())
+        .chain(Profile::steered());
     #[cfg(feature = "raft-rs")]
     let all = all.chain(Profile::mixed()).chain(Profile::calibration());
     all

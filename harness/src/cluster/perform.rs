@@ -101,6 +101,14 @@ impl<E: Embedder> Cluster<E> {
                 self.hosts[at].settings.max_apply_unpersisted_entries = u64::from(allowed) * 1000;
             }
             MachineAction::Replace(kind) => self.replace_at(at, kind),
+            MachineAction::SetSuccession {
+                lead_until_replaced,
+                campaign_delay_ticks,
+            } => {
+                let host = &mut self.hosts[at];
+                host.lead_until_replaced = lead_until_replaced;
+                host.campaign_delay_ticks = campaign_delay_ticks;
+            }
             MachineAction::ForgetMembers => self.forget_members_at(at),
             MachineAction::BecomeWitness => self.become_witness_at(at),
             MachineAction::Install(kind) => self.install_at(at, kind),
@@ -229,6 +237,7 @@ impl<E: Embedder> Cluster<E> {
             Request::Read { context, by_lease } => self.read_at(at, context, by_lease),
             Request::ForgetLeader => drop(self.call(at, Node::forget_leader)),
             Request::StepDown(terms) => drop(self.call(at, |node| node.step_down(terms))),
+            Request::Steer(steering) => drop(self.call(at, |node| node.steer(steering))),
             Request::RequestSnapshot => self.request_snapshot_at(at),
             Request::Ping => drop(self.call(at, Node::ping)),
             Request::SetPriority(priority) => {

@@ -8,8 +8,8 @@ use std::fmt;
 use std::num::NonZeroU64;
 
 use almadia::{
-    AcknowledgeError, Bytes, CampaignError, ChangeError, ConfState, Halted, LogId, LogIndex,
-    MembershipChange, Message, NodeId, ProposeError, Purpose, RawNode, ReadError, Ready,
+    AcknowledgeError, Bytes, CampaignError, ChangeError, ConfState, ElectionKind, Halted, LogId,
+    LogIndex, MembershipChange, Message, NodeId, ProposeError, Purpose, RawNode, ReadError, Ready,
     RequestSnapshotError, SnapshotStatus, StepError, Storage, Term, TransferError, Window,
 };
 
@@ -144,6 +144,14 @@ calls! {
     24 Applied { index: LogIndex } => applied(index) -> Result<(), AcknowledgeError>;
     25 SetWitness { member: NodeId, is_witness: bool } => set_witness(member, is_witness) -> ();
     27 StepDown { term: Term } => step_down(term) -> ();
+    28 CampaignAs { kind: ElectionKind } => campaign_as(kind) -> Result<(), CampaignError>;
+    29 CancelTransfer {} => cancel_transfer() -> bool;
+    30 SetPreVote { is_enabled: bool } => set_pre_vote(is_enabled) -> ();
+    31 SetCheckQuorum { is_enabled: bool } => set_check_quorum(is_enabled) -> ();
+    32 SetElectionClock { elapsed_ticks: u32, timeout_ticks: u32 }
+        => set_election_clock(elapsed_ticks, timeout_ticks) -> bool;
+    33 Probe { peer: NodeId, next_index: LogIndex } => probe(peer, next_index) -> ();
+    34 AllowMoreCommitted {} => allow_more_committed() -> ();
 }
 
 const DRIVE_TAG: u8 = 26;

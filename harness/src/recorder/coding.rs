@@ -60,6 +60,7 @@ impl<'a> Reader<'a> {
         let added_in = match name {
             "witness" => 2,
             "membership_from_log" => 4,
+            "campaign_delay_ticks" | "lead_until_replaced" => 5,
             _ => 1,
         };
         self.1 >= added_in

@@ -33,7 +33,8 @@ const MAGIC: [u8; 8] = *b"almadiaR";
 /// | 2 | the setting `witness`, and the call `set_witness` |
 /// | 3 | the call `drive` |
 /// | 4 | the setting `membership_from_log`, and the call `step_down` |
-pub(super) const VERSION: u32 = 4;
+/// | 5 | the settings `campaign_delay_ticks` and `lead_until_replaced`, and the calls from `campaign_as` on |
+pub(super) const VERSION: u32 = 5;
 
 /// Returns the header of a recording.
 pub(super) fn header() -> [u8; 12] {

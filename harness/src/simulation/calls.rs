@@ -38,6 +38,9 @@ impl<E: Embedder> Simulation<'_, E> {
             self.ask(at, Request::RequestSnapshot);
         }
         self.operate();
+        if self.profile.is_steered() {
+            self.steer();
+        }
     }
 
     /// Makes the calls of an operator or a transport.

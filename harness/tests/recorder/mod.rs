@@ -235,6 +235,12 @@ fn make_every_call(node: &mut Recorded<MemStorage>) {
     node.report_unreachable(id(3));
     node.report_snapshot(id(3), SnapshotStatus::Failed);
     node.on_entries_fetched(Purpose::Send(id(3)));
+    node.probe(id(3), node.last_log().index);
+    node.allow_more_committed();
+    node.set_pre_vote(true);
+    node.set_check_quorum(true);
+    assert!(!node.cancel_transfer() && !node.set_election_clock(1, 12));
+    assert!(node.campaign_as(almadia::ElectionKind::Forced).is_err());
     node.transfer_leader(id(2)).expect("a voter");
     node.tick_many(3).expect("memory does not fail");
     work(node);

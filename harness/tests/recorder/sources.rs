@@ -33,6 +33,7 @@ fn changing_methods(source: &str) -> BTreeSet<String> {
 #[test]
 fn every_method_that_changes_a_node_is_recorded_and_was_called_here() {
     let mut methods = changing_methods(&read("../src/raw_node.rs"));
+    methods.extend(changing_methods(&read("../src/raw_node/leadership.rs")));
     assert!(methods.len() > 20, "the methods are found: {methods:?}");
     assert!(
         methods.contains("set_priority"),

@@ -8,11 +8,11 @@
 use std::sync::Arc;
 
 use almadia::{
-    AppendEntries, AppendEntriesResponse, Body, ChangeForm, ConfState, Config, Entries,
-    EntriesRequest, Entry, HardState, Heartbeat, HeartbeatResponse, InitialState, LogId, LogIndex,
-    MemberChange, MembershipChange, Message, NodeId, Payload, Proposal, Purpose, ReadIndexResponse,
-    RequestVote, Snapshot, SnapshotStatus, StorageError, Term, Token, Transition, VoteResponse,
-    Window,
+    AppendEntries, AppendEntriesResponse, Body, ChangeForm, ConfState, Config, ElectionKind,
+    Entries, EntriesRequest, Entry, HardState, Heartbeat, HeartbeatResponse, InitialState, LogId,
+    LogIndex, MemberChange, MembershipChange, Message, NodeId, Payload, Proposal, Purpose,
+    ReadIndexResponse, RequestVote, Snapshot, SnapshotStatus, StorageError, Term, Token,
+    Transition, VoteResponse, Window,
 };
 use thiserror::Error;
 
@@ -116,6 +116,7 @@ coded_enum!(Transition { 0 Auto, 1 Implicit, 2 Explicit });
 coded_enum!(ChangeForm { 1 V1 { id }, 2 V2 });
 coded_enum!(VoteResponse { 0 Granted, 1 Refused { commit } });
 coded_enum!(Token { 0 None, 1 Number(number), 2 Bytes(bytes) });
+coded_enum!(ElectionKind { 0 PreVote, 1 Vote, 2 Forced });
 coded_enum!(SnapshotStatus { 0 Delivered, 1 Failed });
 coded_enum!(AppendEntriesResponse {
     0 Accepted { match_index, commit_index },
@@ -280,4 +281,6 @@ coded_config!(
     seed,
     witness,
     membership_from_log,
+    campaign_delay_ticks,
+    lead_until_replaced,
 );
