@@ -82,6 +82,7 @@ scenarios! {
     leaders::broken_leaders_hand_over: Hosts(3), BOTH;
     leaders::an_idle_leader_with_a_hanging_disk_hands_over: Hosts(3), BOTH;
     leaders::leaving_hosts_are_not_chosen: Hosts(5), BOTH;
+    leaders::a_failed_successor_costs_no_election: Hosts(3), BOTH;
     leaders::a_status_is_as_recent_as_a_result: Hosts(3), BOTH;
     leaders::a_later_read_asks_again: Hosts(3), BOTH;
     leaders::a_lease_expires_during_a_pause: Hosts(3), BOTH;

@@ -85,6 +85,7 @@ fn config(
         .heartbeat_interval_ticks(ticks / 10)
         .election_timeout_ticks(ticks)
         .max_election_timeout_ticks(2 * ticks)
+        .lead_until_replaced(true)
         .max_message_bytes(settings.max_message_bytes())
         .lease_reads(settings.has_leases)
         .incarnation(origin.start)

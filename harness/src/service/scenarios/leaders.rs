@@ -60,6 +60,42 @@ pub(super) fn an_idle_leader_with_a_hanging_disk_hands_over(world: &mut World<'_
     });
 }
 
+pub(super) fn a_failed_successor_costs_no_election(world: &mut World<'_>) {
+    let leader = world.calm();
+    let (successor, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    // The leader starts a transfer only to a replica that it has just heard.
+    for _ in 0..4 {
+        world.write(leader, FIRST, 0);
+        world.pass(SECOND / 4);
+    }
+    let term = world.status(other, FIRST).term;
+    world.stop_for_long(successor);
+    let host = world
+        .cluster
+        .handle(leader, FIRST)
+        .cloned()
+        .expect("the host runs");
+    world.cluster.call(leader, ("transfer", FIRST), async move {
+        let _any = host.transfer_leader(name(successor)).await;
+        Signal::Nothing
+    });
+    world.pass(SECOND / 10);
+    let before = world.status(leader, FIRST);
+    world.write(leader, FIRST, 0);
+    world.pass(SECOND * 3 / 4);
+    let after = world.status(leader, FIRST);
+    assert!(
+        after.last_applied > before.last_applied,
+        "a write waits for a failed successor"
+    );
+    world.pass(3 * SECOND);
+    assert_eq!(
+        world.status(other, FIRST).term,
+        term,
+        "the leader was replaced"
+    );
+}
+
 pub(super) fn a_status_is_as_recent_as_a_result(world: &mut World<'_>) {
     let leader = world.calm();
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);

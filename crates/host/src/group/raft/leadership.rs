@@ -110,8 +110,12 @@ impl<F: Files> Group<F> {
     }
 
     /// Transfers leadership to another replica if this one is about to stop or cannot work. With such a leader, callers would
-    /// have to wait.
+    /// have to wait. They also wait during a transfer, so this cancels a transfer whose successor has become silent.
     pub(super) fn yield_leadership(&mut self) {
+        let successor = self.node.basic_status().transferee;
+        if successor.is_some_and(|it| self.peers.is_silent(it, self.now, MOMENT)) {
+            self.node.cancel_transfer();
+        }
         if !self.has_to_yield() {
             return;
         }
