@@ -1,21 +1,21 @@
 //! The message types of raft 0.7, and their conversion to bytes.
 //!
-//! With the feature `protobuf-codec`, the types come from the crate `raft-proto` 0.7, which needs `protobuf` 2. Without this
+//! With the feature `raft-proto`, the types come from the crate `raft-proto` 0.7, which needs `protobuf` 2. Without this
 //! feature, they come from `eraftpb.rs`, which uses `prost` 0.14 with `prost-codec`, and `prost` 0.11 otherwise.
 
-#[cfg(feature = "protobuf-codec")]
+#[cfg(feature = "raft-proto")]
 pub(crate) use raft_proto::ConfChangeI;
 
-#[cfg(not(feature = "protobuf-codec"))]
+#[cfg(not(feature = "raft-proto"))]
 pub(crate) use crate::eraftpb::ConfChangeI;
 
-/// The type of the fields `data` and `context`.
-#[cfg(any(feature = "protobuf-codec", feature = "prost-codec"))]
+/// The type of the fields `data` and `context` in `eraftpb.rs`.
+#[cfg(all(feature = "prost-codec", not(feature = "raft-proto")))]
 pub(crate) type Data = bytes::Bytes;
-#[cfg(not(any(feature = "protobuf-codec", feature = "prost-codec")))]
+#[cfg(not(any(feature = "raft-proto", feature = "prost-codec")))]
 pub(crate) type Data = Vec<u8>;
 
-#[cfg(any(feature = "protobuf-codec", not(feature = "prost-codec")))]
+#[cfg(any(feature = "raft-proto", not(feature = "prost-codec")))]
 mod types {
     pub(crate) use protobuf::{Message as Encoded, ProtobufError as CodecError};
 
@@ -34,7 +34,7 @@ mod types {
     }
 }
 
-#[cfg(all(feature = "prost-codec", not(feature = "protobuf-codec")))]
+#[cfg(all(feature = "prost-codec", not(feature = "raft-proto")))]
 mod types {
     pub(crate) use prost::{DecodeError as CodecError, Message as Encoded};
 

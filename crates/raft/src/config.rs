@@ -15,8 +15,8 @@ use crate::util::NO_LIMIT;
 const HEARTBEAT_TICK: usize = 2;
 
 /// The lowest value to which this crate sets `max_committed_bytes_per_ready` of the `almadia` node. That setting limits the
-/// committed entries that the node has returned, but that are not reported as applied.
-pub(crate) const MAX_APPLYING: u64 = 64 << 20;
+/// committed entries that the node has returned, but that the application has not received yet.
+const MAX_APPLYING: u64 = 64 << 20;
 
 /// The settings of a node.
 #[derive(Clone, Debug)]
@@ -37,8 +37,7 @@ pub struct Config {
     /// The maximum number of messages with entries that the leader sends to a follower before the follower acknowledges the first
     /// of them. Default: 256.
     pub max_inflight_msgs: usize,
-    /// Whether a leader steps down if it has not heard from a majority for [`min_election_tick()`](Self::min_election_tick)
-    /// ticks. Default: false.
+    /// Whether a leader steps down if it has not heard from a majority for `election_tick` ticks. Default: false.
     pub check_quorum: bool,
     /// Whether a node asks the other nodes if they would vote for it, before it starts an election and increases its term. So a
     /// node that returns after a failure does not force the leader to step down. Default: false.
@@ -174,12 +173,16 @@ impl Config {
     pub(crate) fn to_native(&self, applied: LogId) -> Result<almadia::Config> {
         let id = NodeId::new(self.id)
             .ok_or_else(|| Error::ConfigInvalid("id must not be 0".to_owned()))?;
-        let ticks = |ticks: usize| u32::try_from(ticks).unwrap_or(u32::MAX);
+        let (min, max) = (self.min_election_tick(), self.max_election_tick());
+        // Some programs disable elections with huge values.
+        let election = ticks(self.election_tick).min(u32::MAX - 1);
         let random = RandomState::new().hash_one(self.id);
         let builder: ConfigBuilder = almadia::Config::builder(id)
-            .heartbeat_interval_ticks(ticks(self.heartbeat_tick))
-            .election_timeout_ticks(ticks(self.min_election_tick()))
-            .max_election_timeout_ticks(ticks(self.max_election_tick()))
+            .heartbeat_interval_ticks(ticks(self.heartbeat_tick).min(election - 1))
+            .election_timeout_ticks(election)
+            .max_election_timeout_ticks(election.saturating_add(ticks(max - min)))
+            .campaign_delay_ticks(ticks(min - self.election_tick))
+            .lead_until_replaced(true)
             .check_quorum(self.check_quorum)
             .pre_vote(self.pre_vote)
             .priority(self.priority)
@@ -200,4 +203,9 @@ impl Config {
             .build()
             .map_err(|error| Error::ConfigInvalid(error.to_string()))
     }
+}
+
+/// Converts a number of ticks to the type of the `almadia` node.
+pub(crate) fn ticks(ticks: usize) -> u32 {
+    u32::try_from(ticks).unwrap_or(u32::MAX)
 }

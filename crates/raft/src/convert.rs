@@ -21,7 +21,7 @@ use almadia::{
 use almadia_proto::{Decode, Encode, decode_conf_change, decode_conf_change_v2};
 use bytes::Bytes;
 
-use crate::codec::{ConfChangeI, Data, Encoded, from_bytes, to_bytes};
+use crate::codec::{ConfChangeI, Encoded, from_bytes, to_bytes};
 use crate::eraftpb::{
     ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
@@ -270,7 +270,7 @@ pub(crate) fn entry(entry: &almadia::Entry) -> Entry {
         index: entry.id.index.0,
         data: data.clone().into(),
         context: match entry.context.is_empty() {
-            true => Data::new(),
+            true => Default::default(),
             false => entry.context.clone().into(),
         },
         ..Entry::default()

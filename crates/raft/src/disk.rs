@@ -262,3 +262,45 @@ impl GetEntriesContext {
         Self(Some(purpose), matches!(purpose, Purpose::Send(_)))
     }
 }
+
+/// A storage that the `almadia` node may only look at. It creates no snapshots, and fetches no entries in the background.
+pub(crate) struct Borrowed<'a, T>(&'a T);
+
+impl<'a, T> Borrowed<'a, T> {
+    pub(crate) fn of(storage: &'a T) -> Place<Self> {
+        Place::new(Self(storage))
+    }
+}
+
+impl<T: Storage> Storage for Borrowed<'_, T> {
+    fn initial_state(&self) -> errors::Result<RaftState> {
+        self.0.initial_state()
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: impl Into<Option<u64>>,
+        _: GetEntriesContext,
+    ) -> errors::Result<Vec<Entry>> {
+        self.0
+            .entries(low, high, max_size, GetEntriesContext::empty(false))
+    }
+
+    fn term(&self, idx: u64) -> errors::Result<u64> {
+        self.0.term(idx)
+    }
+
+    fn first_index(&self) -> errors::Result<u64> {
+        self.0.first_index()
+    }
+
+    fn last_index(&self) -> errors::Result<u64> {
+        self.0.last_index()
+    }
+
+    fn snapshot(&self, _: u64, _: u64) -> errors::Result<eraftpb::Snapshot> {
+        Err(errors::StorageError::SnapshotTemporarilyUnavailable.into())
+    }
+}

@@ -40,7 +40,10 @@ pub(crate) fn next<S: almadia::Storage>(
 }
 
 pub(crate) fn prepend<T>(list: &mut Vec<T>, earlier: &mut Vec<T>) {
-    list.splice(..0, earlier.drain(..));
+    match list.is_empty() {
+        true => std::mem::swap(list, earlier),
+        false => drop(list.splice(..0, earlier.drain(..))),
+    }
 }
 
 /// Adds the writes of an earlier `Ready` to a later one, because the application has not processed the earlier one.

@@ -3,7 +3,7 @@
 //! If your program uses `raft` 0.7, you only have to change this line in its `Cargo.toml`:
 //!
 //! ```toml
-//! raft = { package = "almadia-raft", git = "URL" }   # URL is the address of almadia's Git repository
+//! raft = { version = "0.7", git = "URL" }   # URL is the address of almadia's Git repository
 //! ```
 //!
 //! The code of your program, its stored logs and its messages stay the same. Nodes with `raft` 0.7 and nodes with this crate can
@@ -41,21 +41,21 @@
 struct Readme;
 
 #[cfg(not(any(
-    feature = "protobuf-codec",
+    feature = "raft-proto",
     feature = "prost-codec",
     feature = "prost-0-11"
 )))]
 compile_error!("enable one of the features `protobuf-codec`, `prost-codec` and `prost-0-11`");
 
 // The derived code names the crate `prost`.
-#[cfg(not(any(feature = "protobuf-codec", feature = "prost-codec")))]
+#[cfg(not(any(feature = "raft-proto", feature = "prost-codec")))]
 extern crate prost_0_11 as prost;
 
 mod codec;
 mod config;
 mod convert;
 mod disk;
-#[cfg(not(feature = "protobuf-codec"))]
+#[cfg(not(feature = "raft-proto"))]
 pub mod eraftpb;
 mod errors;
 mod held;
@@ -72,14 +72,14 @@ pub mod storage;
 mod tracker;
 pub mod util;
 
-#[cfg(feature = "protobuf-codec")]
+#[cfg(feature = "raft-proto")]
 pub use raft_proto::eraftpb;
 
 pub use crate::config::Config;
 pub use crate::errors::{Error, Result, StorageError};
 pub use crate::raft::{
-    CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, INVALID_ID, INVALID_INDEX, Raft,
-    SoftState, StateRole, vote_resp_msg_type,
+    CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, INVALID_ID, INVALID_INDEX, Outbox,
+    Raft, SoftState, StateRole, vote_resp_msg_type,
 };
 pub use crate::raft_log::RaftLog;
 #[allow(deprecated, reason = "raft 0.7 has it")]

@@ -8,13 +8,12 @@ use std::collections::VecDeque;
 use std::mem::take;
 
 use almadia::{Entries, LogIndex, Payload};
+use almadia_proto::Encode;
 
-use crate::config::MAX_APPLYING;
 use crate::convert;
-use crate::eraftpb::Entry;
+use crate::eraftpb::{Entry, Message};
 use crate::held::{add_writes, next, prepend};
-use crate::raft::{Raft, SoftState};
-use crate::read_only::ReadState;
+use crate::raft::{Raft, SoftState, StateRole};
 use crate::ready::{LightReady, RareSnapshot, Ready};
 use crate::storage::Storage;
 use crate::util::NO_LIMIT;
@@ -30,8 +29,8 @@ pub(crate) struct Output {
     vote: Option<u64>,
     /// Committed entries that did not fit into the last `Ready`.
     committed: VecDeque<Entries>,
-    /// The size of the entries that have left `committed`, since the `almadia` node has last had room for more.
-    taken_bytes: u64,
+    /// Whether the `almadia` node limits the committed entries that it returns.
+    is_limited: bool,
     /// The index of the last committed entry that the application has received.
     pub(crate) applying: u64,
     /// The leader and the role that the application has received last.
@@ -60,7 +59,7 @@ impl Output {
             is_combined: false,
             vote: None,
             committed: skipped.into_iter().collect(),
-            taken_bytes: 0,
+            is_limited: raft.max_committed_size != NO_LIMIT,
             applying: raft.raft_log.applied,
             soft_state: raft.soft_state(),
             number: Number::default(),
@@ -74,8 +73,8 @@ impl Output {
             || self.returned.as_ref().is_some_and(|it| has_writes(it))
             || raft.held.ready.is_some()
             || !self.committed.is_empty()
-            || !raft.read_states.is_empty()
-            || !raft.forwarded.is_empty()
+            || !raft.outgoing.outbox.read_states.is_empty()
+            || !raft.outgoing.outbox.msgs.is_empty()
             || self.soft_state != raft.soft_state()
     }
 
@@ -97,31 +96,36 @@ impl Output {
             (dropped, next) => next.or(dropped),
         };
         let Some(mut next) = next else {
-            let light = LightReady {
+            let mut light = LightReady {
                 committed_entries: self.take_committed(raft),
-                messages: take(&mut raft.forwarded),
                 ..LightReady::default()
             };
+            let mut persisted_messages = Vec::new();
+            self.add_outbox(raft, &mut light.messages, &mut persisted_messages);
             return Ready {
                 number: self.number,
                 ss,
                 light,
-                read_states: take(&mut raft.read_states),
+                persisted_messages,
+                read_states: take(&mut raft.outgoing.outbox.read_states),
                 ..Ready::default()
             };
         };
         self.number.native = next.number;
-        let mut light = self.take_light(&mut next, raft);
-        if !raft.forwarded.is_empty() {
-            light.messages.append(&mut raft.forwarded);
+        if !next.messages.is_empty() && self.do_messages_wait(raft) {
+            prepend(&mut next.messages_after_persist, &mut next.messages);
         }
+        let mut light = self.take_light(&mut next, raft);
         let mut persisted_messages = convert::messages(&mut next.messages_after_persist);
-        if self.vote.is_some() {
-            prepend(&mut persisted_messages, &mut light.messages);
+        if !raft.outgoing.outbox.msgs.is_empty() {
+            self.add_outbox(raft, &mut light.messages, &mut persisted_messages);
         }
         let next = self.returned.insert(next);
         let snapshot = match next.snapshot.as_deref() {
-            Some(it) => RareSnapshot::Received(Box::new(convert::snapshot(it.clone()))),
+            Some(it) => {
+                raft.outgoing.snapshot = Some(Box::new(it.clone()));
+                RareSnapshot::Received(Box::new(convert::snapshot(it.clone())))
+            }
             None => RareSnapshot::default(),
         };
         let entries = convert::entries(&next.entries);
@@ -129,13 +133,35 @@ impl Output {
             number: self.number,
             ss,
             hs: next.hard_state.map(convert::hard_state),
-            read_states: take(&mut raft.read_states),
+            read_states: take(&mut raft.outgoing.outbox.read_states),
             entries,
             snapshot,
             persisted_messages,
             light,
             must_sync: next.must_sync,
         }
+    }
+
+    /// Returns whether all messages of a `Ready` are `persisted_messages`. In raft 0.7, only a leader has other messages, and
+    /// programs rely on this.
+    fn do_messages_wait<T: Storage>(&self, raft: &Raft<T>) -> bool {
+        raft.state != StateRole::Leader || self.vote.is_some()
+    }
+
+    /// Moves the messages that did not come with the output of the `almadia` node to one of the lists of a `Ready`.
+    #[inline(never)]
+    fn add_outbox<T: Storage>(
+        &self,
+        raft: &mut Raft<T>,
+        messages: &mut Vec<Message>,
+        persisted: &mut Vec<Message>,
+    ) {
+        let waits = take(&mut raft.outgoing.waits) && !raft.outgoing.outbox.msgs.is_empty()
+            || self.do_messages_wait(raft);
+        prepend(
+            if waits { persisted } else { messages },
+            &mut raft.outgoing.outbox.msgs,
+        );
     }
 
     /// Returns the held output together with all later output, so that the application is never one `Ready` behind.
@@ -155,26 +181,24 @@ impl Output {
         from: &mut almadia::Ready,
         raft: &mut Raft<T>,
     ) -> LightReady {
-        for read in from.read_states.drain(..) {
-            // raft 0.7 does not report dropped reads.
-            raft.read_states.extend(read.outcome.map(|index| ReadState {
-                index: index.0,
-                request_ctx: read.context.into(),
-            }));
+        if !from.read_states.is_empty() {
+            raft.end_reads(&mut from.read_states);
         }
         if let Some(snapshot) = &from.snapshot {
             // The snapshot contains the entries that are still here.
             self.committed.clear();
             self.applying = snapshot.last_included.index.0;
         }
-        let committed_entries =
-            match self.committed.is_empty() && raft.max_committed_size == NO_LIMIT {
-                true => self.return_committed(&from.committed_entries, raft),
-                false => {
-                    self.committed.extend(from.committed_entries.drain(..));
-                    self.take_committed(raft)
-                }
-            };
+        let committed_entries = match self.committed.is_empty()
+            && raft.max_committed_size == NO_LIMIT
+            && !self.is_limited
+        {
+            true => self.return_committed(&from.committed_entries, raft),
+            false => {
+                self.committed.extend(from.committed_entries.drain(..));
+                self.take_committed(raft)
+            }
+        };
         from.committed_entries.clear();
         LightReady {
             commit_index: None,
@@ -186,15 +210,14 @@ impl Output {
     /// Removes and returns the committed entries that fit into one `Ready`.
     #[inline(never)]
     fn take_committed<T: Storage>(&mut self, raft: &mut Raft<T>) -> Vec<Entry> {
-        let (mut runs, mut room) = (Vec::new(), raft.max_committed_size);
+        let (mut runs, mut bytes, mut is_first) = (Vec::new(), 0, true);
+        // At least one entry fits. Like raft 0.7, this counts the encoded entries.
+        let mut fits = |entry: &&almadia::Entry| {
+            bytes += entry.encoded_len() as u64;
+            take(&mut is_first) || bytes <= raft.max_committed_size
+        };
         while let Some(run) = self.committed.pop_front() {
-            let fits = |entry: &almadia::Entry| entry.size_bytes() <= room;
-            let part = match runs.is_empty() || run.first().is_some_and(fits) {
-                // At least one entry.
-                true => run.prefix_within(room),
-                false => Entries::empty(),
-            };
-            room = room.saturating_sub(part.size_bytes());
+            let part = run.slice(0, run.iter().take_while(&mut fits).count());
             let rest = run.slice(part.len(), run.len());
             runs.push(part);
             if !rest.is_empty() {
@@ -203,11 +226,9 @@ impl Output {
             }
         }
         let entries = self.return_committed(&runs, raft);
-        self.taken_bytes += runs.iter().map(Entries::size_bytes).sum::<u64>();
-        if self.taken_bytes > MAX_APPLYING / 2 {
+        if self.committed.is_empty() && !entries.is_empty() {
             // raft 0.7 returns further entries even if the application never reports any as applied.
-            self.taken_bytes = 0;
-            raft.call(|node| note_applied(node, Some(self.applying)));
+            raft.peek(almadia::RawNode::allow_more_committed);
         }
         entries
     }
@@ -236,6 +257,7 @@ impl Output {
         applied: Option<u64>,
     ) -> LightReady {
         let returned = self.returned.take();
+        raft.outgoing.snapshot = None;
         let applied = applied.filter(|&index| raft.is_news(index, true));
         self.vote = None;
         let has_returned_all = self.committed.is_empty();
@@ -316,6 +338,10 @@ impl Output {
         let returned = self.returned.take_if(|_| number == self.number);
         let snapshot = returned.as_deref().and_then(restored);
         self.unpersisted.push_back((number, snapshot));
+        if snapshot.is_some() {
+            raft.outgoing.snapshot = None;
+            raft.discard_views();
+        }
         returned
             .into_iter()
             .for_each(|it| raft.raft_log.node.recycle(it));
@@ -344,8 +370,8 @@ impl Output {
 
 /// Returns the last index in the snapshot of a `Ready`, if there is a snapshot.
 ///
-/// When the application has stored a snapshot, the entries in it also count as applied. The application need not report this
-/// separately.
+/// When the application has stored a snapshot, the entries in it count as applied for the `almadia` node. The application need
+/// not report this separately. `RaftLog::applied` changes only with a report.
 fn restored(ready: &almadia::Ready) -> Option<u64> {
     let snapshot = ready.snapshot.as_deref();
     snapshot.map(|it| it.last_included.index.0)
@@ -358,6 +384,6 @@ fn note_applied<S: almadia::Storage>(node: &mut almadia::RawNode<S>, applied: Op
     }
 }
 
-fn has_writes(ready: &almadia::Ready) -> bool {
+pub(crate) fn has_writes(ready: &almadia::Ready) -> bool {
     ready.hard_state.is_some() || ready.snapshot.is_some() || !ready.entries.is_empty()
 }

@@ -6,13 +6,21 @@
 //! * `elections` lets a single voter lead at once, and forces elections.
 //! * `proposals` limits, forwards and queues proposals.
 //! * `changes` applies and rejects membership changes.
+//! * `transfers` starts, redirects and cancels transfers of the leadership.
+//! * `reads` forwards reads, and keeps them waiting.
+//! * `outbox` shows the messages and reads of the next `Ready` as fields.
+//! * `fields` carries out changes of the public fields.
 //! * `settings` and `queries` contain the remaining methods.
 
 mod changes;
 mod elections;
+mod fields;
+mod outbox;
 mod proposals;
 mod queries;
+mod reads;
 mod settings;
+mod transfers;
 
 use std::sync::OnceLock;
 
@@ -23,15 +31,17 @@ use self::elections::Elections;
 pub use self::elections::{
     CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, vote_resp_msg_type,
 };
+use self::fields::Shown;
+pub use self::outbox::Outbox;
+use self::outbox::Outgoing;
 use self::proposals::Proposals;
+use self::reads::Reads;
 use crate::config::Config;
 use crate::disk::Place;
-use crate::eraftpb::Message;
 use crate::held::{self, Held};
 use crate::raft_log::RaftLog;
-use crate::read_only::ReadState;
 use crate::storage::Storage;
-use crate::tracker::{Groups, ProgressTracker};
+use crate::tracker::{Activity, Groups, ProgressTracker};
 
 /// The id 0, which no node can have. It stands for a node that is unknown or does not exist.
 pub const INVALID_ID: u64 = 0;
@@ -62,6 +72,8 @@ pub struct SoftState {
 }
 
 /// The state of a node. The public fields are copies, so changing one of them has no effect, unless its description says so.
+///
+/// The fields of [`Outbox`], such as `msgs`, are also available as fields of this type.
 pub struct Raft<T: Storage> {
     /// The id of the node.
     pub id: u64,
@@ -71,9 +83,10 @@ pub struct Raft<T: Storage> {
     pub vote: u64,
     /// The role of the node.
     pub state: StateRole,
-    /// The id of the leader, or 0 if no leader is known.
+    /// The id of the leader, or 0 if no leader is known. Set it to 0 to make a follower forget its leader.
     pub leader_id: u64,
-    /// The node to which this leader is transferring its leadership, if a transfer is in progress.
+    /// The node to which this leader is transferring its leadership, if a transfer is in progress. Set it to `None` to cancel the
+    /// transfer.
     pub lead_transferee: Option<u64>,
     /// The log.
     pub raft_log: RaftLog<T>,
@@ -81,12 +94,23 @@ pub struct Raft<T: Storage> {
     pub pending_conf_index: u64,
     /// The number of ticks since this node has heard from a leader. On a leader: since it has last checked its majority.
     ///
-    /// On other nodes than the leader, you can change this field directly before a tick.
+    /// On other nodes than the leader, you can change this field.
     pub election_elapsed: usize,
-    /// Messages to send with the next output: proposals for the leader, and replies to rejected messages.
-    pub(crate) forwarded: Vec<Message>,
-    /// The results of reads for the next `Ready`.
-    pub(crate) read_states: Vec<ReadState>,
+    /// The value of [`Config::check_quorum`]. You can change this field.
+    pub check_quorum: bool,
+    /// The value of [`Config::pre_vote`]. You can change this field.
+    pub pre_vote: bool,
+    /// The value of [`Config::priority`]. You can change this field.
+    pub priority: i64,
+    /// The value of [`Config::max_inflight_msgs`].
+    pub max_inflight: usize,
+    /// The value of [`Config::max_size_per_msg`].
+    pub max_msg_size: u64,
+    shown: Shown,
+    pub(crate) outgoing: Outgoing,
+    pub(crate) activity: Activity,
+    reads: Reads,
+    skips_commit: bool,
     pub(crate) held: Held,
     pub(crate) max_committed_size: u64,
     proposals: Proposals,
@@ -114,8 +138,16 @@ impl<T: Storage> Raft<T> {
             raft_log: RaftLog::new(node),
             pending_conf_index: 0,
             election_elapsed: 0,
-            forwarded: Vec::new(),
-            read_states: Vec::new(),
+            check_quorum: config.check_quorum,
+            pre_vote: config.pre_vote,
+            priority: config.priority,
+            max_inflight: config.max_inflight_msgs,
+            max_msg_size: config.max_size_per_msg,
+            shown: Shown::default(),
+            outgoing: Outgoing::default(),
+            activity: Activity::default(),
+            reads: Reads::default(),
+            skips_commit: config.skip_bcast_commit,
             held: Held::default(),
             max_committed_size: config.max_committed_size_per_ready,
             proposals: Proposals::new(config.max_uncommitted_size),
@@ -134,6 +166,7 @@ impl<T: Storage> Raft<T> {
     /// Calls the `almadia` node, and then updates the public fields.
     #[inline(always)]
     pub(crate) fn call<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
+        self.adopt_fields();
         let result = self.peek(call);
         let is_special =
             self.elections.is_special || self.raft_log.node.role() == RoleKind::Candidate;
@@ -141,16 +174,17 @@ impl<T: Storage> Raft<T> {
             true => self.continue_election(),
             false => self.refresh(),
         }
+        if self.skips_commit {
+            self.limit_skipping();
+        }
         result
     }
 
     /// Like [`call`](Self::call), but does not update the public fields. Use it only for calls that do not change them.
     #[inline(always)]
     pub(crate) fn peek<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
+        self.discard_views();
         let log = &mut self.raft_log;
-        if self.tracker.get().is_some() {
-            ProgressTracker::discard(&mut self.tracker, &mut log.node);
-        }
         log.node.storage_mut().swap(&mut log.store);
         let result = call(&mut log.node);
         log.node.storage_mut().swap(&mut log.store);
@@ -158,6 +192,22 @@ impl<T: Storage> Raft<T> {
             stop(halted);
         }
         result
+    }
+
+    /// Drops the values that were computed on request, because the node is about to change.
+    #[inline(always)]
+    pub(crate) fn discard_views(&mut self) {
+        if self.tracker.get_mut().is_some() || self.outgoing.view.get_mut().is_some() {
+            self.discard_all_views();
+        }
+    }
+
+    #[cold]
+    fn discard_all_views(&mut self) {
+        self.outgoing.view.take();
+        if let Some(tracker) = self.tracker.take() {
+            tracker.carry_out(&mut self.raft_log.node, &mut self.activity);
+        }
     }
 
     /// Takes the output of the `almadia` node now, and keeps it for the next `Ready`.
@@ -169,6 +219,9 @@ impl<T: Storage> Raft<T> {
 
     /// Copies the state of the `almadia` node into the public fields.
     fn refresh(&mut self) {
+        if self.shown.is_transferring {
+            self.show_transfer();
+        }
         let log = &mut self.raft_log;
         let node = &log.node;
         self.term = node.current_term().0;
@@ -180,14 +233,11 @@ impl<T: Storage> Raft<T> {
             RoleKind::Candidate => StateRole::Candidate,
             RoleKind::Leader => StateRole::Leader,
         };
-        if self.lead_transferee.is_some() {
-            self.lead_transferee = node.basic_status().transferee.map(NodeId::get);
-        }
         log.committed = node.commit_index().0;
-        log.applied = node.last_applied().0;
         log.persisted = node.persisted_index().0;
         self.pending_conf_index = node.pending_change_index().map_or(0, |it| it.0);
         self.election_elapsed = node.timers().election_elapsed_ticks as usize;
+        self.note_shown();
     }
 }
 

@@ -1,5 +1,7 @@
 //! The log of a node, with the fields and methods of raft 0.7.
 
+use std::ops::Range;
+
 use almadia::LogIndex;
 
 use crate::convert;
@@ -177,6 +179,51 @@ impl<T: Storage> RaftLog<T> {
         }
         limit_size(&mut entries, max_size);
         Ok(entries)
+    }
+
+    /// Returns whether there are committed and stored entries after [`applied`](Self::applied).
+    #[must_use]
+    pub fn has_next_entries(&self) -> bool {
+        self.has_next_entries_since(self.applied)
+    }
+
+    /// Like [`has_next_entries`](Self::has_next_entries), for the entries after `since_idx`.
+    #[must_use]
+    pub fn has_next_entries_since(&self, since_idx: u64) -> bool {
+        !self.to_apply(since_idx).is_empty()
+    }
+
+    /// Returns the committed and stored entries after [`applied`](Self::applied), if there are any. `max_size` limits them as in
+    /// [`entries`](Self::entries).
+    #[must_use]
+    pub fn next_entries(&self, max_size: Option<u64>) -> Option<Vec<Entry>> {
+        self.next_entries_since(self.applied, max_size)
+    }
+
+    /// Like [`next_entries`](Self::next_entries), for the entries after `since_idx`.
+    ///
+    /// # Panics
+    ///
+    /// If the storage fails.
+    #[must_use]
+    pub fn next_entries_since(&self, since_idx: u64, max_size: Option<u64>) -> Option<Vec<Entry>> {
+        let range = Some(self.to_apply(since_idx)).filter(|it| !it.is_empty())?;
+        match self.slice(
+            range.start,
+            range.end,
+            max_size,
+            GetEntriesContext::empty(false),
+        ) {
+            // A snapshot that is not stored yet has replaced them.
+            Err(Error::Store(StorageError::Compacted)) => None,
+            entries => {
+                Some(entries.unwrap_or_else(|error| panic!("the storage has failed: {error}")))
+            }
+        }
+    }
+
+    fn to_apply(&self, since: u64) -> Range<u64> {
+        self.first_index().max(since + 1)..self.committed.min(self.persisted) + 1
     }
 
     /// Returns all entries of the log.

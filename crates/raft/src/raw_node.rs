@@ -12,7 +12,7 @@ use crate::disk::Place;
 use crate::eraftpb::{ConfState, Message, Snapshot};
 use crate::errors::{Error, Result};
 use crate::output::Output;
-use crate::raft::{CAMPAIGN_ELECTION, Raft};
+use crate::raft::Raft;
 pub use crate::ready::{LightReady, Ready};
 use crate::start::Start;
 use crate::status::Status;
@@ -68,6 +68,7 @@ impl<T: Storage> RawNode<T> {
             .flatten()
             .find(|it| matches!(it.payload, Payload::Change(_)));
         raft.skipped_change = change.map(|it| it.id.index.0);
+        raft.raft_log.applied -= u64::from(skipped.is_some());
         let output = Output::new(&raft, skipped);
         Ok(Self { raft, output })
     }
@@ -86,7 +87,10 @@ impl<T: Storage> RawNode<T> {
     ///
     /// Do not call `ready`, `advance`, `persisted` or `applied` on this node, because `RawNode` calls them itself.
     pub fn native<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
-        self.raft.call(call)
+        self.raft.adopt_settings();
+        let result = self.raft.call(call);
+        self.raft.show_requests();
+        result
     }
 
     // --- Events ---
@@ -192,7 +196,7 @@ impl<T: Storage> RawNode<T> {
     ///
     /// Never returns an error. The method has this return type because raft 0.7 has it.
     pub fn campaign(&mut self) -> Result<()> {
-        self.raft.campaign(CAMPAIGN_ELECTION);
+        self.raft.campaign_as_usual();
         Ok(())
     }
 
@@ -202,10 +206,13 @@ impl<T: Storage> RawNode<T> {
     /// at this index. The request can be lost, for example if the leader changes. So repeat it if you receive no index for some
     /// time.
     pub fn read_index(&mut self, rctx: Vec<u8>) {
-        self.raft.read_index(rctx);
+        self.raft.read_index(rctx.into());
     }
 
     /// Requests that the node `transferee` becomes the leader.
+    ///
+    /// The leader accepts no proposals until it is replaced, or until `election_tick` ticks have passed. To cancel a transfer
+    /// earlier, name the leader itself.
     pub fn transfer_leader(&mut self, transferee: u64) {
         self.raft.transfer_leader(transferee);
     }
@@ -293,9 +300,16 @@ impl<T: Storage> RawNode<T> {
     ///
     /// # Panics
     ///
-    /// If the application has not received the committed entry at this index yet.
+    /// If the entry at this index is not committed, or is part of a snapshot that is not stored yet.
     pub fn advance_apply_to(&mut self, applied: u64) {
+        let received = self.output.applying;
+        assert!(
+            applied <= received || applied <= self.raft.raft_log.committed,
+            "entry {applied} is not committed"
+        );
         if self.raft.is_news(applied, false) {
+            // The application still receives the later entries.
+            let applied = applied.min(received);
             let noted = self.raft.call(|node| node.applied(LogIndex(applied)));
             noted.unwrap_or_else(|error| panic!("{error}"));
         }
@@ -307,6 +321,12 @@ impl<T: Storage> RawNode<T> {
     #[must_use]
     pub fn status(&self) -> Status<'_> {
         Status::new(&self.raft)
+    }
+
+    /// Returns the received snapshot that the application has not stored yet, if there is one.
+    #[must_use]
+    pub fn snap(&self) -> Option<&Snapshot> {
+        self.raft.snap()
     }
 
     /// Returns the storage.

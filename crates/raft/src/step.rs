@@ -4,12 +4,17 @@
 //! something. For example, `MsgHup` starts an election. For such a message, this module calls the method of the node that does
 //! the same.
 
+#![allow(
+    clippy::useless_conversion,
+    reason = "the fields of the messages depend on the features"
+)]
+
 use almadia::{MessageKind, NodeId, SnapshotStatus, StepError};
 
 use crate::convert;
 use crate::eraftpb::{Message, MessageType};
 use crate::errors::{Error, Result};
-use crate::raft::{CAMPAIGN_ELECTION, CAMPAIGN_TRANSFER, Raft};
+use crate::raft::{CAMPAIGN_TRANSFER, INVALID_ID, Raft, StateRole};
 use crate::storage::Storage;
 
 /// Returns whether a message of this kind can only come from the node itself, and never from another node.
@@ -48,33 +53,82 @@ impl<T: Storage> Raft<T> {
     /// Takes the parts out of the message one by one. This is faster than moving the whole message, because messages are large.
     pub(crate) fn receive(&mut self, message: &mut Message) -> Result<()> {
         let kind = message.get_msg_type();
-        if kind == MessageType::MsgPropose {
-            return self.step_proposals(message);
-        }
-        if kind == MessageType::MsgTransferLeader {
-            self.transfer_leader(message.from);
+        let is_answer = matches!(
+            kind,
+            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
+        );
+        let is_frequent = (is_answer
+            || matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat))
+            && message.term != 0
+            && ![INVALID_ID, self.id].contains(&message.from);
+        if !is_frequent && self.step_rare(message)? {
             return Ok(());
         }
-        if [0, self.id].contains(&message.from) && self.step_own(message)? {
-            return Ok(());
-        }
+        let (from, term) = (message.from, message.term);
         let message = convert::message_to_native(message, self.raft_log.node.id())?;
         // The error is large, so even a success would be slow to move.
-        let error = self.call(|node| node.step(message).err().map(Box::new));
-        error.map_or(Ok(()), |error| self.refuse(*error))
+        if let Some(error) = self.call(|node| node.step(message).err().map(Box::new)) {
+            return self.refuse(*error);
+        }
+        if is_answer && term == self.term && self.state == StateRole::Leader {
+            self.activity.note(term, from);
+        }
+        Ok(())
     }
 
-    /// Processes a message that the application has created in place of a call. Returns false for other kinds of messages.
+    /// Processes a message that the `almadia` node would treat differently from raft 0.7. Returns false if that node has to
+    /// process the message now.
+    #[inline(never)]
+    fn step_rare(&mut self, message: &mut Message) -> Result<bool> {
+        use MessageType::{
+            MsgPropose, MsgReadIndex, MsgRequestPreVote, MsgRequestPreVoteResponse, MsgRequestVote,
+            MsgTransferLeader,
+        };
+
+        let kind = message.get_msg_type();
+        if kind == MsgPropose {
+            return self.step_proposals(message).map(|()| true);
+        }
+        if kind == MsgTransferLeader {
+            if !self.is_outdated(message) {
+                self.transfer_leader(message.from);
+            }
+            return Ok(true);
+        }
+        if [INVALID_ID, self.id].contains(&message.from) {
+            return self.step_own(message);
+        }
+        if kind == MsgReadIndex {
+            message.term = 0;
+            return Ok(self.step_foreign_read(message));
+        }
+        self.adopt_settings();
+        // A message that the application has created can lack the term. It then counts as current.
+        if message.term == 0
+            && ![MsgRequestVote, MsgRequestPreVote, MsgRequestPreVoteResponse].contains(&kind)
+        {
+            message.term = self.term.max(1);
+        }
+        Ok(false)
+    }
+
+    const fn is_outdated(&self, message: &Message) -> bool {
+        message.term != 0 && message.term < self.term
+    }
+
+    /// Processes a message from this node itself, or without a sender. Usually, the application has created it in place of a call.
+    /// Returns false if the message needs a sender, but has none.
     #[cold]
     fn step_own(&mut self, message: &mut Message) -> Result<bool> {
         let kind = message.get_msg_type();
         if kind == MessageType::MsgReadIndex {
-            message
-                .take_entries()
-                .into_iter()
-                .for_each(|it| self.read_index(it.get_data().to_vec()));
+            for mut entry in message.take_entries() {
+                self.read_index(entry.take_data().into());
+            }
         } else if kind == MessageType::MsgTimeoutNow {
-            self.campaign(CAMPAIGN_TRANSFER);
+            if !self.is_outdated(message) {
+                self.campaign(CAMPAIGN_TRANSFER);
+            }
         } else if kind == MessageType::MsgSnapshot {
             // The `almadia` node accepts snapshots only from a leader. This one does not exist, and gets no answer.
             message.from = u64::MAX;
@@ -91,8 +145,17 @@ impl<T: Storage> Raft<T> {
                     .messages_after_persist
                     .retain(|it| it.to.get() != u64::MAX);
             }
-        } else {
+        } else if message.from == INVALID_ID {
             return Ok(false);
+        } else if message.term > self.term
+            && ![
+                MessageType::MsgRequestPreVote,
+                MessageType::MsgRequestPreVoteResponse,
+            ]
+            .contains(&kind)
+        {
+            // A node learns nothing else from its own messages, which some transports deliver to all nodes.
+            self.become_follower(message.term, INVALID_ID);
         }
         Ok(true)
     }
@@ -101,7 +164,8 @@ impl<T: Storage> Raft<T> {
     fn step_local(&mut self, kind: MessageType, message: &Message) {
         let about = NodeId::new(message.from);
         match (kind, about) {
-            (MessageType::MsgHup, _) => self.campaign(CAMPAIGN_ELECTION),
+            (MessageType::MsgHup, _) => self.campaign_as_usual(),
+            (MessageType::MsgCheckQuorum, _) => self.check_quorum_now(),
             (MessageType::MsgBeat, _) => self.ping(),
             (MessageType::MsgUnreachable, Some(id)) => {
                 self.call(|node| node.report_unreachable(id));
@@ -113,7 +177,7 @@ impl<T: Storage> Raft<T> {
                 };
                 self.call(|node| node.report_snapshot(id, status));
             }
-            // The leader checks its majority with each tick.
+            // The message names no node.
             _ => {}
         }
     }
@@ -140,11 +204,15 @@ impl<T: Storage> Raft<T> {
         ) {
             // raft 0.7 drops these messages without an error, and the sender tries again.
             return Ok(());
+        } else if matches!(error, StepError::MalformedEntries { .. }) {
+            // With `batch_append`, a leader of raft 0.7 adds entries to an empty append for another index. It sends them again.
+            return Ok(());
         } else {
             Error::other(error.to_string())
         };
-        let reply = error.into_reply().map(convert::message);
-        self.forwarded.extend(reply);
+        if let Some(reply) = error.into_reply() {
+            self.send(convert::message(reply));
+        }
         Err(refusal)
     }
 
@@ -152,20 +220,5 @@ impl<T: Storage> Raft<T> {
         let entries = message.take_entries().into_iter();
         let proposals = entries.map(convert::proposal_to_native);
         self.propose_all(proposals.collect::<Result<_>>()?)
-    }
-
-    pub(crate) fn read_index(&mut self, rctx: Vec<u8>) {
-        // If the read is refused, its caller tries again, as after a lost message.
-        drop(self.call(|node| node.read_index(rctx)));
-    }
-
-    pub(crate) fn transfer_leader(&mut self, transferee: u64) {
-        if let Some(id) = NodeId::new(transferee) {
-            // If the transfer is impossible, this node goes on leading.
-            self.lead_transferee = self.call(|node| {
-                drop(node.transfer_leader(id));
-                node.basic_status().transferee.map(NodeId::get)
-            });
-        }
     }
 }

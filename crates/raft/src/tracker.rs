@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::num::NonZeroU64;
-use std::sync::OnceLock;
 
 use almadia::quorum::VoteResult;
-use almadia::{LogIndex, Membership, NoLeader, NodeId, SnapshotStatus, Votes};
+use almadia::{LogIndex, Membership, NoLeader, NodeId, RoleKind, Votes};
 
 use crate::convert;
 use crate::disk::Place;
@@ -45,7 +44,7 @@ pub struct Progress {
     pub paused: bool,
     /// The index of the last entry in the snapshot that is on its way to the member. 0 if there is no such snapshot.
     pub pending_snapshot: u64,
-    /// Whether the member has answered recently.
+    /// Whether the member has answered this leader. The flag becomes false when the leader checks its majority, or when you reset it.
     pub recent_active: bool,
     /// The index of the last entry that the member knows to be committed.
     pub committed_index: u64,
@@ -138,6 +137,43 @@ impl Configuration {
     }
 }
 
+/// The members that have answered a leader since its last check of the majority.
+///
+/// The `almadia` node forgets the answers after each election timeout, even without `check_quorum`.
+#[derive(Default)]
+pub(crate) struct Activity {
+    term: u64,
+    members: Vec<u64>,
+}
+
+impl Activity {
+    #[inline]
+    pub(crate) fn note(&mut self, term: u64, member: u64) {
+        if !self.has(term, member) {
+            self.add(term, member);
+        }
+    }
+
+    #[inline]
+    fn has(&self, term: u64, member: u64) -> bool {
+        self.term == term && self.members.iter().any(|&it| it == member)
+    }
+
+    #[cold]
+    fn add(&mut self, term: u64, member: u64) {
+        if std::mem::replace(&mut self.term, term) != term {
+            self.members.clear();
+        }
+        self.members.push(member);
+    }
+
+    /// Forgets all answers. The leader counts as active from its first check on.
+    pub(crate) fn restart(&mut self, term: u64, leader: u64) {
+        self.members.clear();
+        self.add(term, leader);
+    }
+}
+
 /// The settings of group commit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Groups {
@@ -157,7 +193,11 @@ pub struct ProgressTracker {
 }
 
 impl ProgressTracker {
-    pub(crate) fn new<T: Storage>(node: &almadia::RawNode<Place<T>>, groups: &Groups) -> Self {
+    pub(crate) fn new<T: Storage>(
+        node: &almadia::RawNode<Place<T>>,
+        groups: &Groups,
+        activity: &Activity,
+    ) -> Self {
         let status = node.status();
         let next = status.basic.last_log.index.next().0;
         // The progress of this node itself. Only a leader knows the progress of the other members.
@@ -165,7 +205,6 @@ impl ProgressTracker {
             matched: status.basic.persisted_index.0,
             next_idx: next,
             state: ProgressState::Replicate,
-            recent_active: true,
             committed_index: status.basic.commit_index.0,
             ..Progress::default()
         };
@@ -181,6 +220,10 @@ impl ProgressTracker {
         for (id, peer) in &status.progress {
             progress.insert(id.get(), Progress::of_peer(peer));
         }
+        for (&id, member) in &mut progress {
+            member.recent_active =
+                status.role == RoleKind::Leader && activity.has(status.current_term.0, id);
+        }
         Self {
             conf: Configuration::new(status.membership.to_conf_state()),
             progress,
@@ -193,25 +236,42 @@ impl ProgressTracker {
         }
     }
 
-    /// Drops a tracker. Makes the `almadia` node probe the members for which the application has called [`Progress::become_probe`].
-    #[cold]
-    pub(crate) fn discard<T: Storage>(
-        tracker: &mut OnceLock<Self>,
+    /// Passes the changes that the application has made to the `almadia` node.
+    pub(crate) fn carry_out<T: Storage>(
+        self,
         node: &mut almadia::RawNode<Place<T>>,
+        activity: &mut Activity,
     ) {
-        let progress = tracker.take().map(|it| it.progress).unwrap_or_default();
-        let probed = progress
-            .iter()
-            .filter(|it| it.1.state == ProgressState::Probe);
-        for id in probed.filter_map(|it| NodeId::new(*it.0)) {
-            match node.progress(id).map(almadia::Progress::state) {
-                Some(almadia::ProgressState::Replicate { .. }) => node.report_unreachable(id),
-                Some(almadia::ProgressState::Snapshot { .. }) => {
-                    node.report_snapshot(id, SnapshotStatus::Failed)
-                }
-                Some(almadia::ProgressState::Probe { .. }) | None => {}
+        if node.role() != RoleKind::Leader {
+            return;
+        }
+        let active = self.progress.iter().filter(|it| it.1.recent_active);
+        activity.members.clear();
+        active.for_each(|(&id, _)| activity.add(node.current_term().0, id));
+        for (id, wanted) in self.progress {
+            let Some((id, peer)) = NodeId::new(id).and_then(|id| Some((id, node.progress(id)?)))
+            else {
+                continue;
+            };
+            let flow = |it: &Progress| (it.state, it.paused, it.next_idx);
+            // A probe also leads to the state `Replicate`, as soon as the member answers.
+            if flow(&wanted) != flow(&Progress::of_peer(peer)) && !wanted.is_paused() {
+                node.probe(id, LogIndex(wanted.next_idx));
             }
         }
+    }
+
+    /// Returns whether a majority of the voters has `recent_active`, and then resets these flags. The member `perspective_of`
+    /// always counts as active.
+    pub fn quorum_recently_active(&mut self, perspective_of: u64) -> bool {
+        let mut active = HashSet::new();
+        for (&id, member) in &mut self.progress {
+            let is_own = id == perspective_of;
+            if std::mem::replace(&mut member.recent_active, is_own) || is_own {
+                active.insert(id);
+            }
+        }
+        self.has_quorum(&active)
     }
 
     /// Returns the numbers of the voters that have granted and that have refused their vote in the current election of this node,
@@ -269,8 +329,10 @@ impl ProgressTracker {
         (grouped.index.0, grouped.spans_groups)
     }
 
-    /// Returns the replication progress of a member, to call [`Progress::become_probe`]. The next call of the node discards all
-    /// other changes.
+    /// Returns the replication progress of a member, to change it.
+    ///
+    /// On a leader, the methods of [`Progress`] have an effect. The node also keeps a change of `recent_active`, but
+    /// `check_quorum` counts only real answers. The next call of the node discards all other changes.
     pub fn get_mut(&mut self, id: u64) -> Option<&mut Progress> {
         self.progress.get_mut(&id)
     }
@@ -311,10 +373,32 @@ impl Progress {
         self.paused || self.state == ProgressState::Snapshot
     }
 
-    /// Makes the leader search again for the last entry that this member has. A snapshot on its way counts as lost.
+    /// Makes the leader search again for the last entry that this member has, even if it waits for an answer or for a snapshot.
     pub const fn become_probe(&mut self) {
-        (self.state, self.paused, self.pending_snapshot) = (ProgressState::Probe, false, 0);
-        self.next_idx = self.matched + 1;
+        let sent = std::mem::replace(&mut self.pending_snapshot, 0);
+        let known = if sent > self.matched {
+            sent
+        } else {
+            self.matched
+        };
+        (self.state, self.paused, self.next_idx) = (ProgressState::Probe, false, known + 1);
+    }
+
+    /// Makes the leader send the entries after `matched`. It waits for the answer to the first message.
+    pub const fn become_replicate(&mut self) {
+        self.snapshot_failure();
+        self.become_probe();
+        self.state = ProgressState::Replicate;
+    }
+
+    /// Notes that the snapshot on its way is lost. Call [`become_probe`](Self::become_probe) afterwards.
+    pub const fn snapshot_failure(&mut self) {
+        self.pending_snapshot = 0;
+    }
+
+    /// Makes the leader send the next probe without waiting for an answer.
+    pub const fn resume(&mut self) {
+        self.paused = false;
     }
 
     fn of_peer(peer: &almadia::Progress) -> Self {
@@ -331,7 +415,7 @@ impl Progress {
             state,
             paused,
             pending_snapshot,
-            recent_active: peer.recently_active(),
+            recent_active: false,
             committed_index: peer.commit_index().0,
         }
     }

@@ -3,9 +3,11 @@
 //! The `almadia` node counts a change as applied only after a call of `apply_conf_change`. With raft 0.7, an application rejects a
 //! change by omitting this call. So this module makes the call for the application, with a change that has no effect.
 
+use std::ops::Deref;
+
 use almadia::{ChangeError, LogIndex, MemberChange, MembershipChange, MembershipError};
 
-use super::Raft;
+use super::{Raft, StateRole};
 use crate::codec::ConfChangeI;
 use crate::convert;
 use crate::eraftpb::ConfState;
@@ -18,6 +20,24 @@ pub(super) struct Change {
     /// Whether a call of `advance` has already reported this change as applied. If so, the next report of applied entries
     /// rejects the change. Until then, the application can still pass the change to `apply_conf_change`.
     is_late: bool,
+}
+
+/// A membership change, or a pointer to one, such as a `Box`. The compiler infers `Path`.
+pub trait AnyChange<Path> {
+    /// Returns the change.
+    fn change(&self) -> &impl ConfChangeI;
+}
+
+impl<C: ConfChangeI> AnyChange<()> for C {
+    fn change(&self) -> &impl ConfChangeI {
+        self
+    }
+}
+
+impl<Path: 'static, P: Deref<Target: AnyChange<Path>>> AnyChange<(Path,)> for P {
+    fn change(&self) -> &impl ConfChangeI {
+        (**self).change()
+    }
 }
 
 impl<T: Storage> Raft<T> {
@@ -33,8 +53,10 @@ impl<T: Storage> Raft<T> {
     /// # Errors
     ///
     /// Returns an error if the change is impossible. In this case, the members do not change.
-    pub fn apply_conf_change(&mut self, cc: &impl ConfChangeI) -> Result<ConfState> {
+    pub fn apply_conf_change<Path>(&mut self, cc: &impl AnyChange<Path>) -> Result<ConfState> {
+        let cc = cc.change();
         let change = convert::change_to_native(cc)?;
+        let before = self.raft_log.node.membership().members();
         let awaited = self.changes.drain(..self.changes.len().min(1)).next();
         let applied = self.call(|node| node.apply_conf_change(&change));
         if let Some(Change { index, .. }) = awaited {
@@ -44,6 +66,12 @@ impl<T: Storage> Raft<T> {
             self.applied_change = index;
             if self.elections.waits_for_changes() {
                 self.report_applied_change();
+            }
+        }
+        // A new member has time to answer.
+        for id in self.raft_log.node.membership().members() {
+            if self.state == StateRole::Leader && !before.contains(&id) {
+                self.activity.note(self.term, id.get());
             }
         }
         let error = match applied {
@@ -82,6 +110,7 @@ impl<T: Storage> Raft<T> {
     /// change. The next report of any kind rejects it, if the application has still not applied it.
     #[inline]
     pub(crate) fn is_news(&mut self, applied: u64, is_advance: bool) -> bool {
+        self.raft_log.applied = self.raft_log.applied.max(applied);
         self.skipped_change.take_if(|index| *index <= applied);
         if !self.changes.is_empty() {
             let is_pending = |it: &Change| it.index > applied || is_advance && !it.is_late;
@@ -92,13 +121,13 @@ impl<T: Storage> Raft<T> {
             }
             (self.changes.len()..before).for_each(|_| self.reject());
         }
-        applied != self.raft_log.applied
+        applied > self.raft_log.node.last_applied().0 || self.elections.is_special
     }
 
     /// Reports the entry of the last applied change as applied, so that this node can campaign. Some applications report entries
     /// only with the next `Ready`, and a node without a leader may never have one.
     pub(super) fn report_applied_change(&mut self) {
-        if self.applied_change > self.raft_log.applied {
+        if self.applied_change > self.raft_log.node.last_applied().0 {
             let index = LogIndex(self.applied_change);
             drop(self.call(|node| node.applied(index)));
         }

@@ -5,11 +5,14 @@
 //! back until it really is. No entry can be committed earlier, because its write does not come before that of the vote.
 //!
 //! With `become_candidate` and `become_leader`, a node of raft 0.7 leads without any votes. Here the node only claims to lead: it
-//! campaigns as soon as it is allowed to, and keeps its proposals until there is a leader.
+//! forces an election as soon as it is allowed to, and keeps its proposals until there is a leader.
 
-use almadia::{CampaignError, LogIndex, RoleKind, Term};
+use std::hash::{BuildHasher, RandomState};
+
+use almadia::{CampaignError, ElectionKind, LogIndex, RoleKind, Term};
 
 use super::{INVALID_ID, Raft, StateRole};
+use crate::config::ticks;
 use crate::eraftpb::MessageType;
 use crate::storage::Storage;
 
@@ -17,7 +20,7 @@ use crate::storage::Storage;
 pub const CAMPAIGN_PRE_ELECTION: &[u8] = b"CampaignPreElection";
 /// A normal election: see [`Raft::campaign`].
 pub const CAMPAIGN_ELECTION: &[u8] = b"CampaignElection";
-/// An election after a transfer of the leadership: see [`Raft::campaign`].
+/// A forced election, as after a transfer of the leadership: see [`Raft::campaign`].
 pub const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
 /// Returns the kind of the answer to a request for a vote or for a pre-vote.
@@ -49,70 +52,122 @@ pub(super) struct Elections {
     term: Term,
     /// A term, and the leader that the application has named for it.
     named: Option<(Term, u64)>,
-    timeout: Option<Timeout>,
+    deferred: Option<Deferred>,
 }
 
 impl Elections {
     pub(super) const fn waits_for_changes(&self) -> bool {
-        self.refused_at.is_some()
+        self.refused_at.is_some() || self.deferred.is_some()
     }
 }
 
-/// An election timeout that the application has chosen. It lasts while the term and the role stay the same.
-struct Timeout {
-    ticks: usize,
-    of: (Term, RoleKind),
-    /// The elapsed ticks as the application counts them, and as the `almadia` node has counted them at the last call.
-    elapsed: usize,
-    native: u32,
+/// An election that has to wait until the application has applied a membership change, or has stored a snapshot.
+struct Deferred {
+    kind: ElectionKind,
+    /// The election is needless in a later term.
+    term: Term,
+    /// The [progress](Raft::progress_of_application) at the last attempt.
+    tried_at: (LogIndex, LogIndex, bool),
 }
 
 impl<T: Storage> Raft<T> {
-    /// Advances the clock by one tick.
-    pub fn tick(&mut self) {
+    /// Advances the clock by one tick. Returns whether the node has new work for the application.
+    pub fn tick(&mut self) -> bool {
+        self.adopt_settings();
         self.reject_late_changes();
         if self.skipped_change.is_some() && self.state == StateRole::Follower {
-            return;
+            return false;
         }
-        let timers = self.raft_log.node.timers();
-        let left = timers
-            .election_timeout_ticks
-            .saturating_sub(timers.election_elapsed_ticks);
-        if left <= 1 && self.state == StateRole::Follower {
+        if self.state == StateRole::Follower
+            && self.election_elapsed.saturating_add(1) >= self.randomized_election_timeout()
+        {
             self.report_applied_change();
         }
-        let is_changed = self.election_elapsed != timers.election_elapsed_ticks as usize;
-        if is_changed && self.state != StateRole::Leader {
-            self.set_randomized_election_timeout(self.randomized_election_timeout());
+        // An error can only mean that the node has halted, and that panics.
+        drop(self.call(almadia::RawNode::tick));
+        // The clock of a leader restarts when it has checked its quorum.
+        if self.check_quorum && self.state == StateRole::Leader && self.election_elapsed == 0 {
+            self.activity.restart(self.term, self.id);
         }
-        let Some(timeout) = &mut self.elections.timeout else {
-            // An error can only mean that the node has halted, and that panics.
-            return drop(self.call(almadia::RawNode::tick));
+        self.raft_log.node.has_ready() || self.held.ready.is_some()
+    }
+
+    /// Begins an election, if the node is a voter and is not the leader.
+    ///
+    /// With [`CAMPAIGN_PRE_ELECTION`], the node asks for pre-votes first. With [`CAMPAIGN_TRANSFER`], the voters answer even if they
+    /// have recently heard from a leader. If the application still has to apply a membership change or to store a snapshot, the
+    /// election begins afterwards.
+    pub fn campaign(&mut self, campaign_type: &'static [u8]) {
+        let kind = match campaign_type {
+            CAMPAIGN_PRE_ELECTION => ElectionKind::PreVote,
+            CAMPAIGN_TRANSFER => ElectionKind::Forced,
+            _ => ElectionKind::Vote,
         };
-        timeout.elapsed += 1;
-        // Until the timeout of the application has passed, the clock of the `almadia` node stops before its own timeout.
-        let ticks = if timeout.elapsed >= timeout.ticks {
-            left.max(1)
+        self.begin_election(kind, true);
+    }
+
+    /// Begins the election that `pre_vote` chooses. Like raft 0.7, this does nothing while a membership change is not applied.
+    pub(crate) fn campaign_as_usual(&mut self) {
+        let kind = if self.pre_vote {
+            ElectionKind::PreVote
         } else {
-            u32::from(left > 1)
+            ElectionKind::Vote
         };
-        drop(self.call(|node| node.tick_many(ticks)));
+        self.begin_election(kind, false);
     }
 
-    /// Begins an election, if the node is a voter and is not the leader. [`Config::pre_vote`](crate::Config::pre_vote) decides
-    /// whether it begins with pre-votes, so the argument has no effect.
-    pub fn campaign(&mut self, _campaign_type: &'static [u8]) {
+    fn begin_election(&mut self, kind: ElectionKind, waits_for_changes: bool) {
+        self.adopt_fields();
+        self.adopt_settings();
         self.reject_late_changes();
-        if self.state != StateRole::Leader && self.skipped_change.is_none() {
-            // raft 0.7 reports no reason either.
-            drop(self.call(almadia::RawNode::campaign));
+        if self.state != StateRole::Leader {
+            self.report_applied_change();
+            self.try_election(kind, waits_for_changes);
+            self.continue_election();
         }
     }
 
-    /// Begins an election. A node that is the only voter wins the election immediately. Any other node accepts proposals from now
+    fn try_election(&mut self, kind: ElectionKind, waits_for_changes: bool) {
+        let result = match self.skipped_change {
+            Some(_) => Err(CampaignError::UnappliedChange),
+            None => self.peek(|node| node.campaign_as(kind)),
+        };
+        // raft 0.7 reports no other reason either.
+        let waits = result == Err(CampaignError::InstallingSnapshot)
+            || waits_for_changes && result == Err(CampaignError::UnappliedChange);
+        if waits || result.is_ok() {
+            self.elections.deferred = waits.then(|| Deferred {
+                kind,
+                term: self.raft_log.node.current_term(),
+                tried_at: self.progress_of_application(),
+            });
+        }
+    }
+
+    /// Returns a value that changes whenever the application may have removed the obstacle to an election.
+    fn progress_of_application(&self) -> (LogIndex, LogIndex, bool) {
+        let node = &self.raft_log.node;
+        (
+            node.last_applied(),
+            node.persisted_index(),
+            self.skipped_change.is_some(),
+        )
+    }
+
+    /// Makes a leader step down if no majority has answered since the last such check.
+    pub(crate) fn check_quorum_now(&mut self) {
+        let id = self.id;
+        if self.state == StateRole::Leader && !self.mut_prs().quorum_recently_active(id) {
+            self.become_follower(self.term, INVALID_ID);
+        }
+    }
+
+    /// Forces an election. A node that is the only voter wins the election immediately. Any other node accepts proposals from now
     /// on, and passes them to the winner of the election.
     pub fn become_candidate(&mut self) {
         if self.state != StateRole::Leader {
+            self.adopt_fields();
+            self.adopt_settings();
             self.reject_late_changes();
             self.claim();
             self.continue_election();
@@ -142,20 +197,24 @@ impl<T: Storage> Raft<T> {
     /// Returns the number of ticks without a leader after which this node begins an election.
     #[must_use]
     pub fn randomized_election_timeout(&self) -> usize {
-        let own = self.raft_log.node.timers().election_timeout_ticks as usize;
-        self.elections.timeout.as_ref().map_or(own, |it| it.ticks)
+        self.raft_log.node.timers().election_timeout_ticks as usize
     }
 
     /// Replaces the random election timeout, until the term or the role of this node changes. Has no effect on a leader.
     pub fn set_randomized_election_timeout(&mut self, t: usize) {
-        let node = &self.raft_log.node;
-        self.elections.timeout = Some(Timeout {
-            ticks: t,
-            of: (node.current_term(), node.role()),
-            elapsed: self.election_elapsed,
-            native: node.timers().election_elapsed_ticks,
-        });
-        self.continue_election();
+        self.call(|node| node.set_election_clock(node.timers().election_elapsed_ticks, ticks(t)));
+    }
+
+    /// Chooses a new random election timeout. Has no effect on a leader.
+    pub fn reset_randomized_election_timeout(&mut self) {
+        let config = self.raft_log.node.config();
+        let (low, high) = (
+            config.election_timeout_ticks(),
+            config.max_election_timeout_ticks(),
+        );
+        let extra = RandomState::new().hash_one(self.id) % u64::from(high - low);
+        let min = low.saturating_add(config.campaign_delay_ticks()) as usize;
+        self.set_randomized_election_timeout(min.saturating_add(extra as usize));
     }
 
     /// Returns whether the election timeout has passed.
@@ -165,7 +224,7 @@ impl<T: Storage> Raft<T> {
     }
 
     fn claim(&mut self) {
-        let result = self.peek(almadia::RawNode::campaign);
+        let result = self.peek(|node| node.campaign_as(ElectionKind::Forced));
         let waits = result == Err(CampaignError::UnappliedChange);
         self.elections.has_claim |= waits || result.is_ok();
         self.elections.refused_at = waits.then(|| self.raft_log.node.last_applied());
@@ -202,14 +261,24 @@ impl<T: Storage> Raft<T> {
         {
             self.claim();
         }
+        let (term, progress) = (
+            self.raft_log.node.current_term(),
+            self.progress_of_application(),
+        );
+        let is_due = |it: &mut Deferred| it.term != term || it.tried_at != progress;
+        if let Some(deferred) = self
+            .elections
+            .deferred
+            .take_if(is_due)
+            .filter(|it| it.term == term)
+        {
+            self.try_election(deferred.kind, true);
+        }
         if self.raft_log.node.role() == RoleKind::Candidate {
             self.lead_at_once();
         }
         let node = &self.raft_log.node;
-        let (now, elapsed) = (
-            (node.current_term(), node.role()),
-            node.timers().election_elapsed_ticks,
-        );
+        let now = (node.current_term(), node.role());
         let (elections, has_leader) = (&mut self.elections, node.leader().is_some());
         if has_leader {
             (elections.has_claim, elections.refused_at) = (false, None);
@@ -217,14 +286,7 @@ impl<T: Storage> Raft<T> {
         elections
             .named
             .take_if(|it| has_leader || now != (it.0, RoleKind::Follower));
-        elections
-            .timeout
-            .take_if(|it| it.of != now || it.of.1 == RoleKind::Leader);
-        if let Some(timeout) = &mut elections.timeout {
-            if std::mem::replace(&mut timeout.native, elapsed) > elapsed {
-                timeout.elapsed = 0;
-            }
-        }
+        self.release_reads();
         self.release_queue();
         self.refresh();
         self.show_election();
@@ -234,10 +296,6 @@ impl<T: Storage> Raft<T> {
     fn show_election(&mut self) {
         let elections = &self.elections;
         self.leader_id = elections.named.map_or(self.leader_id, |it| it.1);
-        self.election_elapsed = elections
-            .timeout
-            .as_ref()
-            .map_or(self.election_elapsed, |it| it.elapsed);
         let leads_soon = (self.state == StateRole::Candidate || elections.refused_at.is_some())
             && self.is_only_voter();
         if leads_soon {
@@ -249,7 +307,9 @@ impl<T: Storage> Raft<T> {
         self.elections.is_special = leads_soon
             || elections.has_claim
             || elections.named.is_some()
-            || elections.timeout.is_some()
+            || elections.deferred.is_some()
+            || !self.reads.parked.is_empty()
             || !self.proposals.queue.is_empty();
+        self.note_shown();
     }
 }

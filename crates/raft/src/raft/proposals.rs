@@ -44,15 +44,29 @@ impl Proposals {
 fn size_bytes(payload: &Payload) -> u64 {
     match payload {
         Payload::Data(data) => data.len() as u64,
-        Payload::Change(_) => 0,
+        Payload::Change(change) if change.changes.is_empty() => 0,
+        Payload::Change(_) => change_bytes(payload),
     }
+}
+
+#[cold]
+fn change_bytes(change: &Payload) -> u64 {
+    let entry = almadia::Entry {
+        id: almadia::LogId::ZERO,
+        payload: change.clone(),
+        context: Bytes::new(),
+    };
+    convert::entry(&entry).data.len() as u64
 }
 
 impl<T: Storage> Raft<T> {
     /// Does the same as [`propose`](Self::propose) for a command, but is faster on a leader without a limit.
     #[inline]
     pub(crate) fn propose_data(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<()> {
-        if self.proposals.max_bytes != NO_LIMIT || self.raft_log.node.role() != RoleKind::Leader {
+        if self.proposals.max_bytes != NO_LIMIT
+            || self.raft_log.node.role() != RoleKind::Leader
+            || self.shown.is_transferring
+        {
             return self.propose(context.into(), Payload::Data(data.into()));
         }
         let appended = self.peek(|node| node.propose(context, data).is_ok());
@@ -121,6 +135,7 @@ impl<T: Storage> Raft<T> {
 
     #[inline]
     fn accept(&mut self, proposed: Proposed) -> Result<()> {
+        self.adopt_fields();
         if self.raft_log.node.role() == RoleKind::Leader {
             return self.append(proposed);
         }
@@ -151,12 +166,15 @@ impl<T: Storage> Raft<T> {
     /// Appends a command or a membership change to the log. This node must be the leader.
     #[inline]
     fn append(&mut self, (context, payload): Proposed) -> Result<()> {
-        let bytes = size_bytes(&payload);
+        let mut bytes = size_bytes(&payload);
         let appended = match payload {
             Payload::Data(data) => self.peek(|node| node.propose(context, data)),
             Payload::Change(change) => match self.accepts_change(&change) {
                 true => self.call(|node| node.propose_conf_change(context, (*change).clone())),
-                false => self.peek(|node| node.propose(Bytes::new(), Bytes::new())),
+                false => {
+                    bytes = 0;
+                    self.peek(|node| node.propose(Bytes::new(), Bytes::new()))
+                }
             },
         };
         let term = appended.map_err(|_| Error::ProposalDropped)?.term;
@@ -181,6 +199,6 @@ impl<T: Storage> Raft<T> {
             term: Term::ZERO,
             body: Body::Propose(vec![proposal]),
         };
-        self.forwarded.push(convert::message(message));
+        self.send(convert::message(message));
     }
 }

@@ -25,12 +25,12 @@ impl<T: Storage> Raft<T> {
     /// other members.
     #[must_use]
     pub fn prs(&self) -> &ProgressTracker {
-        let new = || ProgressTracker::new(&self.raft_log.node, &self.groups);
+        let new = || ProgressTracker::new(&self.raft_log.node, &self.groups, &self.activity);
         self.tracker.get_or_init(new)
     }
 
-    /// Like [`prs`](Self::prs), for the methods that need a mutable reference. Of the changes to a member, only
-    /// [`become_probe`](crate::Progress::become_probe) has an effect.
+    /// Like [`prs`](Self::prs), for the methods that need a mutable reference. [`ProgressTracker::get_mut`] describes
+    /// which changes have an effect.
     #[expect(clippy::missing_panics_doc, reason = "`prs` creates the value")]
     pub fn mut_prs(&mut self) -> &mut ProgressTracker {
         let _created = self.prs();
@@ -69,6 +69,12 @@ impl<T: Storage> Raft<T> {
         self.raft_log.node.has_pending_conf_change() || self.proposals.has_queued_change()
     }
 
+    /// Returns whether a leader sends a new commit index immediately.
+    #[must_use]
+    pub fn should_bcast_commit(&self) -> bool {
+        !self.skips_commit || self.has_pending_conf()
+    }
+
     /// Returns whether an entry of the current term is committed.
     #[must_use]
     pub fn commit_to_current_term(&self) -> bool {
@@ -93,15 +99,20 @@ impl<T: Storage> Raft<T> {
     /// Returns the number of reads that still wait for their index.
     #[must_use]
     pub fn pending_read_count(&self) -> usize {
-        self.raft_log.node.pending_reads()
+        let node = &self.raft_log.node;
+        let held = self.held.ready.iter().flat_map(|it| &it.read_states);
+        let to_repeat = node
+            .completed_reads()
+            .iter()
+            .chain(held)
+            .filter(|it| it.outcome.is_err());
+        node.pending_reads() + to_repeat.count() + self.reads.parked.len()
     }
 
     /// Returns the number of reads whose index is known. The next `Ready` contains them.
     #[must_use]
     pub fn ready_read_count(&self) -> usize {
-        let held = self.held.ready.iter().flat_map(|it| &it.read_states);
-        let reads = self.raft_log.node.completed_reads().iter().chain(held);
-        self.read_states.len() + reads.filter(|it| it.outcome.is_ok()).count()
+        self.read_states.len()
     }
 
     /// Returns the number of ticks since this leader has sent its last regular heartbeats. Returns 0 on other nodes.
@@ -113,7 +124,7 @@ impl<T: Storage> Raft<T> {
     /// Returns whether this node is a leader that steps down if it loses its majority.
     #[must_use]
     pub fn in_lease(&self) -> bool {
-        self.state == StateRole::Leader && self.raft_log.node.config().check_quorum()
+        self.state == StateRole::Leader && self.check_quorum
     }
 
     /// Returns the approximate memory with which this leader tracks its unacknowledged messages, in bytes.

@@ -42,12 +42,29 @@ impl<T: Storage> Raft<T> {
 
     /// Changes [`Config::priority`](crate::Config::priority).
     pub fn set_priority(&mut self, priority: i64) {
-        self.call(|node| node.set_priority(priority));
+        self.priority = priority;
+        self.adopt_settings();
+    }
+
+    /// Changes [`Config::check_quorum`](crate::Config::check_quorum).
+    pub fn set_check_quorum(&mut self, check_quorum: bool) {
+        self.check_quorum = check_quorum;
+        self.adopt_settings();
     }
 
     /// Changes [`Config::skip_bcast_commit`](crate::Config::skip_bcast_commit).
     pub fn skip_bcast_commit(&mut self, skip: bool) {
+        self.skips_commit = skip;
         self.call(|node| node.set_skip_commit_broadcast(skip));
+    }
+
+    /// Makes a leader send its commit index during a membership change. Otherwise a removed member would never learn of its removal.
+    #[inline(never)]
+    pub(super) fn limit_skipping(&mut self) {
+        let skip = !self.should_bcast_commit();
+        if skip != self.raft_log.node.config().skip_commit_broadcast() {
+            self.peek(|node| node.set_skip_commit_broadcast(skip));
+        }
     }
 
     /// Has no effect, like [`Config::batch_append`](crate::Config::batch_append).

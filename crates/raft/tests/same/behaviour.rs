@@ -108,3 +108,35 @@ different! {
     the_commit_index_is_below_what_is_applied: "panics", "Ok";
     a_message_proposes_nothing: "panics", "Io";
 }
+
+same! {
+    steering,
+    large_commands_do_not_count_as_applied: "5 committed, 0 applied";
+    a_stored_snapshot_does_not_count_as_applied: "[(Some(5), 0), (Some(5), 0), (None, 0), (None, 5)]";
+    the_commit_index_is_reported_as_applied: "Some(3) 3 false, 3 entries";
+    the_argument_chooses_the_election: "[(MsgRequestPreVote, false), (MsgRequestVote, false), (MsgRequestVote, true)]";
+    an_election_is_forced_before_a_change_is_applied: "[MsgRequestVote]";
+    a_node_campaigns_before_its_snapshot_is_stored: "Candidate in 2";
+    a_node_that_never_campaigns_still_votes: "votes for 3";
+    fields_end_the_protection_of_a_leader: "[0, 3, 3, 3, 3, 0]";
+    a_timeout_is_drawn_again: "{30, 31, 32} Candidate";
+    a_transfer_is_cancelled: "[(false, Some(2)), (false, Some(2)), (true, None), (true, None), (true, None), (true, None)]";
+    a_transfer_is_redirected: "[MsgTimeoutNow, MsgTimeoutNow] Some(3)";
+    a_follower_forwards_requests: "[(MsgTransferLeader, 2, 2), (MsgReadIndex, 3, 2)]";
+    reads_wait_as_long_as_the_leader: "[(1, [111, 119, 110])], 1 for 9 13";
+    a_single_voter_reads_at_once: "1 1";
+    the_application_checks_the_quorum: "[([false, true, false], Leader), ([true, false, false], Follower)]";
+    a_paused_peer_is_resumed: "[false, true, true, true]";
+    a_removed_member_learns_the_commit_index: "[Some(2), None]";
+    messages_are_counted_taken_and_added: "1 1, [MsgTimeoutNow], 1 entries";
+    messages_of_a_follower_wait_for_the_disk: "0 2";
+    a_requested_snapshot_is_shown: "0 1";
+    messages_are_made_by_hand: r#"[("Ok", 1, 1), ("Ok", 1, 1), ("Ok", 5, 0), ("Ok", 5, 2)]"#;
+}
+
+different! {
+    steering,
+    two_reads_have_the_same_context: "1 answers", "2 answers";
+    a_candidate_stores_nothing: "campaigns again: true", "campaigns again: false";
+    a_learner_campaigns: "Candidate", "Follower";
+}

@@ -8,7 +8,7 @@ use super::rows::{
 };
 
 /// Returns the leader of three, whose first entry node 2 has stored.
-fn leader(config: &Config) -> RawNode<MemStorage> {
+pub(super) fn leader(config: &Config) -> RawNode<MemStorage> {
     let mut node = start(
         config,
         MemStorage::new_with_conf_state((vec![1, 2, 3], vec![])),
@@ -23,14 +23,14 @@ fn leader(config: &Config) -> RawNode<MemStorage> {
     node
 }
 
-fn acknowledge(node: &mut RawNode<MemStorage>, from: u64, index: u64) {
+pub(super) fn acknowledge(node: &mut RawNode<MemStorage>, from: u64, index: u64) {
     let mut stored = message(MessageType::MsgAppendResponse, from, 1);
     stored.set_index(index);
     node.step(stored).unwrap();
     settle(node);
 }
 
-fn change(kind: ConfChangeType, id: u64) -> ConfChange {
+pub(super) fn change(kind: ConfChangeType, id: u64) -> ConfChange {
     let mut change = ConfChange::default();
     change.set_change_type(kind);
     change.set_node_id(id);

@@ -20,5 +20,7 @@ pub(crate) mod node;
 pub(crate) mod program;
 #[path = "rows.rs"]
 pub(crate) mod rows;
+#[path = "steering.rs"]
+pub(crate) mod steering;
 #[path = "generated/storage.rs"]
 mod storage;

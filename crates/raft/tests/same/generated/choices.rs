@@ -3,6 +3,10 @@
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
+/// A few commands of this size exceed the limits of the `almadia` node. To send them would take hundreds of times longer than a whole
+/// run, so such a program has only one node.
+pub(crate) const HUGE_BYTES: usize = 9 << 20;
+
 /// A source of random numbers that a seed determines.
 pub(crate) struct Dice(Xoshiro256PlusPlus);
 
@@ -13,6 +17,10 @@ impl Dice {
 
     pub(crate) fn below(&mut self, end: usize) -> usize {
         (self.0.next_u64() % end as u64) as usize
+    }
+
+    pub(crate) fn pick<T: Copy, const N: usize>(&mut self, variants: [T; N]) -> T {
+        variants[self.below(N)]
     }
 
     pub(crate) fn chance(&mut self, percent: usize) -> bool {
@@ -63,6 +71,70 @@ pub(crate) enum Changes {
     Joint,
 }
 
+/// How a program finds the messages that need not wait for the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sending {
+    Always,
+    /// It looks at `Ready::messages` only on a leader.
+    AsLeader,
+    /// It counts `raft.msgs` and `raft.read_states` before each `Ready`.
+    Counted,
+    /// A leader takes them out of `raft.msgs`.
+    Drained,
+}
+
+/// The fields of `Config`, except for `id` and `applied`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) election_tick: usize,
+    pub(crate) heartbeat_tick: usize,
+    /// By how much `min_election_tick` exceeds `election_tick` on every second node.
+    pub(crate) delay_ticks: usize,
+    /// The number of possible election timeouts. 0 leaves both limits at their defaults.
+    pub(crate) timeouts: usize,
+    pub(crate) pre_vote: bool,
+    pub(crate) check_quorum: bool,
+    pub(crate) has_leases: bool,
+    pub(crate) skip_bcast_commit: bool,
+    pub(crate) batch_append: bool,
+    /// The priorities of the nodes with even and odd ids.
+    pub(crate) priorities: [i64; 2],
+    pub(crate) max_size_per_msg: u64,
+    pub(crate) max_inflight_msgs: usize,
+    pub(crate) max_uncommitted_size: u64,
+    pub(crate) max_committed_size_per_ready: u64,
+}
+
+impl Settings {
+    fn draw(dice: &mut Dice, weather: Weather) -> Self {
+        let check_quorum = dice.chance(50) && weather != Weather::Lossy;
+        let max_size_per_msg = dice.pick([0, 100, 1 << 20, u64::MAX]);
+        let priority = dice.pick([0, 0, -3, 5]);
+        Self {
+            election_tick: dice.pick([12, 12, 15, 20]),
+            heartbeat_tick: dice.pick([1, 2, 2, 3]),
+            delay_ticks: dice.pick([0, 0, 3, 30]),
+            timeouts: dice.pick([0, 1, 1, 7]),
+            pre_vote: dice.chance(50),
+            check_quorum,
+            has_leases: check_quorum && dice.chance(30),
+            skip_bcast_commit: dice.chance(25),
+            batch_append: dice.chance(25),
+            // With different priorities, the crates elect different leaders.
+            priorities: [
+                priority,
+                priority + i64::from(weather == Weather::Stormy && dice.chance(30)),
+            ],
+            max_size_per_msg,
+            max_inflight_msgs: dice.pick([1, 3, 256, 256]),
+            max_uncommitted_size: dice
+                .pick([1, 400, u64::MAX, u64::MAX])
+                .max(max_size_per_msg),
+            max_committed_size_per_ready: dice.pick([0, 100, 16 << 20, u64::MAX, u64::MAX]),
+        }
+    }
+}
+
 /// The faults of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Weather {
@@ -94,10 +166,12 @@ pub(crate) struct Choices {
     pub(crate) forgets_term: bool,
     pub(crate) changes: Changes,
     pub(crate) founders: u64,
-    pub(crate) pre_vote: bool,
-    pub(crate) check_quorum: bool,
-    /// Whether a message and a `Ready` have room for only one entry.
-    pub(crate) has_small_limits: bool,
+    pub(crate) settings: Settings,
+    /// The size of every second command.
+    pub(crate) command_bytes: usize,
+    /// Whether the program restarts from `raft_log.applied`, and not from an index of its own.
+    pub(crate) trusts_applied: bool,
+    pub(crate) sending: Sending,
     pub(crate) weather: Weather,
 }
 
@@ -140,9 +214,15 @@ impl Choices {
             forgets_term: dice.chance(40),
             changes: [Changes::Voters, Changes::Learners, Changes::Joint][dice.below(3)],
             founders: [1, 3][dice.below(2)],
-            pre_vote: dice.chance(50),
-            check_quorum: dice.chance(50),
-            has_small_limits: dice.chance(30),
+            settings: Settings::draw(dice, Weather::Calm),
+            command_bytes: dice.pick([1, 1, 300, 2000]),
+            trusts_applied: dice.chance(50),
+            sending: dice.pick([
+                Sending::Always,
+                Sending::AsLeader,
+                Sending::Counted,
+                Sending::Drained,
+            ]),
             weather: [Weather::Calm, Weather::Lossy][dice.below(2)],
         };
         if choices.first == First::Proposed {
@@ -154,7 +234,14 @@ impl Choices {
         if choices.knows_members() && dice.chance(60) {
             choices.weather = Weather::Stormy;
         }
-        choices.check_quorum &= choices.weather != Weather::Lossy;
+        choices.settings = Settings::draw(dice, choices.weather);
+        // Otherwise raft 0.7 may never learn that a membership change is applied, because no further `Ready` comes.
+        choices.reports_applied |= choices.sending == Sending::Drained
+            || choices.weather == Weather::Stormy
+                && choices.settings.max_committed_size_per_ready <= 100;
+        if choices.weather == Weather::Calm && choices.founders == 1 && dice.chance(5) {
+            choices.command_bytes = HUGE_BYTES;
+        }
         choices
     }
 
@@ -171,6 +258,12 @@ impl Choices {
         };
         // Only additions and removals of voters have the same result when they are repeated.
         joins_well && (!self.repeats_changes() || self.changes == Changes::Voters)
+    }
+
+    /// Returns whether a single node does the same in each round with both crates. If raft 0.7 drops a membership change because of
+    /// its size, it also replaces the next one by an empty entry.
+    pub(crate) fn is_exact(self) -> bool {
+        self.changes != Changes::Joint && self.settings.max_uncommitted_size == u64::MAX
     }
 
     /// Returns whether a restarted node applies its old changes to its latest members.

@@ -9,10 +9,10 @@ use std::mem::take;
 use super::Codec as _;
 use super::node::apply_change;
 use super::raft::prelude::*;
-use super::raft::{Error, StateRole};
+use super::raft::{CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, Error, StateRole};
 use super::storage::{Disk, Log, Machine};
-use crate::generated::choices::{Choices, First};
-use crate::generated::world::{Members, Process, View};
+use crate::generated::choices::{Choices, First, Sending};
+use crate::generated::world::{Election, Members, Process, Steering, View};
 use crate::{Change, Mail, Style};
 
 struct Program {
@@ -24,6 +24,7 @@ struct Program {
     /// The highest index that any run has applied. Until it is reached again, the members can be wrong.
     reached: u64,
     applied: Vec<(u64, u64)>,
+    reads: Vec<(u8, u64)>,
     /// Entries for the thread that applies them.
     unapplied: Vec<Entry>,
     /// The last `Ready` that the thread of the disk has, the messages that wait for it, and the log that a crash would leave.
@@ -78,7 +79,8 @@ pub(crate) fn start(
             disk.machine.members = ConfState::default();
         }
     }
-    let node = open(id, choices, disk);
+    let applied = disk.machine.applied;
+    let node = open(id, choices, disk, applied);
     let mut program = Program {
         choices,
         node,
@@ -86,6 +88,7 @@ pub(crate) fn start(
         to_apply,
         reached: 0,
         applied: Vec::new(),
+        reads: Vec::new(),
         unapplied: Vec::new(),
         unpersisted: None,
     };
@@ -93,30 +96,42 @@ pub(crate) fn start(
     Box::new(program)
 }
 
-fn open(id: u64, choices: Choices, disk: Disk) -> RawNode<Disk> {
-    let limit = if choices.has_small_limits {
-        1
-    } else {
-        u64::MAX
-    };
-    let is_new = disk.log.hard_state.term == 0;
-    let config = Config {
+fn config(id: u64, choices: Choices) -> Config {
+    let (settings, parity) = (choices.settings, id as usize % 2);
+    let min = settings.election_tick + settings.delay_ticks * parity;
+    let has_limits = settings.timeouts > 0;
+    Config {
         id,
-        applied: if choices.stores_applied && !is_new {
-            disk.machine.applied
+        applied: 0,
+        election_tick: settings.election_tick,
+        heartbeat_tick: settings.heartbeat_tick,
+        min_election_tick: if has_limits { min } else { 0 },
+        max_election_tick: if has_limits {
+            min + settings.timeouts
         } else {
             0
         },
-        // With a single value, a run can be repeated. The world varies the clocks.
-        election_tick: 12,
-        max_election_tick: 13,
-        heartbeat_tick: 2,
-        pre_vote: choices.pre_vote,
-        check_quorum: choices.check_quorum,
-        max_size_per_msg: limit,
-        max_committed_size_per_ready: limit,
-        ..Default::default()
-    };
+        pre_vote: settings.pre_vote,
+        check_quorum: settings.check_quorum,
+        read_only_option: match settings.has_leases {
+            true => ReadOnlyOption::LeaseBased,
+            false => ReadOnlyOption::Safe,
+        },
+        skip_bcast_commit: settings.skip_bcast_commit,
+        batch_append: settings.batch_append,
+        priority: settings.priorities[parity],
+        max_size_per_msg: settings.max_size_per_msg,
+        max_inflight_msgs: settings.max_inflight_msgs,
+        max_uncommitted_size: settings.max_uncommitted_size,
+        max_committed_size_per_ready: settings.max_committed_size_per_ready,
+    }
+}
+
+fn open(id: u64, choices: Choices, disk: Disk, applied: u64) -> RawNode<Disk> {
+    let mut config = config(id, choices);
+    if choices.stores_applied && disk.log.hard_state.term != 0 {
+        config.applied = applied;
+    }
     RawNode::new(
         &config,
         disk,
@@ -153,7 +168,7 @@ impl Program {
             assert_eq!(entry.index, machine.applied + 1, "an entry is missing");
             machine.applied = entry.index;
             if entry.get_entry_type() == EntryType::EntryNormal {
-                machine.commands.extend_from_slice(&entry.data);
+                machine.commands.extend(entry.data.first());
             }
             self.applied.push((entry.index, entry.term));
             self.reached = self.reached.max(entry.index);
@@ -182,7 +197,12 @@ impl Program {
         } else if self.choices.style == Style::PersistLater && self.unpersisted.is_none() {
             self.unpersisted = Some((0, Vec::new(), self.node.store().log.clone()));
         }
-        messages.extend_from_slice(ready.messages());
+        if self.choices.sending != Sending::AsLeader || self.node.raft.state == StateRole::Leader {
+            messages.extend_from_slice(ready.messages());
+        }
+        let reads = ready.read_states().iter();
+        self.reads
+            .extend(reads.map(|it| (it.request_ctx[0], it.index)));
         let disk = self.node.mut_store();
         disk.append(ready.entries());
         if let Some(hard_state) = ready.hs() {
@@ -190,8 +210,37 @@ impl Program {
         }
     }
 
+    fn take_ready(&mut self) -> Ready {
+        let raft = &self.node.raft;
+        if self.choices.sending != Sending::Counted {
+            return self.node.ready();
+        }
+        let counts = (
+            raft.msgs.len(),
+            raft.read_states.len(),
+            raft.snap().is_some(),
+        );
+        let ready = self.node.ready();
+        let messages = ready.messages().iter().chain(ready.persisted_messages());
+        // Only raft 0.7 shows a message with a snapshot in advance.
+        if messages
+            .clone()
+            .all(|it| it.get_msg_type() != MessageType::MsgSnapshot)
+        {
+            assert_eq!(
+                counts,
+                (
+                    messages.count(),
+                    ready.read_states().len(),
+                    !ready.snapshot().is_empty()
+                )
+            );
+        }
+        ready
+    }
+
     fn process(&mut self, messages: &mut Vec<Message>) {
-        let mut ready = self.node.ready();
+        let mut ready = self.take_ready();
         self.write(&ready, messages);
         let (committed, persisted) = (
             ready.take_committed_entries(),
@@ -249,6 +298,16 @@ impl Program {
 
 impl Process for Program {
     fn tick(&mut self) {
+        // The crates choose the timeout at random, but a run has to be repeatable.
+        let raft = &mut self.node.raft;
+        let config = config(raft.id, self.choices);
+        let range = config.min_election_tick()..config.max_election_tick();
+        if raft.state != StateRole::Leader && range.len() > 1 {
+            assert!(range.contains(&raft.randomized_election_timeout()));
+            raft.set_randomized_election_timeout(
+                range.start + (raft.id * 5 + raft.term * 3) as usize % range.len(),
+            );
+        }
         self.node.tick();
     }
 
@@ -263,7 +322,9 @@ impl Process for Program {
     }
 
     fn propose(&mut self, command: u8) -> bool {
-        self.node.propose(vec![], vec![command]).is_ok()
+        let mut data = vec![0; [self.choices.command_bytes, 1][usize::from(command % 2)]];
+        data[0] = command;
+        self.node.propose(vec![], data).is_ok()
     }
 
     fn change(&mut self, change: &Change) {
@@ -291,6 +352,59 @@ impl Process for Program {
 
     fn transfer(&mut self, to: u64) {
         self.node.transfer_leader(to);
+    }
+
+    fn steer(&mut self, steering: Steering) {
+        let raft = &mut self.node.raft;
+        match steering {
+            Steering::Campaign(election) => {
+                // Otherwise raft 0.7 panics, or may campaign with outdated members.
+                let log = &raft.raft_log;
+                let is_current =
+                    self.unapplied.is_empty() && log.committed <= raft.store().machine.applied;
+                if is_current && raft.promotable() && raft.state != StateRole::Leader {
+                    raft.campaign(match election {
+                        Election::PreVote => CAMPAIGN_PRE_ELECTION,
+                        Election::Vote => CAMPAIGN_ELECTION,
+                        Election::Forced => CAMPAIGN_TRANSFER,
+                    });
+                }
+            }
+            Steering::AbortTransfer => raft.abort_leader_transfer(),
+            Steering::ClearTransferee => raft.lead_transferee = None,
+            Steering::ExpireLease => raft.election_elapsed = raft.election_timeout(),
+            Steering::ForgetAnswers => raft
+                .mut_prs()
+                .iter_mut()
+                .for_each(|it| it.1.recent_active = false),
+            Steering::Probe(id) => {
+                raft.mut_prs()
+                    .get_mut(id)
+                    .into_iter()
+                    .for_each(Progress::become_probe);
+                // This crate creates the probe in the next call, so `msgs` does not show it earlier.
+                if self.choices.sending == Sending::Counted {
+                    raft.ping();
+                }
+            }
+            Steering::DropPriority => raft.set_priority(0),
+            Steering::Read(number) => self.node.read_index(vec![number]),
+        }
+    }
+
+    fn inactive(&self) -> Vec<u64> {
+        let raft = &self.node.raft;
+        let silent = raft
+            .prs()
+            .iter()
+            .filter(|it| !it.1.recent_active && *it.0 != raft.id);
+        let mut ids: Vec<u64> = silent.map(|it| *it.0).collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    fn take_reads(&mut self) -> Vec<(u8, u64)> {
+        take(&mut self.reads)
     }
 
     fn step(&mut self, bytes: &[u8]) {
@@ -351,7 +465,11 @@ impl Process for Program {
                 && it.index <= disk.machine.applied
                 && !self.choices.stores_members
         });
-        self.node = open(self.node.raft.id, self.choices, disk);
+        let applied = match self.choices.trusts_applied && self.choices.stores_members {
+            true => self.node.raft.raft_log.applied.max(saved.applied),
+            false => disk.machine.applied,
+        };
+        self.node = open(self.node.raft.id, self.choices, disk, applied);
         self.apply_first_members();
         entries.iter().for_each(|it| self.apply_change(it));
     }
@@ -359,12 +477,24 @@ impl Process for Program {
     fn work(&mut self) -> Vec<Mail> {
         let mut messages = Vec::new();
         self.hear_from_threads(&mut messages);
+        let raft = &mut self.node.raft;
+        // A single voter of raft 0.7 leads before its vote is stored, so it must not crash between the two.
+        if self.choices.sending == Sending::Drained
+            && raft.state == StateRole::Leader
+            && raft.store().log.hard_state.term == raft.term
+        {
+            messages.append(&mut raft.msgs);
+        }
         for _ in 0..if self.choices.loops { 1000 } else { 1 } {
             if !self.node.has_ready() {
                 break;
             }
             self.process(&mut messages);
         }
+        assert!(
+            self.node.raft.raft_log.applied <= self.node.store().machine.applied,
+            "a checkpoint at raft_log.applied would lose commands"
+        );
         let mail = |message: Message| Mail {
             from: self.node.raft.id,
             to: message.to,

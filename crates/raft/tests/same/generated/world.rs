@@ -1,9 +1,12 @@
 //! A cluster of generated programs, its network, and the operations of its users.
 
+mod steering;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::choices::{Changes, Choices, Dice, First, Joiner, Weather};
+pub(crate) use self::steering::{Election, Steering};
+use super::choices::{Changes, Choices, Dice, First, HUGE_BYTES, Joiner, Weather};
 use crate::{Change, Mail, ours, theirs};
 
 /// The number of operations in a run.
@@ -21,6 +24,11 @@ pub(crate) trait Process {
     fn propose(&mut self, command: u8) -> bool;
     fn change(&mut self, change: &Change);
     fn transfer(&mut self, to: u64);
+    fn steer(&mut self, steering: Steering);
+    /// Returns the other members without `recent_active`.
+    fn inactive(&self) -> Vec<u64>;
+    /// Returns the number and the index of each read that was answered since the last call.
+    fn take_reads(&mut self) -> Vec<(u8, u64)>;
     fn step(&mut self, message: &[u8]);
     fn report_snapshot(&mut self, to: u64, has_arrived: bool);
     fn compact(&mut self);
@@ -72,8 +80,8 @@ pub(super) enum Failure {
     Other(String),
 }
 
-/// The commands that all members have applied, and the members that each of them knows.
-pub(super) type End = (Vec<u8>, BTreeMap<u64, Members>);
+/// The commands that all members have applied, the members that each of them knows, and the observations of the operator.
+pub(super) type End = (Vec<u8>, BTreeMap<u64, Members>, Vec<String>);
 
 struct World {
     choices: Choices,
@@ -95,6 +103,9 @@ struct World {
     history: Vec<u8>,
     /// The term of the entry that was first applied at each index.
     terms: BTreeMap<u64, u64>,
+    /// For each unanswered read, the last index that was applied before it.
+    reads: BTreeMap<u8, u64>,
+    notes: Vec<String>,
 }
 
 pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Failure> {
@@ -116,6 +127,8 @@ pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Fa
         known: BTreeSet::new(),
         history: Vec::new(),
         terms: BTreeMap::new(),
+        reads: BTreeMap::new(),
+        notes: Vec::new(),
     };
     let result = catch_unwind(AssertUnwindSafe(|| {
         world.run(&mut Dice::new(seed ^ 1 << 63))
@@ -157,13 +170,11 @@ impl World {
         self.come_to_rest();
         self.has_faults = self.choices.weather != Weather::Calm;
         for command in 0..OPERATIONS {
-            let numbers = [100, 720, 100].map(|end| dice.below(end));
+            let numbers = [125, 720, 100].map(|end| dice.below(end));
             self.operate(command, numbers);
             match self.choices.weather {
                 // Without other nodes, it does not depend on the crate what has happened after a round.
-                Weather::Calm if self.is_alone() && self.choices.changes != Changes::Joint => {
-                    self.round()
-                }
+                Weather::Calm if self.is_alone() && self.choices.is_exact() => self.round(),
                 Weather::Calm => self.come_to_rest(),
                 Weather::Lossy | Weather::Stormy => (0..numbers[2] % 16).for_each(|_| self.round()),
             }
@@ -224,7 +235,8 @@ impl World {
             .unwrap_or(leader);
         self.known.extend(&all);
         match kind {
-            0..35 => drop(self.node(id).propose(command)),
+            0..35 => (0..if variant < 15 { 3 } else { 1 })
+                .for_each(|_| _ = self.node(id).propose(command)),
             35..50 => self.add(leader, id, variant),
             // The removal of the last voter fails now, but would succeed when it is repeated.
             50..58
@@ -259,7 +271,8 @@ impl World {
                 self.come_to_rest();
             }
             90..93 => self.node(leader).lead(false),
-            93.. if is_stormy => self.isolated = [leader, id, 0][variant % 3],
+            93..100 if is_stormy => self.isolated = [leader, id, 0][variant % 3],
+            100.. => self.steer(command, leader, id, [kind - 100, variant]),
             _ => {}
         }
     }
@@ -272,7 +285,7 @@ impl World {
     /// Starts a node, and adds it. A joint change also removes the node `old`.
     fn add(&mut self, leader: u64, old: u64, variant: usize) {
         let (members, id) = (self.nodes[&leader].members(), self.nodes.len() as u64 + 1);
-        if members.all().len() >= 5 {
+        if members.all().len() >= 5 || self.choices.command_bytes == HUGE_BYTES {
             return;
         }
         let voters: Vec<u64> = match self.choices.joiner {
@@ -316,8 +329,8 @@ impl World {
                 self.mails.push(mail);
                 continue;
             }
-            let is_lost = self.has_faults
-                && (self.dice.chance(8) || [mail.from, mail.to].contains(&self.isolated));
+            let is_lost = self.has_faults && self.dice.chance(8)
+                || [mail.from, mail.to].contains(&self.isolated);
             if !is_lost && self.nodes.contains_key(&mail.to) {
                 self.node(mail.to).step(&mail.bytes);
             }
@@ -382,6 +395,13 @@ impl World {
                     ));
                 }
             }
+            for (number, index) in node.take_reads() {
+                let needed = self.reads.remove(&number).unwrap_or(0);
+                // A lease of raft 0.7 can outlast its leader.
+                if index < needed && !(self.choices.settings.has_leases && self.theirs != 0) {
+                    return Err(format!("read {number} of node {id} has an outdated index"));
+                }
+            }
             let commands = node.view().commands;
             if commands.starts_with(&self.history) {
                 self.history = commands.to_vec();
@@ -397,7 +417,9 @@ impl World {
 
     /// Ends the faults, and waits until all members have applied a new command.
     fn heal(&mut self) -> Result<End, String> {
-        self.has_faults = false;
+        (self.has_faults, self.isolated) = (false, 0);
+        // With priorities, a node of raft 0.7 can block all elections.
+        (1..=self.nodes.len() as u64).for_each(|id| self.node(id).steer(Steering::DropPriority));
         let mut proposed_in = None;
         for round in 0..HEALING_ROUNDS {
             self.round();
@@ -422,7 +444,7 @@ impl World {
                 let end = members
                     .iter()
                     .all(has_all)
-                    .then(|| (self.history.clone(), known.collect()));
+                    .then(|| (self.history.clone(), known.collect(), self.notes.clone()));
                 return end.ok_or_else(|| "a member lacks commands".to_owned());
             }
         }
