@@ -156,7 +156,7 @@ impl Activity {
 
     #[inline]
     fn has(&self, term: u64, member: u64) -> bool {
-        self.term == term && self.members.iter().any(|&it| it == member)
+        self.term == term && self.members.contains(&member)
     }
 
     #[cold]
