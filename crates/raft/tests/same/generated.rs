@@ -4,6 +4,13 @@
 //! runs it three times: with raft 0.7.0, with this crate, and with both in one cluster.
 //!
 //! `ALMADIA_RAFT_SEEDS` and `ALMADIA_RAFT_FIRST` set the number of seeds and the first one.
+//!
+//! The default seeds include these cases. Keep such seeds if you change the choices:
+//!
+//! * 242: large commands, and a checkpoint at `raft_log.applied`
+//! * 63: a forced election
+//! * 35: a transfer to a node that has just failed
+//! * 24: an operator that acts on `recent_active`
 
 pub(crate) mod choices;
 pub(crate) mod world;
