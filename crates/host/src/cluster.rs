@@ -1,7 +1,6 @@
 //! This host in its cluster.
 //!
-//! * `start` prepares the directory before the engine runs, also from a backup. `recovery` does so after the loss of a majority. Both
-//!   talk to other hosts through `inquiry`.
+//! * `start` prepares the directory before the engine runs, also from a backup. It talks to other hosts through `inquiry`.
 //! * `bootstrap` forms a new cluster, or finds the existing one.
 //! * `members` serves the calls that change the members, and sends the other commands of the engine to the first group.
 //! * `admission` passes the request of a new replica to the leaders of all groups.
@@ -18,7 +17,7 @@ mod hand_over;
 mod health;
 pub(crate) mod inquiry;
 mod members;
-pub(crate) mod recovery;
+
 pub(crate) mod report;
 pub(crate) mod start;
 
@@ -27,6 +26,6 @@ pub(crate) use self::hand_over::HandOver;
 pub(crate) use self::health::Neighbors;
 pub(crate) use self::inquiry::{Conversation, Network};
 pub(crate) use self::members::{MemberChanges, OwnRequest, PlacedGroups};
-pub(crate) use self::recovery::RecoveredGroup;
+
 pub(crate) use self::report::Reporter;
 pub(crate) use self::start::{find_cluster, has_changes};

@@ -3,7 +3,6 @@
 
 pub use crate::api::settings::{Divergence, Limits, Settings, WallClock};
 pub use crate::cluster::inquiry::{Conversation, Network};
-pub use crate::cluster::recovery::{RecoveredGroup, recover};
 pub use crate::cluster::start::find_cluster;
 pub use crate::jobs::Queue;
 pub use crate::machine::opening::Backup;
@@ -16,6 +15,7 @@ pub use crate::node::event::{Call, Done, Effect, Event, Job, JobContext, Process
 pub use crate::node::launch::{Environment, Started, found, open, restore};
 pub use crate::placement::kinds::Kinds;
 pub use crate::placement::request::PlacedReplica;
+pub use crate::recovery::offline::{RecoveredGroup, recover};
 pub use crate::runtime::mailbox::Mailbox;
 pub use crate::service::{Key, REPEATED, decode_reply, encode_call};
 pub use crate::storage::files::AnyFiles;

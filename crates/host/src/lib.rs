@@ -15,6 +15,7 @@ mod machine;
 mod membership;
 mod node;
 mod placement;
+mod recovery;
 mod runtime;
 mod service;
 mod small;
@@ -25,6 +26,7 @@ mod transport;
 
 #[doc(no_inline)]
 pub use almadia::LogIndex;
+pub use api::error::recovery::RecoveryError;
 pub use api::error::replica::ReplicaError;
 pub use api::error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
 pub use api::problem::{Obstacle, Operation, Problem};
@@ -38,11 +40,12 @@ pub use api::{
 };
 #[doc(no_inline)]
 pub use bytes::Bytes;
-pub use cluster::recovery::RecoveredGroup;
 #[expect(deprecated, reason = "it is released")]
 pub use compat::engine;
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
 pub use placement::report::{GroupReport, HostReport, MoveReport, PlacementReport};
 pub use placement::{GroupInfo, MoveReason, Placeable, PlacementError, Policy};
+pub use recovery::offline::RecoveredGroup;
+pub use recovery::plan::{GroupRecovery, RecoveryOutcome, RecoveryPlan};
 pub use service::{Context, Served, Service};
 pub use storage::{log, snapshots};

@@ -31,14 +31,14 @@ pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport, Save
 pub(crate) use self::callers::{
     Caller, Callers, Delivery, QUEUE_BYTES, Reader, WRITE_BYTES, Waiter, answer,
 };
-pub(crate) use self::command::{Decoded, LogCommand, is_routed, is_thaw, is_write};
+pub(crate) use self::command::{Decoded, LogCommand, is_routed, is_thaw, is_write, reset_in};
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
 pub(crate) use self::group_file::GroupFile;
 pub(crate) use self::group_list::GroupNews;
 pub(crate) use self::items::{Contents, Items};
 pub(crate) use self::opening::{Backup, Beginning, Create, Opening, PlacedBeginning};
 pub use self::output::Output;
-pub(crate) use self::recovery::{begin_with_state, look_ahead, replace_log, replay};
+pub(crate) use self::recovery::{begin_with_state, replace_log, replay};
 pub(crate) use self::replica::{Applied, Replica, Task, first_voters};
 pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId};
 pub(crate) use self::saving::Saving;

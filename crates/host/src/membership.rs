@@ -4,26 +4,31 @@
 //! * `members` and `roles` are the wanted members. `placed` contains the target of a placed group.
 //! * `steps` leads a group to either of them. A group on all hosts is a group whose goal is "all members".
 //! * `liveness`, `features` and `starts` are what a host knows about the other hosts.
+//! * `fence` and `reset` are the decisions of a recovery about the hosts, and about the members of a group.
 
 pub(crate) mod features;
+mod fence;
 pub(crate) mod identity;
 mod key;
 pub(crate) mod liveness;
 pub(crate) mod members;
 mod placed;
+mod reset;
 mod roles;
 pub(crate) mod starts;
 pub(crate) mod steps;
 
 pub(crate) use self::features::Features;
+pub(crate) use self::fence::{Fence, Standing};
 pub(crate) use self::identity::{ClusterId, Greeting, Identity, Member, Plan, ReplicaId};
 pub(crate) use self::key::{CallTarget, FIRST_GROUP, ReplicaKey};
 pub(crate) use self::liveness::{ALIVE_TICKS, Liveness};
 pub(crate) use self::members::{Members, NamesChange};
 pub(crate) use self::placed::{
     CATALOG, Directed, Directive, RESERVED, ROUTE, Split, SplitStage, Target, host_node, host_of,
-    is_route, known_host, replica_id,
+    incarnation_of, is_route, known_host, replica_id,
 };
+pub(crate) use self::reset::{Census, Reset, era_of, next_era};
 pub(crate) use self::roles::{ClusterChange, NO_ROLES, RoleChange, Roles, Wanted};
 pub(crate) use self::starts::{Start, Starts, Verdict};
 pub(crate) use self::steps::{Goal, Mover, Step, naming};

@@ -5,7 +5,7 @@
 //!
 //! * `calls`, `frames` and `results` pass the three sorts of events to the parts, and `ticks` passes the time.
 //! * `round` collects the output of the parts. `linger` and `polling` decide when the next round begins.
-//! * `placement` connects the parts for placed groups, and `status` collects the problems of all parts.
+//! * `placement` connects the parts for placed groups, and `recovery` the agent of recoveries. `status` collects the problems of all parts.
 //! * `launch` creates an engine. `tuning` contains the timeouts and the limits of all parts.
 //!
 //! The way of a write:
@@ -22,6 +22,7 @@ pub(crate) mod launch;
 mod linger;
 mod placement;
 mod polling;
+mod recovery;
 mod results;
 mod round;
 mod status;
@@ -71,6 +72,7 @@ pub struct Engine {
     hand_over: HandOver,
     reporter: Reporter,
     placement: PlacementParts,
+    agent: Agent,
     linger: Linger,
     polling: Polling,
     effects: VecDeque<Effect>,
@@ -106,6 +108,7 @@ impl Engine {
             hand_over: HandOver::default(),
             placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),
+            agent: Agent::default(),
             linger: Linger::default(),
             polling: Polling::new(settings.may_poll),
             effects: VecDeque::new(),
@@ -171,6 +174,7 @@ impl Engine {
         jobs.push(Job::of(self.storage.job(LogJob::Close), Outcome::Log));
         self.effects.extend(jobs.into_iter().map(Effect::Run));
         self.placement = PlacementParts::new(&self.storage, self.published());
+        (self.agent, self.life_cycle.is_suspended) = (Agent::default(), false);
         self.life_cycle.end_all(&State::Closed, &mut self.groups);
         *self.reporter.published.host.lock() = HostStatus::default();
     }
@@ -190,6 +194,7 @@ impl Engine {
         self.placement.catalog.check_invariants();
         self.placement.reconciler.check_invariants(&self.groups);
         self.placement.router.check_invariants();
+        self.agent.check_invariants(&self.life_cycle);
     }
 
     /// Returns the ids of all groups that have data in the log.
@@ -278,3 +283,5 @@ impl Drop for Engine {
         self.life_cycle.release_all();
     }
 }
+
+use crate::recovery::Agent;

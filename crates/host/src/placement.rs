@@ -12,8 +12,10 @@
 //! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader.
 //! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
 //! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
+//! * An `amendment` tells the catalog the result of a recovery.
 //! * `surveys` asks all hosts about their replicas.
 
+mod amendment;
 mod catalog;
 mod choice;
 mod coordinator;
@@ -38,13 +40,15 @@ use std::{fmt, io};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::amendment::Amendment;
+pub(crate) use self::catalog::{Catalog, Change};
 pub(crate) use self::coordinator::{Coordinator, CoordinatorDone};
 pub(crate) use self::copy::CatalogCopy;
 pub use self::error::PlacementError;
 pub(crate) use self::kinds::{Kinds, encode_limited};
 pub(crate) use self::orders::{GroupOrder, Order};
-pub(crate) use self::reconciler::{Local, Reconciler};
-pub(crate) use self::record::{Description, Record};
+pub(crate) use self::reconciler::{Local, Mark, Reconciler, read_mark, write_mark};
+pub(crate) use self::record::{Continuation, Description, Record};
 pub(crate) use self::relay::{Outbox, Outgoing, Question, Relay};
 pub(crate) use self::report::PlacementReport;
 pub(crate) use self::request::{Orderer, Outlook, PlacedReplica, PlacementRequest};

@@ -26,12 +26,15 @@ use metrics::{counter, histogram};
 
 use self::files::AnyFiles;
 pub(crate) use self::group::{
-    GroupStorage, PLACED, has_state, is_placed, is_to_recover, read_diverged, read_first_voters,
-    read_version, write_diverged, write_durable, write_first_voters, write_snapshot,
-    write_to_recover, write_version,
+    GroupStorage, Hold, PLACED, has_state, is_placed, is_temporary, is_to_recover, read_diverged,
+    read_first_voters, read_hold, read_on_disk, read_version, write_blank, write_diverged,
+    write_durable, write_first_voters, write_hold, write_on_disk, write_snapshot, write_to_recover,
+    write_version,
 };
 use self::host::{About, write_others};
-pub(crate) use self::host::{HostDirectory, Random, read_acted, write_acted, write_outdated};
+pub(crate) use self::host::{
+    HostDirectory, Random, read_acted, write_acted, write_fence, write_outdated,
+};
 use self::log::{Batch, Cleaning, GroupId, GroupLog, Log, LogError, Need};
 pub(crate) use self::reach::{Reach, entries_from, later_entries, reaches, take_over};
 use self::snapshots::Snapshots;
@@ -60,6 +63,8 @@ pub(crate) enum Written {
     Removal(GroupId),
     /// A step in the life of a placed replica.
     Incarnation(GroupId),
+    /// A step of the request of a recovery with this number.
+    Recovery(u64),
     /// No work waits, but the batch has to be written.
     Nothing,
 }
@@ -83,6 +88,8 @@ pub(crate) struct Storage {
     /// The changes of the current round.
     pub(crate) batch: Batch,
     reports: Vec<Written>,
+    /// The holds that are not durable yet.
+    holds: BTreeMap<GroupId, Hold>,
     /// The size and the reports of each batch that the writer has received and not written yet.
     unwritten: VecDeque<(u64, Vec<Written>)>,
     unwritten_bytes: u64,
@@ -133,6 +140,7 @@ impl Storage {
             kept_bytes,
             batch: Batch::default(),
             reports: Vec::new(),
+            holds: BTreeMap::new(),
             unwritten: VecDeque::new(),
             unwritten_bytes: 0,
             accepted_bytes: 0,
@@ -171,6 +179,20 @@ impl Storage {
 
     pub(crate) fn has_entries(&self, id: GroupId) -> bool {
         self.log(id).last_index() > LogIndex::ZERO
+    }
+
+    /// Returns the decision of the last recovery about a replica, even if it is not durable yet.
+    pub(crate) fn hold(&self, id: GroupId) -> Option<Hold> {
+        self.holds
+            .get(&id)
+            .cloned()
+            .or_else(|| read_hold(&self.log(id)))
+    }
+
+    /// Adds a hold to the batch of this round, which the caller has to [`report`](Self::report).
+    pub(crate) fn store_hold(&mut self, id: GroupId, hold: Hold) {
+        write_hold(&mut self.batch, id, &hold);
+        self.holds.insert(id, hold);
     }
 
     pub(crate) fn logged_groups(&self) -> Vec<GroupId> {
@@ -365,6 +387,11 @@ impl Storage {
                 false => all.extend(reports),
             }
         }
+        let is_unwritten =
+            |id: GroupId, hold: &Hold| read_hold(&self.log.other(id)).is_none_or(|it| it != *hold);
+        self.holds.retain(|&id, hold| {
+            is_unwritten(id, hold) && !(self.unwritten.is_empty() && self.reports.is_empty())
+        });
         histogram!("almadia_log_write_seconds").record(took);
         self.write_time = took;
         if self.write_failure.take().is_some() {

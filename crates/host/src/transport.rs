@@ -6,16 +6,19 @@
 //! * `connections` opens links, and `names` keeps the results of DNS.
 //! * `dialing` begins handshakes, and `lane` sends frames. `admission` answers handshakes, and receives frames.
 //! * `sending` and `receiving` transfer snapshots.
-//! * `comparing` sends log entries to a host that recovers the cluster.
+//! * `asking` carries the requests of a recovery, and `fencing` refuses the hosts that it has excluded. `comparing` serves the recovery
+//!   of an earlier release.
 //! * `survey` asks other hosts for their greetings before this host runs.
 //!
 //! The engine passes frames to [`Transport::send`] and events of the network to [`Transport::handle`]. It then collects [`Report`]s, and
 //! finally the effects and jobs.
 
 mod admission;
+mod asking;
 mod comparing;
 mod connections;
 mod dialing;
+mod fencing;
 mod lane;
 mod names;
 pub(crate) mod net;
@@ -30,9 +33,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use almadia::{LogId, Message, NodeId};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use self::admission::Inbound;
+pub(crate) use self::asking::NoReply;
 use self::comparing::{Compared, Comparing};
 use self::connections::{Connections, Notice};
 use self::lane::{Kind, Lane};
@@ -66,15 +70,19 @@ pub(crate) enum Report {
     Candidate(ReplicaId, Member),
     /// [`Transport::starts`] or [`Transport::features`] have changed, and must be stored.
     OthersChanged,
-    /// Another host has refused a connection, because the directory of this host is an old copy.
+    /// The directory of this host is an old copy, or a recovery has excluded it.
     Outdated,
     /// Entries or commands for this replica were lost.
     Unreachable(NodeId),
     /// Entries and commands reach this replica again.
     Reachable(NodeId),
     SnapshotSent(Transferred),
-    /// The link of [`Transport::fetch`] has new bytes (true), or has ended (false).
-    Fetched(bool),
+    /// This host has taken over the [fence](Transport::fence) of another one, and must store it.
+    Fenced,
+    /// Another host waits for a [reply](Transport::reply) to this request.
+    Asked(Link, Bytes),
+    /// The outcome of [`Transport::ask`].
+    Replied(Link, Result<Bytes, NoReply>),
 }
 
 /// The result of a job.
@@ -97,8 +105,8 @@ enum Role {
     Greeting(String),
     Lane(NodeId, Kind),
     Sending(NodeId),
-    /// Asks for the entries that this host lacks. The bytes describe its logs.
-    Fetching(NodeId, Bytes),
+    Asking(NodeId, Exchange),
+    Asked(Exchange),
     Inbound(Inbound),
     Receiving,
     Comparing,
@@ -130,6 +138,7 @@ pub(crate) struct Transport {
     /// The features that each other host has announced last.
     pub(crate) features: BTreeMap<ReplicaId, Features>,
     own_features: Features,
+    fence: Option<Fence>,
     start: Start,
     /// The address at which other hosts reach this host. If the host reaches itself at a listed address, it is that one.
     address: Option<String>,
@@ -170,6 +179,7 @@ impl Transport {
             starts: directory.starts(),
             features: directory.features(),
             own_features: settings.features,
+            fence: directory.fence(),
             start: directory.start,
             address: settings.address(),
             callers: takes_calls.then(BTreeSet::new),
@@ -305,15 +315,6 @@ impl Transport {
             .cancel(|offer| offer.key.group == group, &mut self.connections);
     }
 
-    /// Asks a replica for the log entries that this host lacks. `reaches` is the frame that describes the logs of this host.
-    pub(crate) fn fetch(&mut self, from: NodeId, reaches: Bytes) -> Link {
-        self.dial(from, Purpose::Compare, Role::Fetching(from, reaches))
-    }
-
-    pub(crate) fn buffer(&mut self, link: Link) -> Option<&mut BytesMut> {
-        self.connections.buffer(link)
-    }
-
     pub(crate) fn handle(&mut self, event: NetEvent) {
         if matches!(event, NetEvent::Certificates(_)) {
             self.next_reload = Some(self.connections.now + RELOAD_INTERVAL);
@@ -346,6 +347,8 @@ impl Transport {
         for (&link, role) in &mut self.roles {
             if let Role::Inbound(inbound) = role {
                 inbound.tick(link, &mut self.connections);
+            } else if let Role::Asking(_, exchange) | Role::Asked(exchange) = role {
+                exchange.tick(link, &mut self.connections);
             }
         }
         self.sending.tick(elapsed, &mut self.connections);
@@ -418,14 +421,14 @@ impl Transport {
             Some(Role::Sending(_)) => self.sending.received(link, connections),
             Some(Role::Receiving) => self.receiving.received(link, is_open, connections),
             Some(Role::Comparing) => self.comparing.received(link, connections),
-            Some(Role::Fetching(..)) => self.reports.push_back(Report::Fetched(true)),
+            Some(Role::Asking(..) | Role::Asked(_)) => self.receive_exchange(link),
             Some(Role::Greeting(_)) | None => {}
         }
     }
 
     fn sent(&mut self, link: Link) {
-        match self.roles.get(&link) {
-            Some(&Role::Lane(peer, kind)) => {
+        match self.roles.get_mut(&link) {
+            Some(&mut Role::Lane(peer, kind)) => {
                 self.lane(peer, kind).drained = self.connections.now;
                 if self.connections.backlog(link) == 0 {
                     self.regain(peer, kind);
@@ -433,8 +436,10 @@ impl Transport {
             }
             Some(Role::Sending(_)) => self.sending.sent(link, &self.connections),
             Some(Role::Comparing) => self.comparing.sent(link, &mut self.connections),
-            Some(Role::Greeting(_) | Role::Fetching(..) | Role::Inbound(_) | Role::Receiving)
-            | None => {}
+            Some(Role::Asking(_, exchange) | Role::Asked(exchange)) => {
+                exchange.progress(self.connections.now)
+            }
+            Some(Role::Greeting(_) | Role::Inbound(_) | Role::Receiving) | None => {}
         }
     }
 
@@ -448,8 +453,11 @@ impl Transport {
             Some(Role::Sending(_)) => self.sending.ended(link, &mut self.connections),
             Some(Role::Receiving) => self.receiving.ended(link, now),
             Some(Role::Comparing) => self.comparing.ended(link),
-            Some(Role::Fetching(..)) => self.reports.push_back(Report::Fetched(false)),
-            Some(Role::Lane(..) | Role::Greeting(_) | Role::Inbound(_)) | None => {}
+            Some(Role::Asking(..)) => self
+                .reports
+                .push_back(Report::Replied(link, Err(NoReply::Silence))),
+            Some(Role::Lane(..) | Role::Greeting(_) | Role::Inbound(_) | Role::Asked(_)) | None => {
+            }
         }
     }
 
@@ -520,3 +528,7 @@ impl Transport {
         self.sending.describe().chain(self.receiving.describe())
     }
 }
+
+use self::asking::Exchange;
+
+use crate::membership::Fence;

@@ -1,5 +1,6 @@
 //! The errors that the calls of a host return.
 
+pub(crate) mod recovery;
 pub(crate) mod replica;
 
 use core::net::SocketAddr;
@@ -154,6 +155,9 @@ pub enum OpenError {
     /// The id belongs to the catalog, or to a placed group.
     #[error("the id {0} belongs to a placed group. Call `Placement::group`, or use another id")]
     GroupPlaced(u64),
+    /// [`HostBuilder::recover`](crate::HostBuilder::recover) has failed for a reason that has no variant of its own.
+    #[error(transparent)]
+    Recovery(recovery::RecoveryError),
 }
 
 /// Why a write has no result.

@@ -21,7 +21,6 @@ use crate::placement::{
     Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
     PlacementRequest, Policy, Record,
 };
-use crate::storage::log::GroupId;
 
 /// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
 ///
@@ -112,10 +111,7 @@ impl<M: Machine> Replicated<M> {
     /// Returns the handle for groups that live on a few hosts each. It has the [time limit](Self::with_timeout) of this handle.
     #[must_use]
     pub fn placement(&self) -> Placement {
-        Placement(Client {
-            host: Arc::clone(&self.host),
-            timeout: self.timeout,
-        })
+        Placement(self.client())
     }
 }
 
@@ -398,10 +394,11 @@ impl Placement {
         self.0.in_time(adopt).await
     }
 
-    /// Lets a group continue that has lost the majority of its replicas. `lost` names the members that are off and will stay off.
+    /// Lets one group continue that has lost the majority of its replicas. `lost` names the members whose replicas are gone. Their hosts
+    /// may come back. The catalog must work. For many groups, or without the catalog, use [`Replicated::plan_recovery`].
     ///
-    /// The group continues with the latest log that a remaining replica has, and the planner adds new replicas. **Writes that only the lost
-    /// hosts have stored are missing.** The handles stay valid.
+    /// The group continues with the latest log that a remaining replica has, even if that replica is closed or has failed. The planner
+    /// then adds new replicas. **Writes that only the lost hosts have stored are missing.** The handles stay valid. The call can be repeated.
     ///
     /// # Errors
     ///
@@ -413,17 +410,16 @@ impl Placement {
     ) -> Result<(), PlacementError> {
         let lost: BTreeSet<String> = lost.into_iter().map(Into::into).collect();
         let recover = async {
-            loop {
-                self.0.read().await?;
-                let (id, _) = self.find(name).await?;
-                let survey = |caller| PlacementRequest::Survey(GroupId(id), caller);
-                let order = GroupOrder::Recover(lost.clone(), self.0.ask(survey).await?);
-                let order = Order::Group(name.to_owned(), Some(id), order);
-                let request = |caller| PlacementRequest::Order(order, caller);
-                if self.0.attempt(request).await?.is_some() {
-                    return Ok(());
-                }
-            }
+            self.0.read().await?;
+            let name = name.to_owned();
+            let found = self.0.watch(move |it| {
+                Some(
+                    it.view
+                        .find(&name)
+                        .map(|(id, _)| it.view.catalog.with_only(id)),
+                )
+            });
+            recover_group(&mut self.0.clone(), found.await??, &lost).await
         };
         self.0.in_time(recover).await
     }
@@ -461,3 +457,5 @@ impl Placement {
             .collect()
     }
 }
+
+use crate::recovery::recover_group;

@@ -181,6 +181,12 @@ pub enum Problem {
         /// The reason.
         error: String,
     },
+    /// A recovery has stopped the replica of a group, and has not let it continue for five election timeouts.
+    #[non_exhaustive]
+    AwaitsRecovery {
+        /// The id of the group.
+        group: u64,
+    },
 }
 
 /// An operation of a state machine.
@@ -227,6 +233,9 @@ impl Problem {
             Self::DiskFull | Self::DiskNearlyFull => "Free some space on the disk",
             Self::MajorityLost { .. } => {
                 "Start its hosts. If they are lost, call `Placement::recover`, or delete the group and restore a backup"
+            }
+            Self::AwaitsRecovery { .. } => {
+                "If the recovery was interrupted, repeat it on any remaining host. Otherwise, check the host from which the group continues"
             }
             Self::ReplicaFailed { .. } => {
                 "Remove the cause. The host tries again, and after `repair_after` the cluster replaces the replica"
@@ -290,6 +299,9 @@ impl fmt::Display for Problem {
             ),
             Self::ReplicaFailed { group, error } => {
                 write!(f, "the replica of group {group} has failed: {error}")
+            }
+            Self::AwaitsRecovery { group } => {
+                write!(f, "group {group} waits for the end of a recovery")
             }
             Self::DiskHanging => f.write_str("the disk does not answer"),
             Self::Log { error } => write!(f, "the log does not work: {error}"),

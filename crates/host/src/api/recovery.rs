@@ -1,4 +1,4 @@
-//! How to start a new cluster with old data: with a backup, or with the directory of a remaining host.
+//! The calls for a disaster: the recovery of a cluster, and its start from a backup.
 
 use std::path::Path;
 
@@ -6,7 +6,6 @@ use super::backup;
 use super::builder::HostBuilder;
 use super::error::OpenError;
 use super::replicated::Replicated;
-use crate::cluster::{RecoveredGroup, recovery};
 use crate::machine::Machine;
 use crate::node::launch;
 
@@ -30,19 +29,18 @@ impl HostBuilder {
         })
     }
 
-    /// Turns this host into a new cluster, if a majority of the hosts of its old cluster is lost forever. `lost` contains the
-    /// names of all hosts that are off and will stay off.
+    /// Recovers the cluster on this stopped host, after the loss of at least half of the voters. `lost` contains the names of all hosts
+    /// that are off and will stay off. If a remaining host runs, prefer [`Replicated::plan_recovery`]: it shows its effect first, and
+    /// needs no restart.
     ///
-    /// Let the other remaining hosts run until this function returns, because it reads their logs. Afterwards,
-    /// [`open`](Self::open) this host. Then start the other hosts with empty directories, so that they join this host.
-    ///
-    /// Each group continues with the latest log that any remaining host has. Writes that only the lost hosts have stored are
-    /// missing in the new cluster.
+    /// Let the other remaining hosts run until this function returns. It copies the best copy of every group to this host, and then
+    /// excludes all other hosts. Afterwards, [`open`](Self::open) this host. Then start the others with new directories, so that they join
+    /// it. Writes that only the lost hosts have stored are missing.
     ///
     /// # Errors
     ///
     /// If the cluster can continue without a recovery, if a host neither answers nor is in `lost`, or if another host has data
-    /// that this host cannot take over.
+    /// that this host cannot take over or has no space for. Nothing has changed then. After any other error, call this again.
     pub fn recover<M: Machine>(
         self,
         lost: impl IntoIterator<Item = impl Into<String>>,
@@ -50,6 +48,132 @@ impl HostBuilder {
     ) -> Result<Vec<RecoveredGroup>, OpenError> {
         let (settings, files, mut environment, _lock) = self.prepare()?;
         let lost = lost.into_iter().map(Into::into).collect();
-        recovery::recover(settings, files, (lost, machine), &mut environment)
+        offline::recover(settings, files, (lost, machine), &mut environment)
     }
 }
+
+impl<M: Machine> Replicated<M> {
+    /// Returns what a recovery would do with each group, if the hosts with the names in `lost` are gone forever. This changes nothing.
+    ///
+    /// The call works on any running host, also on a learner, and needs no leader. It asks all other hosts what they have stored.
+    ///
+    /// ```no_run
+    /// # async fn recover(host: almadia_host::Replicated<()>) -> Result<(), almadia_host::RecoveryError> {
+    /// let plan = host.plan_recovery(["b", "c"]).await?;
+    /// println!("{plan}");
+    /// host.apply_recovery(plan).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// If a name is unknown, if a listed host answers, or if another member does not answer or runs an older release.
+    pub async fn plan_recovery(
+        &self,
+        lost: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<RecoveryPlan, RecoveryError> {
+        let (lost, mut client): (BTreeSet<String>, _) =
+            (lost.into_iter().map(Into::into).collect(), self.client());
+        within(
+            self.timeout,
+            pin!(recovery::plan(&mut client, &lost)),
+            RecoveryError::TimedOut,
+        )
+        .await
+    }
+
+    /// Carries out a [plan](Self::plan_recovery), and returns what it has done. No host restarts, and all handles stay valid.
+    ///
+    /// Each affected group continues with its best copy. **Writes that only the lost hosts have stored are missing.** The lost hosts
+    /// stop when they reach a remaining one. They stay members until you replace or remove them.
+    ///
+    /// Any remaining host can repeat the call, also after an error or a crash. If no group needs a recovery, it changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`plan_recovery`](Self::plan_recovery). Also if the members have changed, if a group would lose more than the plan
+    /// says, or if another recovery runs.
+    pub async fn apply_recovery(&self, plan: RecoveryPlan) -> Result<RecoveryPlan, RecoveryError> {
+        let mut client = self.client();
+        within(
+            self.timeout,
+            pin!(recovery::apply(&mut client, &plan)),
+            RecoveryError::TimedOut,
+        )
+        .await
+    }
+
+    pub(super) fn client(&self) -> Client {
+        Client {
+            host: Arc::clone(&self.host),
+            timeout: self.timeout,
+        }
+    }
+}
+
+impl Hosts for Client {
+    fn me(&self) -> u64 {
+        self.host.published.hosts.lock().replica
+    }
+
+    async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome> {
+        let ask = |question| {
+            self.host
+                .ask(|caller| Request::Recover(Box::new(RecoveryCall::Ask(question, caller))))
+        };
+        let mut outcomes = Vec::new();
+        for answer in Vec::from_iter(questions.into_iter().map(ask)) {
+            outcomes.push(answer.await.unwrap_or(Err(Failure::Silence)));
+        }
+        outcomes
+    }
+
+    async fn pause(&mut self) {
+        drop(
+            self.host
+                .ask(|caller| Request::Recover(Box::new(RecoveryCall::Pause(caller))))
+                .await,
+        );
+    }
+
+    async fn amend(&mut self, amendment: Amendment) -> bool {
+        self.order(Order::Amend(amendment)).await.is_ok()
+    }
+}
+
+use std::collections::BTreeSet;
+
+use std::pin::pin;
+
+use std::sync::Arc;
+
+use super::client::Client;
+
+use super::timeout::within;
+
+use super::error::recovery::RecoveryError;
+
+use crate::node::event::Request;
+
+use crate::placement::Amendment;
+
+use crate::placement::Order;
+
+use crate::recovery;
+
+use crate::recovery::Failure;
+
+use crate::recovery::Hosts;
+
+use crate::recovery::Outcome;
+
+use crate::recovery::Question;
+
+use crate::recovery::RecoveryCall;
+
+use crate::recovery::offline;
+
+use crate::recovery::offline::RecoveredGroup;
+
+use crate::recovery::plan::RecoveryPlan;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use almadia::{Entry, LogIndex, NodeId, Payload};
+use almadia::{Entry, NodeId, Payload};
 
 use super::inquiry::{Network, ask};
 use crate::api::error::OpenError;
@@ -14,10 +14,7 @@ use crate::machine::{Backup, Machine, Owner, Replica, begin_with_state, replace_
 use crate::membership::{ClusterId, FIRST_GROUP, Greeting, Identity, Member, Plan, ReplicaId};
 use crate::storage::files::AnyFiles;
 use crate::storage::log::{Batch, GroupLog};
-use crate::storage::{
-    HostDirectory, entries_from, is_placed, read_diverged, write_diverged, write_first_voters,
-    write_to_recover,
-};
+use crate::storage::{HostDirectory, entries_from};
 
 /// Opens the directory. A host without a list of other hosts forms a cluster with only itself.
 pub(crate) fn open(settings: &Settings, files: AnyFiles) -> Result<HostDirectory, OpenError> {
@@ -52,7 +49,13 @@ pub(crate) fn restore<M: Machine>(
     let mut replica = first_replica(machine, plan.cluster, &[]);
     replica.restore_backup(backup).map_err(OpenError::State)?;
     replica.forget_cluster();
-    begin_cluster(&mut directory, &mut replica, plan)?;
+    replica.continue_in(&plan);
+    let batch = replace_log(
+        &replica,
+        &directory.log.group(FIRST_GROUP),
+        &directory.snapshots,
+    );
+    join(&mut directory, plan, batch.map_err(OpenError::State)?)?;
     Ok((directory, replica.into_machine()))
 }
 
@@ -111,13 +114,13 @@ pub(crate) fn first_replica<M: Machine>(
     replica
 }
 
-pub(super) const fn first_owner(ClusterId(cluster): ClusterId) -> Owner {
+const fn first_owner(ClusterId(cluster): ClusterId) -> Owner {
     let group = FIRST_GROUP.0;
     Owner { cluster, group }
 }
 
 /// Plans a new cluster with only this host.
-pub(crate) fn alone(
+fn alone(
     settings: &Settings,
     directory: &mut HostDirectory,
     name: Option<String>,
@@ -143,38 +146,6 @@ fn join(directory: &mut HostDirectory, plan: Plan, batch: Batch) -> Result<(), O
         ..directory.about.identity
     };
     Ok(directory.store(batch)?)
-}
-
-/// Makes the directory belong to a new cluster that begins with the state of `replica`. Marks all other groups with data, so that
-/// each of them is recovered when it is opened.
-pub(super) fn begin_cluster<M: Machine>(
-    directory: &mut HostDirectory,
-    replica: &mut Replica<M>,
-    plan: Plan,
-) -> Result<(), OpenError> {
-    replica.continue_in(&plan);
-    let log = &directory.log;
-    let batch = replace_log(replica, &log.group(FIRST_GROUP), &directory.snapshots);
-    let mut batch = batch.map_err(OpenError::State)?;
-    for group in log.groups() {
-        // No majority is left from which this replica could differ.
-        if read_diverged(&log.group(group)).is_some() {
-            write_diverged(&mut batch, group, None);
-        }
-    }
-    let others = log.groups().into_iter().filter(|&it| it > FIRST_GROUP);
-    for group in others.filter(|&it| !is_placed(&log.group(it))) {
-        if log.group(group).last_index() == LogIndex::ZERO {
-            // The new cluster does not have this group, so this host must not list it.
-            batch.remove(group);
-            continue;
-        }
-        write_to_recover(&mut batch, group, true);
-        // The new cluster has other first voters.
-        write_first_voters(&mut batch, group, &[]);
-    }
-    directory.about.is_alone = false;
-    join(directory, plan, batch)
 }
 
 /// Returns whether this log contains a membership change.

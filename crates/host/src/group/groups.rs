@@ -39,6 +39,9 @@ use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
 use crate::transport::Transport;
 
+const OTHER_HISTORY: &str = "its state machine contains commands that the recovered group lacks. Keep its data, and let the host begin \
+without it";
+
 /// The result of a job of a running group.
 pub(crate) enum GroupDone {
     Machine(ReplicaKey, MachineReport),
@@ -182,6 +185,7 @@ impl Groups {
         let (key, id) = (group.key(), group.id());
         group.begin_at(self.now);
         group.raft.set_wanted(&self.wanted);
+        self.prepare_recovery(&mut group, summary.last_applied, storage);
         if let Some(directed) = summary.directed.take() {
             group.raft.set_directed(directed);
         }
@@ -201,6 +205,37 @@ impl Groups {
             // Its output waits for its turn.
             _ => self.touched.remove(&id),
         };
+    }
+
+    /// Applies what a recovery has decided while a group was closed, and stores what the next one has to know about it.
+    fn prepare_recovery(
+        &mut self,
+        group: &mut RunningGroup,
+        applied: LogId,
+        storage: &mut Storage,
+    ) {
+        let (id, hold) = (group.id(), storage.hold(group.id()).unwrap_or_default());
+        if group.is_leader() && group.raft.era() < hold.term {
+            self.fail(
+                id,
+                &"a recovery has begun while the group was opened. Open it again",
+            );
+        } else if applied.term.0 < hold.term && hold.chosen.is_some_and(|it| it.lacks(applied)) {
+            self.fail(id, &OTHER_HISTORY);
+        }
+        group.raft.hold(Term(hold.term));
+        let is_unknown = || read_on_disk(&storage.log(id)).is_none() && !storage.is_disk_full();
+        if group.applier.replica.has_disk() && is_unknown() {
+            let members = group.raft.node().membership().to_conf_state();
+            write_on_disk(storage.report(Written::Nothing), id, applied, &members);
+        }
+    }
+
+    /// Passes the entries of a recovery to a held group.
+    pub(crate) fn append_recovered(&mut self, id: GroupId, entries: AppendEntries) {
+        if let Some(appended) = self.touch(id).map(|it| it.raft.append_recovered(entries)) {
+            self.check(id, appended);
+        }
     }
 
     pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<RunningGroup>> {
@@ -292,3 +327,15 @@ fn current(
     group.catch_up(now);
     Some(group)
 }
+
+use almadia::AppendEntries;
+
+use almadia::LogId;
+
+use almadia::Term;
+
+use crate::storage::Written;
+
+use crate::storage::read_on_disk;
+
+use crate::storage::write_on_disk;

@@ -92,6 +92,8 @@ pub(crate) struct LifeCycle {
     /// The reason why no group can run on this host.
     failure: Option<State>,
     due: BTreeSet<GroupId>,
+    /// Whether no opening may begin, because a recovery changes the logs of closed groups.
+    pub(crate) is_suspended: bool,
     pub(crate) events: VecDeque<LifeEvent>,
     pub(crate) jobs: Jobs<LifeDone>,
 }
@@ -120,6 +122,7 @@ impl LifeCycle {
             needed: BTreeMap::new(),
             failure: None,
             due: BTreeSet::new(),
+            is_suspended: false,
             events: VecDeque::new(),
             jobs: Jobs::new(),
         }
@@ -153,6 +156,22 @@ impl LifeCycle {
         self.published.has_placement()
     }
 
+    /// Returns whether a job is reading the log of a group, to open it.
+    pub(crate) fn is_opening(&self, id: GroupId) -> bool {
+        self.attempts.has_job(id)
+    }
+
+    /// Returns the groups on all hosts that exist or are being opened, as far as this host knows.
+    pub(crate) fn known_groups(&self) -> Vec<GroupId> {
+        let mut ids: BTreeSet<GroupId> = self.listed().iter().copied().map(GroupId).collect();
+        ids.extend(
+            self.attempts
+                .ids()
+                .filter(|&it| !self.belongs_to_catalog(it)),
+        );
+        ids.into_iter().filter(|&it| !self.is_deleted(it)).collect()
+    }
+
     pub(crate) fn is_adopted(&self, id: GroupId) -> bool {
         self.adopted.contains(&id)
     }
@@ -174,7 +193,13 @@ impl LifeCycle {
 
     /// Takes the changes of the list of groups from the first group.
     pub(crate) fn learn(&mut self, news: GroupNews) {
+        for id in news.forgotten {
+            self.listed().remove(&id);
+            self.earlier.remove(&GroupId(id));
+        }
         for (id, is_earlier) in news.created {
+            // A recovery takes back an adoption that the catalog has lost.
+            self.adopted.remove(&GroupId(id));
             // After a restart, the first group also reports the groups that were adopted later.
             if !self.placed.contains(&GroupId(id)) {
                 self.listed().insert(id);

@@ -39,7 +39,7 @@ impl Opener {
         let is_catalog = matches!(opening.beginning, Beginning::Catalog);
         let is_to_lead = campaigns.unwrap_or_else(|| is_to_lead(&opening));
         let (origin, divergence) = (opening.origin, opening.divergence);
-        let snapshots = Arc::clone(&opening.snapshots);
+        let (snapshots, hold) = (Arc::clone(&opening.snapshots), read_hold(&opening.log));
 
         let (storage, mut summary) = replica.open(opening)?;
         let config = config(settings, origin, summary.last_applied, self.seed)?;
@@ -58,6 +58,7 @@ impl Opener {
         }
         // So a host that restarts knows its replicas and its routes without a leader.
         raft.stores_commits = is_catalog;
+        raft.hold(Term(hold.map_or(0, |it| it.term)));
         if is_to_lead && !lacks_state {
             raft.campaign();
         }
@@ -102,3 +103,7 @@ fn is_to_lead(opening: &Opening) -> bool {
     let position = opening.log.id().0.wrapping_sub(FIRST_GROUP.0) as usize % voters.len().max(1);
     voters.get(position).map(|it| it.get()) == Some(opening.origin.replica)
 }
+
+use crate::storage::read_hold;
+
+use almadia::Term;

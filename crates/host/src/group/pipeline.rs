@@ -119,6 +119,14 @@ impl Pipeline {
         self.unwritten.iter().any(|it| it.ready.snapshot.is_some())
     }
 
+    pub(super) fn snapshot_index(&self) -> Option<LogIndex> {
+        let snapshots = self
+            .unwritten
+            .iter()
+            .filter_map(|it| it.ready.snapshot.as_ref());
+        snapshots.map(|it| it.last_included.index).max()
+    }
+
     /// Removes and returns the hard state that waits for the next write, if there is one.
     pub(super) const fn take_deferred(&mut self) -> Option<HardState> {
         self.deferred.take()

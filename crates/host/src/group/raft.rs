@@ -8,6 +8,7 @@ mod compaction;
 mod leadership;
 mod membership;
 mod placed;
+mod recovery;
 mod requests;
 mod sleep;
 
@@ -77,6 +78,8 @@ pub struct Group<F: Files = Directory> {
     /// The leader to which the writes were sent last, and its term.
     sent_to: Option<(NodeId, Term)>,
     applied: LogIndex,
+    /// The term of the entry or the snapshot from which the Raft node last got all its members.
+    members_term: Term,
     /// The wanted members of the cluster, and the names of its replicas.
     members: Arc<Members>,
     /// The replicas that have ever been members of this group, including removed ones.
@@ -132,7 +135,7 @@ impl<F: Files> Group<F> {
     ) -> Result<Self, StartError> {
         let id = storage.id();
         let saved = storage.last_snapshot().ok().flatten();
-        let stored = storage.hard_state();
+        let (stored, members_term) = (storage.hard_state(), config.applied().term);
         let mut node = RawNode::new(config, storage)?;
         node.set_skip_commit_broadcast(true);
         let pipeline = Pipeline::new(stored, node.commit_index());
@@ -145,6 +148,7 @@ impl<F: Files> Group<F> {
             now: 0,
             sent_to: None,
             applied,
+            members_term,
             past: Arc::clone(&members),
             members,
             is_removed: false,
@@ -289,7 +293,10 @@ impl<F: Files> Group<F> {
                 self.peers.forget();
             }
         }
-        self.node.tick_many(ticks)?;
+        match self.is_held() {
+            true => self.tick_held()?,
+            false => self.node.tick_many(ticks)?,
+        }
         self.note_silence();
         Ok(true)
     }
@@ -350,6 +357,9 @@ impl<F: Files> Group<F> {
     ///
     /// If the storage cannot be read. A rejected message changes nothing, and is not an error.
     pub fn step(&mut self, message: Message) -> Result<(), Halted> {
+        if self.is_from_before_recovery(&message) {
+            return Ok(());
+        }
         self.note_news(&message);
         self.peers.heard(message.from, self.now);
         if self.has_first_state && is_empty_candidate(&message) {
@@ -481,8 +491,16 @@ impl<F: Files> Group<F> {
     /// Applies the membership changes among the committed entries. Returns whether there were any.
     fn apply_changes(&mut self, ready: &Ready) -> Result<bool, Halted> {
         let mut has_changes = false;
+        if let Some(snapshot) = &ready.snapshot {
+            self.members_term = snapshot.last_included.term;
+        }
         for entry in ready.committed_entries.iter().flatten() {
-            if let Payload::Change(change) = &entry.payload {
+            if let Payload::Data(data) = &entry.payload {
+                if let Some(reset) = reset_in(data) {
+                    has_changes = true;
+                    self.apply_reset(&reset, entry.id)?;
+                }
+            } else if let Payload::Change(change) = &entry.payload {
                 has_changes = true;
                 // Any other error means that the change is impossible on every node, so it has no effect.
                 if let Err(ChangeError::Halted(halted)) = self.node.apply_conf_change(change) {
@@ -545,3 +563,5 @@ pub(crate) fn write_bytes(message: &Message) -> u64 {
     };
     append.entries.iter().map(bytes).sum()
 }
+
+use crate::machine::reset_in;

@@ -446,6 +446,9 @@ impl RunningGroup {
         for to in slow.map(|it| it.0.clone()) {
             problems.push(Problem::LeadershipWaits { group, to });
         }
+        if self.raft.held_ticks() > HELD_TICKS {
+            problems.push(Problem::AwaitsRecovery { group });
+        }
         if self.is_machine_hanging() {
             problems.push(Problem::MachineHanging { group });
         }
@@ -456,3 +459,5 @@ impl RunningGroup {
         problems.into_iter()
     }
 }
+
+use crate::node::tuning::HELD_TICKS;

@@ -26,6 +26,9 @@ const CHANGE_CLUSTER: u8 = 6;
 const DIRECTIVE: u8 = 7;
 /// The kind of the write that completes a split. It has no origin, and its number is the id of the new group.
 const THAW: u8 = 8;
+
+/// The kind of a [`Reset`], as JSON. It has no origin. Only a recovery writes it.
+const RESET: u8 = 9;
 /// The size of the fields before the content of a command, in bytes.
 const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
 
@@ -73,6 +76,7 @@ pub(crate) enum Content {
     ChangeCluster(ClusterChange),
     Directive(Directive),
     Thaw,
+    Reset(Box<Reset>),
 }
 
 /// Returns whether these bytes are the command of a user's write. Only such commands wait when the log or the disk is full.
@@ -92,6 +96,15 @@ pub(crate) fn is_routed(command: &[u8]) -> bool {
 
 pub(crate) fn is_thaw(command: &[u8]) -> bool {
     command.first() == Some(&THAW)
+}
+
+/// Returns the content of a command, if it is a reset.
+#[inline]
+pub(crate) fn reset_in(command: &[u8]) -> Option<Box<Reset>> {
+    let json = command
+        .get(HEADER_BYTES..)
+        .filter(|_| command[0] == RESET)?;
+    serde_json::from_slice(json).ok()
 }
 
 pub(super) fn is_verify(command: &[u8]) -> bool {
@@ -149,6 +162,16 @@ impl LogCommand {
         Self::without_origin(DIRECTIVE, 0, &json)
     }
 
+    pub(crate) fn reset(reset: &Reset) -> Bytes {
+        let json = serde_json::to_vec(reset).expect("all keys are numbers");
+        Self::without_origin(RESET, 0, &json)
+    }
+
+    /// Encodes a write for the catalog that no host waits for. `number` must be higher than that of each earlier such write.
+    pub(crate) fn write_of_recovery(number: u64, data: &[u8]) -> Bytes {
+        Self::without_origin(WRITE, number, data)
+    }
+
     pub(crate) fn thaw(child: u64, command: &[u8]) -> Bytes {
         Self::without_origin(THAW, child, command)
     }
@@ -201,6 +224,7 @@ impl LogCommand {
             | Content::Verify
             | Content::ChangeCluster(_)
             | Content::Directive(_)
+            | Content::Reset(_)
             | Content::Thaw => return None,
         };
         Some(Self {
@@ -230,6 +254,7 @@ impl Decoded {
             CHANGE_CLUSTER => Content::ChangeCluster(serde_json::from_slice(bytes).ok()?),
             DIRECTIVE => Content::Directive(serde_json::from_slice(bytes).ok()?),
             THAW => Content::Thaw,
+            RESET => Content::Reset(serde_json::from_slice(bytes).ok()?),
             _ => return None,
         };
         let origin = Origin { replica, start };
@@ -240,6 +265,8 @@ impl Decoded {
         })
     }
 }
+
+use crate::membership::Reset;
 
 #[cfg(test)]
 mod tests {

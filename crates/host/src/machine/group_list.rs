@@ -16,6 +16,8 @@ pub(crate) struct GroupNews {
     pub(crate) created: Vec<(u64, bool)>,
     pub(crate) deleted: Vec<u64>,
     pub(crate) adopted: Vec<u64>,
+    /// The groups of which a recovery has found no data.
+    pub(crate) forgotten: Vec<u64>,
 }
 
 /// The list is empty in all groups except one, and then takes no memory.
@@ -86,6 +88,15 @@ impl GroupList {
         content.filed.iter_mut().for_each(|it| it.1.push(id));
     }
 
+    /// Removes a group that is not deleted, as if it had never existed. The file cannot describe this.
+    pub(crate) fn forget(&mut self, id: u64) {
+        let content = self.0.get_or_insert_default();
+        content.ids.created.remove(&id);
+        content.ids.adopted.remove(&id);
+        content.unreported.push(id);
+        content.filed = None;
+    }
+
     /// Returns the existing groups for a change outside of the log. The file no longer describes them afterwards.
     pub(crate) fn rewrite(&mut self) -> &mut BTreeMap<u64, Arc<[NodeId]>> {
         let content = self.0.get_or_insert_default();
@@ -102,7 +113,7 @@ impl GroupList {
                 Some(Fate::Created(voters)) => news.created.push((id, !voters.contains(&replica))),
                 Some(Fate::Deleted) => news.deleted.push(id),
                 Some(Fate::Adopted) => news.adopted.push(id),
-                None => {}
+                None => news.forgotten.push(id),
             }
         }
         news

@@ -1,4 +1,4 @@
-//! How a replica continues after the recovery of its cluster: it applies its whole log, and begins a new one.
+//! How a replica applies its whole log, and begins a new one. Restores need this, and groups that an earlier release has marked for recovery.
 
 use almadia::{ConfState, HardState, LogId, Membership, Payload, StorageError};
 
@@ -48,7 +48,6 @@ pub fn replay<M: Machine, F: Files>(
 ) -> Result<(), ReplicaError> {
     let next = replica.last_applied().index.next();
     for entries in entries_from(log, next.max(log.first_index())) {
-        planted!(RecoveredLog => break);
         replica.apply(&[entries?], drop)?;
     }
     Ok(())

@@ -207,7 +207,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns the result that a request to create this group would have, if the group exists.
-    pub(super) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
+    pub(crate) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
         self.state.first_voters(group)
     }
 
@@ -347,7 +347,9 @@ impl<M: Machine> Replica<M> {
                     split.stage = SplitStage::Done;
                     self.state.directed_mut().split = Some(split);
                 }
-                let admission = match is_thaw || matches!(command.content, Content::Directive(_)) {
+                let admission = match is_thaw
+                    || matches!(command.content, Content::Directive(_) | Content::Reset(_))
+                {
                     true => Admission::New,
                     false => self.state.requests.admit(id, command.oldest),
                 };
@@ -394,6 +396,10 @@ impl<M: Machine> Replica<M> {
             Content::ChangeCluster(change) => self.state.change_cluster(change).into_bytes(),
             Content::Directive(directive) => {
                 self.state.directed_mut().apply(directive, index.0);
+                Bytes::new()
+            }
+            Content::Reset(reset) => {
+                self.state.reset(*reset, index.0);
                 Bytes::new()
             }
             Content::CreateGroup(group) => self.state.create_group(group),

@@ -169,6 +169,54 @@ impl State {
         Arc::make_mut(&mut self.members).changed(change);
     }
 
+    /// Applies the entry of a recovery.
+    pub(crate) fn reset(&mut self, reset: Reset, index: u64) {
+        self.replicas = reset.conf_state();
+        if let Some(target) = reset.target {
+            self.directed_mut().target = Some((target, index));
+        }
+        if let Some(census) = reset.cluster {
+            self.continue_on(ReplicaId(reset.voter), &census);
+            self.keep_groups(&census);
+        }
+    }
+
+    /// Names all remaining hosts, and lets the only voter keep its vote.
+    fn continue_on(&mut self, voter: ReplicaId, census: &Census) {
+        let members = Arc::make_mut(&mut self.members);
+        for (&id, member) in &census.hosts {
+            members.known.entry(id).or_insert_with(|| member.clone());
+        }
+        if let Some(Member { name, .. }) = members.known.get(&voter) {
+            members.wanted.insert(name.clone());
+            if let Some(roles) = self.roles.as_mut().map(Arc::make_mut) {
+                roles.learners.remove(name);
+                roles.draining.remove(name);
+            }
+        }
+    }
+
+    /// Makes the list of groups match those that the remaining hosts have. A group without any data gets new first voters when it is opened.
+    fn keep_groups(&mut self, census: &Census) {
+        let mut others = BTreeSet::from_iter(self.groups.ids().created.keys().copied());
+        for (voters, id) in census
+            .groups
+            .iter()
+            .flat_map(|(voters, ids)| ids.iter().map(move |id| (voters, id)))
+        {
+            if !others.remove(id) && !voters.is_empty() && !self.groups.ids().deleted.contains(id) {
+                self.groups.forget(*id);
+                self.groups.set(*id, Fate::Created(voters.clone()));
+            }
+        }
+        for id in others.into_iter().filter(|it| !census.adopted.contains(it)) {
+            self.groups.forget(id);
+            if id == CATALOG.0 && self.belongs_to_catalog(CATALOG) {
+                self.create_group(CATALOG);
+            }
+        }
+    }
+
     /// Returns the encoded position that a state machine with its own disk stores with each transaction. In addition to the log
     /// position, it contains all other data in `self`.
     pub(crate) fn position(&self) -> Bytes {
@@ -286,3 +334,11 @@ fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
     };
     Ok((members, groups, extras))
 }
+
+use crate::membership::Census;
+
+use crate::membership::Member;
+
+use crate::membership::ReplicaId;
+
+use crate::membership::Reset;

@@ -22,8 +22,10 @@ impl Features {
     pub(crate) const SLEEP: Self = Self(32);
     /// Learners, placed groups and `Frame::Relay`.
     pub(crate) const PLACEMENT: Self = Self(64);
+    /// Fences, the requests of a recovery, and the commands that it writes.
+    pub(crate) const RECOVERY: Self = Self(128);
     /// All features of this release.
-    pub const ALL: Self = Self(127);
+    pub const ALL: Self = Self(255);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release: the commits 2f2ccf8 and 9f77f3f.

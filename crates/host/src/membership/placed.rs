@@ -26,6 +26,10 @@ pub(crate) const fn host_of(replica: u64) -> u64 {
     replica % (1 << HOST_BITS)
 }
 
+pub(crate) const fn incarnation_of(replica: u64) -> u16 {
+    (replica >> HOST_BITS) as u16
+}
+
 pub(crate) fn host_node(replica: NodeId) -> NodeId {
     NodeId::new(host_of(replica.get())).unwrap_or(replica)
 }

@@ -75,6 +75,10 @@ impl Starts {
         Verdict::New
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns whether this is the latest known start of the replica. If not, the replica or another copy of its directory was
     /// started later.
     #[must_use]

@@ -15,6 +15,7 @@ impl Engine {
             Request::CallHost(_)
                 | Request::Open(_)
                 | Request::Close(..)
+                | Request::Recover(_)
                 | Request::HandOver(_)
                 | Request::Stop(_)
         );
@@ -67,6 +68,10 @@ impl Engine {
             Request::Abandon(key, caller) => life_cycle.abandon(key, caller, groups),
             Request::Delete(id, caller) => members.delete_group(id, caller, groups, transport),
             Request::Place(request) => self.place(*request),
+            Request::Recover(call) => {
+                self.with_agent(|agent, host| agent.call(*call, host));
+                self.take_reports();
+            }
             Request::HandOver(caller) => self.leave(Some(caller)),
             Request::Stop(true) => self.leave(None),
             Request::Stop(false) => self.stop(),

@@ -110,6 +110,7 @@ pub(super) enum Outcome {
     Compaction(Box<CompactionDone>),
     Coordinator(Box<CoordinatorDone>),
     Relay(Box<Outgoing>),
+    Agent(Box<AgentDone>),
 }
 
 /// A request of a handle. If the engine drops the sender of a request, the host or the group has stopped.
@@ -136,6 +137,7 @@ pub(crate) enum Request {
     CallHost(String),
     ChangeRole(RoleChange, Waiter),
     Place(Box<PlacementRequest>),
+    Recover(Box<RecoveryCall>),
     Open(Box<OpenRequest>),
     Close(GroupId, Waiter),
     /// Closes this run of a group, whose caller has given up before it took the handle.
@@ -146,3 +148,7 @@ pub(crate) enum Request {
     /// End the engine. If the flag is true, hand over first.
     Stop(bool),
 }
+
+use crate::recovery::AgentDone;
+
+use crate::recovery::RecoveryCall;

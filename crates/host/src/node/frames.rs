@@ -43,7 +43,12 @@ impl Engine {
                     groups.reachable(host);
                 }
                 Report::SnapshotSent(outcome) => groups.snapshot_sent(outcome),
-                Report::Outdated | Report::Fetched(_) => {}
+                Report::Fenced => write_fence(storage.report(Written::Nothing), transport.fence()),
+                Report::Asked(link, request) => {
+                    self.with_agent(|agent, host| agent.asked(link, &request, host))
+                }
+                Report::Replied(link, result) => self.agent.replied(link, result),
+                Report::Outdated => {}
             }
         }
     }
@@ -120,3 +125,5 @@ impl Engine {
         self.groups.doubt(host, is_lost);
     }
 }
+
+use crate::storage::write_fence;

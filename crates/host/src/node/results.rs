@@ -31,6 +31,7 @@ impl Engine {
                     .coordinator
                     .done(*done, &mut parts.catalog, settings, groups.now());
             }
+            Outcome::Agent(done) => self.with_agent(|agent, host| agent.done(*done, host)),
             Outcome::Relay(outgoing) => self.placement.outbox.push_back(*outgoing),
         }
     }
@@ -77,6 +78,7 @@ impl Engine {
                 life_cycle.remove_files(id, None);
             }
             Written::Incarnation(id) => self.placement.reconciler.written(id, life_cycle, storage),
+            Written::Recovery(number) => self.with_agent(|agent, host| agent.written(number, host)),
             Written::Nothing => {}
         }
     }

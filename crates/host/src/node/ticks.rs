@@ -47,6 +47,7 @@ impl Engine {
         self.follow_up();
         self.tick_placement();
         self.tick_members();
+        self.with_agent(Agent::tick);
         self.allow_kept_files();
         let (groups, storage, transport) =
             (&mut self.groups, &mut self.storage, &mut self.transport);
@@ -133,3 +134,5 @@ impl Engine {
         }
     }
 }
+
+use crate::recovery::Agent;

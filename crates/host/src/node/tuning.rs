@@ -287,9 +287,6 @@ pub(crate) const REACHABLE_TICKS: u64 = 3 * LIFE_TICKS;
 /// The number of ticks between two greetings to the listed addresses at which no member is known.
 pub(crate) const STRANGER_TICKS: u64 = 5 * ELECTION_TICKS;
 
-/// A host that sends none of the requested entries for this time counts as unreachable.
-pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The number of requests of the engine that wait for their results at the same time.
 pub(crate) const MAX_OWN_REQUESTS: usize = 1024;
 
@@ -298,9 +295,6 @@ pub(crate) const FEW_RESULTS: usize = 8;
 
 /// A call on a removed host ends with an error if it has no news of a group for this number of ticks.
 pub(crate) const BLIND_TICKS: u64 = 5 * ELECTION_TICKS;
-
-/// The time for which the other hosts are asked whether they know a leader.
-pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(3);
 
 /// The maximum number of problems of single groups in a status.
 pub(crate) const MAX_GROUP_PROBLEMS: usize = 64;
@@ -355,3 +349,14 @@ pub(crate) const GUEST_TICKS: u64 = 30 * ELECTION_TICKS;
 
 /// A survey waits for this number of ticks for the answers of all hosts.
 pub(crate) const SURVEY_TICKS: u64 = 2 * ELECTION_TICKS;
+
+// Recovery
+
+/// The link of a request ends if nothing moves on it for this time.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A request fails if it has waited for the log, or for a group that is being opened, for this number of ticks.
+pub(crate) const REQUEST_TICKS: u64 = 10 * ELECTION_TICKS;
+
+/// A replica reports a problem if it has waited for the end of a recovery for this number of ticks.
+pub(crate) const HELD_TICKS: u64 = 5 * ELECTION_TICKS;

@@ -47,7 +47,7 @@ pub(crate) struct Profile {
 pub(crate) struct Head {
     /// The index of the last command.
     pub(crate) index: u64,
-    created: u64,
+    pub(super) created: u64,
     pub(crate) is_paused: bool,
     pub(super) roster: Arc<Roster>,
     pub(super) profiles: Arc<BTreeMap<u64, Profile>>,
@@ -91,6 +91,7 @@ pub(crate) enum Change {
     Adopt(Description, u64, [Vec<u64>; 3]),
     /// Changes a group, unless an epoch is given and the group has another one.
     Group(u64, Option<u64>, GroupChange),
+    Amend(Amendment),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -107,7 +108,7 @@ pub(crate) enum GroupChange {
     SplitEnded(u64, bool),
     /// The group no longer needs its seed.
     Began,
-    /// The group continues with only the data of this replica.
+    /// The group continues with only the data of this replica. Only earlier releases write this.
     Recover(u64),
     Delete,
 }
@@ -126,6 +127,26 @@ pub(crate) struct Catalog {
 impl Catalog {
     pub(crate) fn get(&self, id: u64) -> Option<&Arc<Record>> {
         self.records.get(&id).filter(|it| !it.is_deleted())
+    }
+
+    /// Returns the index of the last command.
+    pub(crate) const fn index(&self) -> u64 {
+        self.head.index
+    }
+
+    /// Returns the name of each member.
+    pub(crate) fn members(&self) -> &BTreeMap<u64, String> {
+        &self.head.roster.names
+    }
+
+    /// Returns a catalog with the same hosts, and only one group.
+    pub(crate) fn with_only(&self, id: u64) -> Self {
+        let mut catalog = Self {
+            head: self.head.clone(),
+            ..Self::default()
+        };
+        catalog.set(id, self.get(id).cloned());
+        catalog
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = (u64, &Record)> {
@@ -172,6 +193,7 @@ impl Catalog {
                 head.roster.names.get(&host)?;
                 Arc::make_mut(&mut head.profiles).insert(host, profile);
             }
+            Change::Amend(amendment) => self.amend(amendment),
             Change::Pause(is_paused) => head.is_paused = is_paused,
             Change::Create(about, hosts, ticket) => {
                 hosts.iter().all(stays).then_some(())?;
@@ -225,7 +247,10 @@ impl Catalog {
             }
             GroupChange::Confirm(replica, epoch) => record.confirm(replica, epoch)?,
             GroupChange::Lead(host) => record.leader = (!self.head.is_paused).then_some(host)?,
-            GroupChange::Policy(policy) => record.about.policy = policy,
+            GroupChange::Policy(policy) => {
+                record.about.policy = policy;
+                record.drop_spares();
+            }
             GroupChange::Broken(replica, is_broken) => {
                 record.broken.retain(|&it| it != replica);
                 record
@@ -272,3 +297,5 @@ impl Catalog {
         Some(result)
     }
 }
+
+use super::amendment::Amendment;

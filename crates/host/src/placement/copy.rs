@@ -104,6 +104,15 @@ impl CatalogCopy {
         self.is_running && (self.view.catalog.head.index >= self.acted || planted!(PlacedReplay))
     }
 
+    pub(crate) fn roster(&self) -> impl Iterator<Item = u64> {
+        self.view.catalog.members().keys().copied()
+    }
+
+    /// Lets the host act again from this index on, after a recovery has emptied its damaged copy.
+    pub(crate) const fn begin_again(&mut self, index: u64) {
+        self.acted = index;
+    }
+
     pub(crate) fn record(&self, id: GroupId) -> Option<&Record> {
         self.view.catalog.get(id.0).map(Arc::as_ref)
     }

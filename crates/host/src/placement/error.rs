@@ -9,7 +9,7 @@ pub(super) const MAX_SPLIT_BYTES: usize = 256 << 10;
 
 /// Why a call of [`Placement`](crate::Placement) or [`Placed`](crate::Placed) has failed.
 ///
-/// The call has changed nothing, except possibly after [`Stopped`](Self::Stopped), [`TimedOut`](Self::TimedOut) and
+/// The call has changed nothing, except possibly after [`Stopped`](Self::Stopped), [`TimedOut`](Self::TimedOut), [`Recovery`](Self::Recovery) and
 /// [`Superseded`](Self::Superseded).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -61,7 +61,9 @@ pub enum PlacementError {
     #[error("the group {0:?} {1}")]
     Group(String, &'static str),
     /// The group with this name cannot be recovered, because no replica is left.
-    #[error("the group {0:?} has no remaining data. Delete it, and restore a backup")]
+    #[error(
+        "the group {0:?} has no data on a remaining host. If one of its hosts can be repaired, start it. Otherwise delete the group, and restore a backup"
+    )]
     NoData(String),
     /// A command of a split has more than 256 KiB.
     #[error("each command of a split can have at most {MAX_SPLIT_BYTES} bytes")]
@@ -92,4 +94,9 @@ pub enum PlacementError {
         "the time limit has passed. `status` and `Placement::report` show what the call waits for"
     )]
     TimedOut,
+    /// [`Placement::recover`](crate::Placement::recover) was interrupted for this reason. The group waits until you repeat the call.
+    #[error(transparent)]
+    Recovery(RecoveryError),
 }
+
+use crate::api::error::recovery::RecoveryError;

@@ -101,3 +101,10 @@ impl StateMachine for CatalogMachine {
         Ok(())
     }
 }
+
+/// Decodes a snapshot of the catalog.
+pub(crate) fn restore_catalog(mut snapshot: &[u8]) -> Option<Catalog> {
+    let mut machine = CatalogMachine::default();
+    machine.restore(&mut snapshot).ok()?;
+    Some(machine.catalog)
+}

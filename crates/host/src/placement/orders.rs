@@ -8,10 +8,9 @@ use super::catalog::{Change, GroupChange};
 use super::choice::Choice;
 use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
 use super::record::{Description, Record, hosts_of};
-use super::view::{ClusterView, Sighting};
+use super::view::ClusterView;
 use super::{MoveReason, Policy};
 use crate::membership::host_of;
-use crate::storage::Reach;
 
 const UNUSABLE: &str =
     "cannot take the replica: it must be a running member that knows the kind and has free space";
@@ -24,6 +23,7 @@ pub(crate) enum Order {
     /// Adopts the group with this id, these first voters, and these current voters.
     Adopt(Description, u64, [Vec<u64>; 2]),
     Pause(bool),
+    Amend(Amendment),
     /// Changes the group with this name. With an id, a later group with the same name does not count.
     Group(String, Option<u64>, GroupOrder),
 }
@@ -37,8 +37,6 @@ pub(crate) enum GroupOrder {
     /// Lets the member with this name lead.
     Lead(String),
     Split(String, [Bytes; 2]),
-    /// Recovers the group without the members with these names.
-    Recover(BTreeSet<String>, Vec<Sighting>),
 }
 
 impl ClusterView {
@@ -73,6 +71,7 @@ impl ClusterView {
                 self.first_hosts(&about, None)?
                     .map(|it| Change::Adopt(about, id, [founders, voters, it]))
             }
+            Order::Amend(amendment) => Some(Change::Amend(amendment)),
             Order::Pause(is_paused) => Some(Change::Pause(is_paused)),
             Order::Group(name, known, order) => {
                 let (id, record) = self.find(&name)?;
@@ -141,9 +140,6 @@ impl ClusterView {
     ) -> Result<Option<GroupChange>, PlacementError> {
         let refuse = |reason| Err(PlacementError::Group(record.about.name.clone(), reason));
         Ok(match order {
-            GroupOrder::Recover(..) if record.parent().is_some() => {
-                return refuse("is being split off. Recover its parent first");
-            }
             GroupOrder::Delete if record.child.is_some() => {
                 let reason = "is being split. Try again afterwards, or delete the new group first";
                 return refuse(reason);
@@ -169,9 +165,6 @@ impl ClusterView {
                 }
                 Some(GroupChange::Split(name, commands)).filter(|_| record.is_at_rest())
             }
-            GroupOrder::Recover(lost, sightings) => Some(GroupChange::Recover(
-                self.survivor(record, &lost, sightings)?,
-            )),
         })
     }
 
@@ -208,42 +201,6 @@ impl ClusterView {
         hosts[old] = new.ok_or(PlacementError::Member(to, UNUSABLE))?;
         Ok(GroupChange::Retarget(hosts, MoveReason::Operator))
     }
-
-    /// Returns the replica with the latest log, if the group cannot continue without a recovery.
-    fn survivor(
-        &self,
-        record: &Record,
-        lost: &BTreeSet<String>,
-        mut sightings: Vec<Sighting>,
-    ) -> Result<u64, PlacementError> {
-        sightings.retain(|it| record.replicas.contains(&it.replica));
-        let answers = |replica: u64| sightings.iter().any(|it| it.replica == replica);
-        let has_to_answer =
-            |&&it: &&u64| self.is_member(host_of(it)) && !record.broken.contains(&it);
-        for &replica in record.replicas.iter().filter(has_to_answer) {
-            let name = self.name(host_of(replica));
-            let reason = match (answers(replica), lost.contains(&name)) {
-                (true, true) => "still answers. Remove it from the list of lost hosts",
-                (false, false) => "does not answer for the group. Start it, or list it as lost",
-                _ => continue,
-            };
-            return Err(PlacementError::Member(name, reason));
-        }
-        let error = |text| PlacementError::Group(record.about.name.clone(), text);
-        let logs: Vec<_> = sightings
-            .iter()
-            .filter_map(|it| Some((it, it.reach.as_ref().filter(|it| it.index > 0)?)))
-            .collect();
-        let (latest, _) = Reach::latest(&logs, |it| it.1)
-            .ok_or_else(|| PlacementError::NoData(record.about.name.clone()))?;
-        let has_majority = |voters: &Vec<u64>| {
-            voters.is_empty() || voters.iter().filter(|&&it| answers(it)).count() > voters.len() / 2
-        };
-        match latest.voters.iter().all(has_majority) || sightings.iter().any(|it| it.has_leader) {
-            true => Err(error(
-                "still has a majority or a leader, and needs no recovery. If its hosts have just failed, try again",
-            )),
-            false => Ok(latest.replica),
-        }
-    }
 }
+
+use super::amendment::Amendment;

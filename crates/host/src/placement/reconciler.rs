@@ -47,10 +47,18 @@ pub(crate) struct Local<'a> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Mark {
-    pub(super) replica: u64,
-    name: String,
-    kind: String,
+pub(crate) struct Mark {
+    pub(crate) replica: u64,
+    pub(crate) name: String,
+    pub(crate) kind: String,
+}
+
+pub(crate) fn read_mark(log: &GroupLog<AnyFiles>) -> Option<Mark> {
+    decode(&log.value(PLACED)?)
+}
+
+pub(crate) fn write_mark(batch: &mut Batch, id: GroupId, mark: &Mark) {
+    batch.put(id, PLACED, &encode(mark));
 }
 
 impl Mark {
@@ -109,7 +117,7 @@ impl Reconciler {
     /// Finds the marks in the log after a start.
     pub(crate) fn resume(&mut self, life_cycle: &mut LifeCycle, storage: &Storage) {
         for id in storage.logged_groups() {
-            if let Some(mark) = storage.log(id).value(PLACED).and_then(|it| decode(&it)) {
+            if let Some(mark) = read_mark(&storage.log(id)) {
                 self.add(id, mark, Stage::Closed, life_cycle);
                 self.due.insert(id);
             }
@@ -133,7 +141,16 @@ impl Reconciler {
         }
     }
 
-    pub(super) fn mark_of(&self, id: GroupId) -> Option<&Mark> {
+    /// Returns whether the replica of a group is being destroyed.
+    pub(crate) fn is_leaving(&self, id: GroupId) -> bool {
+        let stage = self.incarnations.get(&id).map(|it| &it.stage);
+        matches!(
+            stage,
+            Some(Stage::Condemning | Stage::Condemned | Stage::Clearing | Stage::Forgetting)
+        )
+    }
+
+    pub(crate) fn mark_of(&self, id: GroupId) -> Option<&Mark> {
         self.incarnations.get(&id).map(|it| &it.mark)
     }
 
@@ -233,6 +250,9 @@ impl Reconciler {
                     self.open(id, record, local);
                 }
             }
+            // A recovery may choose this replica.
+            (Stage::Closed, None) if record.is_some_and(|it| it.awaits(local.storage.hold(id))) => {
+            }
             (Stage::Closed, None) => match recovered {
                 Some((new, record)) => {
                     if !self.mark(id, new, record, local) {
@@ -248,7 +268,8 @@ impl Reconciler {
                 }
             },
             (Stage::Condemned, _) if self.may_retry(id, now) => {
-                let (group, kind) = (mark.info(id), self.kind_of(mark));
+                let keeps_data = local.storage.hold(id).is_some_and(|it| it.keeps_data);
+                let (group, kind) = (mark.info(id), self.kind_of(mark).filter(|_| !keeps_data));
                 let remove = move || kind.map_or(Ok(()), |it| (it.remove)(&group));
                 local.life_cycle.remove_files(id, Some(Box::new(remove)));
                 self.enter(id, Stage::Clearing);
@@ -287,7 +308,7 @@ impl Reconciler {
                 name,
                 kind,
             };
-            local.storage.batch.put(id, PLACED, &encode(&mark));
+            write_mark(&mut local.storage.batch, id, &mark);
             local
                 .catalog
                 .store_acted(Written::Incarnation(id), local.storage);
@@ -368,3 +389,9 @@ impl Reconciler {
         }
     }
 }
+
+use crate::storage::log::Batch;
+
+use crate::storage::log::GroupLog;
+
+use crate::storage::files::AnyFiles;

@@ -38,6 +38,16 @@ pub(crate) struct Record {
     pub(super) recovered_from: Option<u64>,
     /// Whether the group was on all hosts before its current move. Any host may then have a voter with incarnation 0.
     pub(crate) is_adopting: bool,
+    /// Records without a recovery have the format of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    recovery: Option<Recovered>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct Recovered {
+    term: u64,
+    /// Whether the group has lacked voters ever since. It then keeps the replicas that leave it, as spare copies.
+    is_short: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -78,6 +88,7 @@ impl Record {
             child: None,
             recovered_from: None,
             is_adopting,
+            recovery: None,
         };
         record.found_on(hosts)?;
         Some(record)
@@ -161,10 +172,107 @@ impl Record {
         confirmed.push(replica);
         if target.voters.iter().all(|it| confirmed.contains(it)) || planted!(PlacedFirstConfirms) {
             self.voters = self.moving.take()?.target.voters;
-            self.replicas = self.voters.clone();
-            self.broken.retain(|it| self.voters.contains(it));
             self.is_adopting = false;
+            self.drop_spares();
         }
         Some(())
     }
+
+    /// Drops the replicas that do not vote, unless the group moves or still lacks voters after a recovery. A broken one always makes room
+    /// for a new incarnation.
+    pub(super) fn drop_spares(&mut self) {
+        if self.moving.is_some() {
+            return;
+        }
+        let lacks_voters = self.voters.len() < self.about.policy.replicas;
+        let recovery = self.recovery.as_mut();
+        let is_short = recovery.is_some_and(|it| {
+            it.is_short &= lacks_voters;
+            it.is_short
+        });
+        let is_spare =
+            |it: &u64| is_short && !self.voters.contains(it) && !self.broken.contains(it);
+        self.replicas = self
+            .voters
+            .iter()
+            .copied()
+            .chain(self.replicas.iter().copied().filter(is_spare))
+            .collect();
+        self.broken.retain(|it| self.voters.contains(it));
+    }
+
+    /// Returns the term of the last recovery, or 0.
+    pub(crate) fn recovery_term(&self) -> u64 {
+        self.recovery.map_or(0, |it| it.term)
+    }
+
+    /// Returns whether the recovery with this hold has not reached the catalog yet.
+    pub(super) fn awaits(&self, hold: Option<Hold>) -> bool {
+        !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term())
+    }
+
+    /// Returns the id for a replica that a recovery creates on a host.
+    pub(crate) fn next_replica_on(&self, host: u64) -> u64 {
+        let last = self.incarnations.get(&host).copied().unwrap_or(0);
+        self.replica_on(host)
+            .unwrap_or(replica_id(host, (last + 1).min(ROUTE - 1)))
+    }
+
+    pub(super) fn continue_as(&mut self, group: Continuation) -> Option<()> {
+        let Continuation {
+            term,
+            target,
+            unreadable,
+            barred,
+            ..
+        } = group;
+        let survivor = *target.first()?;
+        self.replicas = target.iter().chain(&unreadable).copied().collect();
+        let incarnations = self
+            .replicas
+            .iter()
+            .map(|&it| (host_of(it), incarnation_of(it)));
+        for (host, used) in incarnations.chain(barred.into_iter().map(|it| (it, ROUTE - 1))) {
+            let last = self.incarnations.get(&host).copied().unwrap_or(0);
+            self.incarnations.insert(host, last.max(used));
+        }
+        (self.voters, self.leader, self.broken) = (vec![survivor], host_of(survivor), unreadable);
+        (self.epoch, self.recovered_from, self.is_adopting) =
+            (term.max(self.epoch + 1), None, false);
+        // The founder would delete the group, because it no longer has the backup.
+        self.seed.take_if(|it| matches!(**it, Seed::Backup(_)));
+        self.recovery = Some(Recovered {
+            term,
+            is_short: true,
+        });
+        self.moving = Some(Box::new(Move {
+            target: Target {
+                epoch: term,
+                voters: target,
+            },
+            reason: MoveReason::Repair,
+            confirmed: Vec::new(),
+        }));
+        Some(())
+    }
 }
+
+use crate::membership::incarnation_of;
+
+/// The replicas of a group after its recovery.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Continuation {
+    pub(crate) id: u64,
+    /// The term of the recovery. It is also the epoch of the target.
+    pub(crate) term: u64,
+    /// Only for a group that the catalog does not know.
+    pub(crate) about: Option<Description>,
+    /// The first replica is the only voter, and the others follow it.
+    pub(crate) target: Vec<u64>,
+    /// The replicas whose files are set aside.
+    pub(crate) unreadable: Vec<u64>,
+    /// The hosts that keep the data of a state machine, and so can never get the group again.
+    pub(crate) barred: Vec<u64>,
+}
+
+use crate::storage::Hold;

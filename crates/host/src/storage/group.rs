@@ -21,8 +21,7 @@ use super::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
 const SNAPSHOT: u8 = 1;
 /// The key of the first voters of the group.
 const FIRST: u8 = 2;
-/// The key of a mark that a group has while it still has to be recovered. When a cluster is recovered, its first group is
-/// recovered at once, and all other groups receive this mark. Each of them is recovered when it is next opened.
+/// The key of a mark that the recovery of an earlier release has left. The group is recovered when it is next opened.
 const RECOVER: u8 = 3;
 /// The key of the version of a service (4 bytes). Other state machines have none.
 const VERSION: u8 = 4;
@@ -30,6 +29,23 @@ const VERSION: u8 = 4;
 const DIVERGED: u8 = 5;
 /// The key of the mark of a placed replica.
 pub(crate) const PLACED: u8 = 6;
+
+/// The key of the [`Hold`] of the last recovery.
+const HOLD: u8 = 7;
+
+/// The key of a position and the members there. Only a state machine on a disk has it, because it has no snapshot with them.
+const ON_DISK: u8 = 8;
+
+/// What a recovery has decided about a replica. The replica may have been closed at that time.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    /// The term of the recovery.
+    pub(crate) term: u64,
+    /// The log with which the group continues. A state machine on a disk may have applied other entries.
+    pub(crate) chosen: Option<Reach>,
+    /// Whether the disk of the state machine may have the latest state of the group, and so must not be cleared.
+    pub(crate) keeps_data: bool,
+}
 
 /// The storage from which the Raft node of a group reads its log.
 #[derive(Clone, Debug)]
@@ -46,7 +62,7 @@ pub struct GroupStorage<F: Files = Directory> {
 }
 
 /// Returns whether this error of the log means that the disk does not work at the moment.
-fn is_temporary(error: &(dyn std::error::Error + 'static)) -> bool {
+pub(crate) fn is_temporary(error: &(dyn std::error::Error + 'static)) -> bool {
     match error.downcast_ref() {
         // A file that is too short is damaged.
         Some(LogError::Io { error, .. }) => error.kind() != io::ErrorKind::UnexpectedEof,
@@ -262,3 +278,45 @@ pub(crate) fn read_diverged<F: Files>(log: &GroupLog<F>) -> Option<(u64, u64)> {
     let mut value = log.value(DIVERGED)?;
     Some((value.try_get_u64_le().ok()?, value.try_get_u64_le().ok()?))
 }
+
+pub(crate) fn write_hold(batch: &mut Batch, group: GroupId, hold: &Hold) {
+    let bytes = rmp_serde::to_vec(hold).expect("all lengths are known");
+    batch.put(group, HOLD, &bytes);
+}
+
+pub(crate) fn read_hold<F: Files>(log: &GroupLog<F>) -> Option<Hold> {
+    rmp_serde::from_slice(&log.value(HOLD)?).ok()
+}
+
+/// Records that a state machine stores its state itself, and which members it has at a position.
+pub(crate) fn write_on_disk(batch: &mut Batch, group: GroupId, last: LogId, members: &ConfState) {
+    let position = Snapshot {
+        last_included: last,
+        conf_state: members.clone(),
+        data: Bytes::new(),
+    };
+    batch.put(group, ON_DISK, &position.encode());
+}
+
+pub(crate) fn read_on_disk<F: Files>(log: &GroupLog<F>) -> Option<Snapshot> {
+    Snapshot::decode(log.value(ON_DISK)?).ok()
+}
+
+/// Removes the entries and the snapshot of a replica. It keeps its identity, and continues in this term.
+pub(crate) fn write_blank<F: Files>(batch: &mut Batch, log: &GroupLog<F>, term: Term) {
+    batch.remove(log.id());
+    for key in [FIRST, VERSION, PLACED] {
+        log.value(key).inspect(|it| batch.put(log.id(), key, it));
+    }
+    let hard_state = HardState {
+        current_term: term,
+        ..HardState::default()
+    };
+    batch.set_hard_state(log.id(), hard_state);
+}
+
+use serde::Serialize;
+
+use serde::Deserialize;
+
+use super::reach::Reach;

@@ -27,6 +27,9 @@ const FEATURES: u8 = 4;
 /// The key of the highest index of the catalog on which this host has acted. Only a host with placement has it.
 const ACTED: u8 = 5;
 
+/// The key of the fence of the last recovery.
+const FENCE: u8 = 6;
+
 /// The upper limit of all random ids. JSON clients can represent every integer below this limit exactly.
 const MAX_ID: u64 = 1 << 53;
 
@@ -133,6 +136,10 @@ impl HostDirectory {
         self.get(FEATURES)
     }
 
+    pub(crate) fn fence(&self) -> Option<Fence> {
+        self.get(FENCE)
+    }
+
     fn get<T: DeserializeOwned + Default>(&self, key: u8) -> T {
         let json = self.log.group(HOST).value(key);
         json.and_then(|json| serde_json::from_slice(&json).ok())
@@ -160,6 +167,10 @@ pub(crate) fn write_outdated(batch: &mut Batch) {
     batch.put(HOST, OUTDATED, &[1]);
 }
 
+pub(crate) fn write_fence(batch: &mut Batch, fence: Option<&Fence>) {
+    put(batch, FENCE, &fence);
+}
+
 pub(crate) fn write_acted(batch: &mut Batch, index: u64) {
     put(batch, ACTED, &index);
 }
@@ -167,3 +178,5 @@ pub(crate) fn write_acted(batch: &mut Batch, index: u64) {
 pub(crate) fn read_acted(log: &GroupLog<AnyFiles>) -> Option<u64> {
     serde_json::from_slice(&log.other(HOST).value(ACTED)?).ok()
 }
+
+use crate::membership::Fence;

@@ -87,11 +87,11 @@ impl Reach {
     }
 
     /// Returns the term and the index of the last entry that is known to be committed.
-    fn last_committed(&self) -> LogId {
+    pub(crate) fn last_committed(&self) -> LogId {
         self.id_at(self.committed)
     }
 
-    fn id_at(&self, index: u64) -> LogId {
+    pub(crate) fn id_at(&self, index: u64) -> LogId {
         let earlier = self.terms.iter().rev().find(|&&(_, from)| from <= index);
         LogId::new(earlier.map_or(0, |&(term, _)| term), index)
     }
@@ -105,7 +105,7 @@ impl Reach {
 
     /// Returns whether the log lacks this committed entry. If so, the log is outdated, even if it contains other entries after
     /// this index.
-    fn lacks(&self, committed: LogId) -> bool {
+    pub(crate) fn lacks(&self, committed: LogId) -> bool {
         let index = committed.index.0;
         index > self.committed && (index > self.index || self.id_at(index) != committed)
     }

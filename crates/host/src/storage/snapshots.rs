@@ -6,6 +6,8 @@
 //! A file contains the snapshot, and after it the CRC-32 of the snapshot in little-endian byte order. The file gets its final
 //! name only when it is complete and durable.
 
+mod aside;
+
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher as _, RandomState};
 use std::io::{self, BufReader, Read};

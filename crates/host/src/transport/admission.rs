@@ -19,7 +19,7 @@ use crate::node::tuning::{
 
 /// A link on which another host sends frames.
 pub(super) struct Inbound {
-    from: NodeId,
+    pub(super) from: NodeId,
     start: Start,
     confirms: bool,
     has_news: bool,
@@ -76,6 +76,9 @@ impl Transport {
                     .opened(link, from, features, &mut self.connections);
                 Role::Receiving
             }
+            Purpose::Compare(..) if features.has(Features::RECOVERY) => {
+                Role::Asked(Exchange::accepted(now))
+            }
             Purpose::Compare(..) => {
                 self.comparing.opened(link, me, from, now);
                 Role::Comparing
@@ -91,6 +94,10 @@ impl Transport {
                 hello.version
             ));
         }
+        let is_of_cluster = hello.cluster.is_some() && hello.cluster == self.cluster;
+        if let Some(refusal) = is_of_cluster.then(|| self.check_fences(hello)).flatten() {
+            return refusal;
+        }
         let (Purpose::Frames(cluster, to)
         | Purpose::Snapshot(cluster, to)
         | Purpose::Compare(cluster, to)) = hello.purpose
@@ -105,7 +112,7 @@ impl Transport {
         if verdict == Verdict::Outdated {
             tracing::warn!(
                 replica = hello.from.0,
-                "another host uses an old copy of its directory. Start it with an empty directory"
+                "another host uses an old copy of its directory. Give it its current directory, or a new one"
             );
             return Answer::Outdated;
         }
@@ -160,7 +167,7 @@ impl Transport {
         };
         if own != cluster {
             return Some(Answer::Refused(format!(
-                "this host belongs to cluster {own}, but the other host belongs to cluster {cluster}; correct the addresses. After a recovery, the hosts of the old cluster need empty directories"
+                "this host belongs to cluster {own}, but the other host belongs to cluster {cluster}; correct the addresses"
             )));
         }
         (self.identity().replica != to).then_some(Answer::Other)
@@ -207,3 +214,5 @@ fn distrust_commit(frame: &mut Frame) {
         }
     }
 }
+
+use super::asking::Exchange;

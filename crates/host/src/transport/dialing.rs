@@ -22,6 +22,8 @@ impl Transport {
             start: self.start,
             features: self.own_features,
             others: self.features_of_peers(),
+            fence: self.fence.clone(),
+            is_blank: self.standing().is_blank,
         }
     }
 
@@ -113,11 +115,17 @@ impl Transport {
                 self.sending.opened(link, features);
                 peer
             }
-            Some(Role::Fetching(peer, reaches)) => {
-                self.connections.send(link, reaches.clone());
-                *peer
+            Some(&Role::Asking(peer, _)) => {
+                self.send_request(link, features);
+                peer
             }
-            Some(Role::Greeting(_) | Role::Inbound(_) | Role::Receiving | Role::Comparing)
+            Some(
+                Role::Greeting(_)
+                | Role::Inbound(_)
+                | Role::Receiving
+                | Role::Comparing
+                | Role::Asked(_),
+            )
             | None => {
                 return self.connections.close(link);
             }

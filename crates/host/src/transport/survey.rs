@@ -54,6 +54,8 @@ impl Survey {
                     start: Start::default(),
                     features: Features::NONE,
                     others: Vec::new(),
+                    fence: None,
+                    is_blank: false,
                 };
                 question.link = Some(self.connections.dial(&hello, [address.clone()].into()));
             }

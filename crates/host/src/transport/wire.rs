@@ -63,6 +63,11 @@ pub(crate) struct Hello {
     /// The features that other replicas have announced to the sender. A new host may never hear from a lost member.
     #[serde(default)]
     pub(crate) others: Vec<(ReplicaId, Features)>,
+    /// The last recovery that the sender knows, and whether no host has ever sent data to its directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fence: Option<Fence>,
+    #[serde(default)]
+    pub(crate) is_blank: bool,
 }
 
 /// The purpose for which a host has opened a connection.
@@ -83,6 +88,8 @@ pub(crate) enum Purpose {
     /// To ask this replica for the log entries that the caller lacks. The caller sends a frame with a JSON list. For each Raft
     /// group of the caller, the list contains a [`Reach`](crate::storage::Reach), which describes where the log of the
     /// group ends. The replica answers with frames that contain the missing entries, and then with an empty frame.
+    ///
+    /// With [`Features::RECOVERY`], the link carries one request of a recovery instead.
     Compare(ClusterId, ReplicaId),
 }
 
@@ -98,7 +105,7 @@ pub(crate) enum Answer {
     Other,
     /// The host refuses the connection. The text contains the reason, for example that the caller belongs to another cluster.
     Refused(String),
-    /// The sender of the [`Hello`] uses an old copy of its directory, for example from a backup. So the sender must not take part
+    /// The sender of the [`Hello`] uses an old copy of its directory, or a recovery has excluded it. So the sender must not take part
     /// in the cluster.
     Outdated,
 }
@@ -363,6 +370,8 @@ pub(crate) fn in_parts<T>(
         (!part.is_empty()).then_some(part)
     })
 }
+
+use crate::membership::Fence;
 
 #[cfg(test)]
 mod tests {

@@ -96,6 +96,10 @@ impl Attempts {
         self.all.contains_key(&id)
     }
 
+    pub(super) fn ids(&self) -> impl Iterator<Item = GroupId> {
+        self.all.keys().copied()
+    }
+
     pub(super) fn has_job(&self, id: GroupId) -> bool {
         self.all.get(&id).is_some_and(|it| it.weight > 0)
     }
@@ -420,7 +424,7 @@ impl LifeCycle {
 
     pub(crate) fn start_openings(&mut self, now: Instant, storage: &Storage, random: &mut Random) {
         let mut light = Vec::new();
-        while self.attempts.weight < self.settings.limits.openings {
+        while self.attempts.weight < self.settings.limits.openings && !self.is_suspended {
             let attempts = &mut self.attempts;
             let Some(group) = attempts.ready.pop_front() else {
                 break;

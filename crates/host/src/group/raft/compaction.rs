@@ -55,6 +55,7 @@ impl<F: Files> Group<F> {
         };
         let id = self.node.storage().id();
         write_durable(batch, id, unneeded);
+        write_on_disk(batch, id, position.last_included, &position.conf_state);
         Ok(true)
     }
 
@@ -136,3 +137,5 @@ impl<F: Files> Group<F> {
         !earlier.is_empty()
     }
 }
+
+use crate::storage::write_on_disk;

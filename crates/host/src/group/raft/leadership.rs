@@ -13,7 +13,9 @@ impl<F: Files> Group<F> {
     /// Starts an election immediately. Does nothing if this node must not become the leader now, for example because it is not a
     /// voter.
     pub fn campaign(&mut self) {
-        drop(self.node.campaign());
+        if !self.is_held() {
+            drop(self.node.campaign());
+        }
     }
 
     /// Requests that the replica `to` becomes the leader.

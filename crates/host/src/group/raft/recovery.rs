@@ -1,0 +1,94 @@
+//! The Raft node of a group during a recovery.
+//!
+//! The recovery *holds* each remaining replica: it raises its term to that of the recovery. Such a replica ignores all earlier terms,
+//! and starts no election until it has the members from the [`Reset`]. The recovery then acts as the leader of this term.
+
+use almadia::{AppendEntries, Body, ChangeError, Halted, LogId, Message, NodeId, Term};
+
+use super::Group;
+use crate::membership::{ROUTE, Reset, era_of, host_of, replica_id};
+use crate::storage::log::Files;
+
+impl<F: Files> Group<F> {
+    /// Returns the term of the last recovery that this replica knows, or 0.
+    pub(crate) fn era(&self) -> u64 {
+        era_of(self.node.current_term().0)
+    }
+
+    /// Returns whether the Raft node still has the members from before the last recovery.
+    pub(crate) fn is_held(&self) -> bool {
+        self.members_term.0 < self.era() && !planted!(HeldCampaigns)
+    }
+
+    /// Returns the number of ticks for which this replica has been held without a leader.
+    pub(crate) fn held_ticks(&self) -> u64 {
+        match self.is_held() && self.node.leader().is_none() {
+            true => self.now - self.led_since,
+            false => 0,
+        }
+    }
+
+    /// Returns the last entry of a snapshot whose members the Raft node has, even before the state machine gets it.
+    pub(crate) fn restored(&self) -> LogIndex {
+        self.pipeline.snapshot_index().unwrap_or_default()
+    }
+
+    /// Makes this replica wait for the recovery with this term, unless it has reached the term already.
+    pub(crate) fn hold(&mut self, term: Term) {
+        if self.node.current_term() < term {
+            self.wake();
+            self.node.step_down(term);
+            self.led_since = self.now;
+        }
+    }
+
+    /// Stores the entries of a recovery, and commits them as far as it says.
+    pub(crate) fn append_recovered(&mut self, entries: AppendEntries) -> Result<(), Halted> {
+        let (to, term) = (self.node.id(), self.node.current_term());
+        // No replica has this id, and the transport drops the answer.
+        let from = NodeId::new(replica_id(host_of(to.get()), ROUTE)).unwrap_or(to);
+        let body = Body::AppendEntries(entries);
+        self.wake();
+        // The caller checks the log afterwards.
+        drop(self.node.step(Message {
+            from,
+            to,
+            term,
+            body,
+        }));
+        self.node.step_down(term);
+        self.halted()
+    }
+
+    /// Returns whether a message must not reach the Raft node. An answer would tell a lost replica the new term.
+    pub(super) fn is_from_before_recovery(&self, message: &Message) -> bool {
+        match (self.era(), message.term.0) {
+            (0, _) => false,
+            (_, 0) => !self.node.membership().contains(message.from),
+            (era, term) => {
+                term < era && !planted!(OldEra)
+                    || self.is_held() && matches!(message.body, Body::TimeoutNow)
+            }
+        }
+    }
+
+    /// Advances the clock of a held Raft node, but never to the end of its election timeout.
+    pub(super) fn tick_held(&mut self) -> Result<(), Halted> {
+        if self.node.ticks_until_action() <= 1 {
+            self.node.step_down(self.node.current_term());
+        }
+        self.node.tick_many(1)
+    }
+
+    pub(super) fn apply_reset(&mut self, reset: &Reset, entry: LogId) -> Result<(), Halted> {
+        for change in reset.changes(self.node.membership()) {
+            if let Err(ChangeError::Halted(halted)) = self.node.apply_conf_change(&change) {
+                return Err(halted);
+            }
+        }
+        self.members_term = self.members_term.max(entry.term);
+        Ok(())
+    }
+}
+
+use almadia::LogIndex;

@@ -1,0 +1,76 @@
+//! The command with which a recovery tells the catalog where groups continue.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::MoveReason;
+use super::catalog::Catalog;
+use super::record::{Record, hosts_of};
+use crate::membership::RESERVED;
+
+/// A recovered catalog skips this number of ids, and of epochs of each group, because the lost hosts may have issued them.
+const GAP: u64 = 1 << 22;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Amendment {
+    /// Only if the catalog itself is recovered: the groups that still have a majority. They may have begun moves that it has lost.
+    pub(crate) unaffected: Option<Vec<u64>>,
+    pub(crate) groups: Vec<Continuation>,
+}
+
+impl Catalog {
+    /// A repetition, and an amendment of an earlier recovery, change no group.
+    pub(super) fn amend(&mut self, amendment: Amendment) {
+        if let Some(unaffected) = amendment.unaffected {
+            self.head.created += GAP;
+            // The first group can continue with a lower index.
+            Arc::make_mut(&mut self.head.roster).version = (0, 0);
+            for id in unaffected {
+                self.realign(id);
+            }
+        }
+        for group in amendment.groups {
+            self.continue_group(group);
+        }
+    }
+
+    /// Gives a group its target again, with an epoch that overrides each lost one.
+    fn realign(&mut self, id: u64) -> Option<()> {
+        let mut record = Record::clone(self.get(id)?);
+        let (leader, hosts) = (record.leader, hosts_of(record.target()));
+        let reason = record
+            .moving
+            .as_ref()
+            .map_or(MoveReason::Repair, |it| it.reason);
+        record.epoch += GAP;
+        record.retarget(&hosts, reason)?;
+        record.leader = leader;
+        self.set(id, Some(Arc::new(record)));
+        Some(())
+    }
+
+    fn continue_group(&mut self, mut group: Continuation) -> Option<()> {
+        let id = group.id;
+        let mut record = match (self.records.get(&id), group.about.take()) {
+            (Some(known), _) if known.is_deleted() || known.recovery_term() >= group.term => {
+                return None;
+            }
+            (Some(known), _) => Record::clone(known),
+            (None, about) => {
+                let mut about = about?;
+                if self.names.contains_key(&about.name) {
+                    about.name = format!("recovered-{id}");
+                }
+                let created = RESERVED.contains(&id).then(|| id - RESERVED.start);
+                self.head.created = self.head.created.max(created.unwrap_or(0));
+                Record::new(about, &hosts_of(group.target.get(..1)?), false)?
+            }
+        };
+        record.continue_as(group)?;
+        self.set(id, Some(Arc::new(record)));
+        Some(())
+    }
+}
+
+use super::record::Continuation;

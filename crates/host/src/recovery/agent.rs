@@ -1,0 +1,257 @@
+//! The part of a running host that serves the requests of a recovery, and sends those of its own procedure.
+//!
+//! Jobs read the files. A change of an open replica goes through its Raft node. That of a closed one waits until its earlier writes are
+//! durable, and no group is opened meanwhile.
+
+mod changing;
+mod knowing;
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+
+use almadia::{LogIndex, NodeId};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot::Sender;
+
+use self::changing::Changing;
+use super::copies::Fetch;
+use super::inventory::Disk;
+use super::protocol::{
+    Failure, Outcome, Question, Reply, Request, Step, decode_outcome, encode, failed,
+};
+use crate::api::status::State;
+use crate::group::{Groups, LifeCycle};
+use crate::jobs::{Jobs, TypedJob, reply};
+use crate::membership::{CATALOG, FIRST_GROUP, Liveness, Members, ReplicaId};
+use crate::node::tuning::{ELECTION_TICKS, REQUEST_TICKS};
+use crate::placement::{CatalogCopy, Reconciler};
+use crate::storage::log::{Batch, GroupId};
+use crate::storage::{Random, Storage};
+use crate::transport::{Link, NoReply, Transport};
+
+/// A call of the procedure that runs on this host.
+pub(crate) enum RecoveryCall {
+    Ask(Question, Sender<Outcome>),
+    Pause(Sender<()>),
+}
+
+/// The parts that the agent reads and directs.
+pub(crate) struct Surroundings<'a> {
+    pub(crate) groups: &'a mut Groups,
+    pub(crate) life_cycle: &'a mut LifeCycle,
+    pub(crate) storage: &'a mut Storage,
+    pub(crate) transport: &'a mut Transport,
+    pub(crate) catalog: &'a mut CatalogCopy,
+    pub(crate) random: &'a mut Random,
+    pub(crate) reconciler: &'a Reconciler,
+    pub(crate) hosts: &'a Liveness,
+}
+
+/// The result of a job for the request with this number.
+pub(crate) struct AgentDone(u64, Finding);
+
+enum Finding {
+    Read(Outcome),
+    /// The changes for closed replicas.
+    Prepared(Vec<(Step, Result<Batch, Failure>)>),
+}
+
+enum Asker {
+    Other(Link),
+    Own(Sender<Outcome>),
+}
+
+#[derive(Default)]
+pub(crate) struct Agent {
+    /// The requests that this host serves, by their numbers.
+    askers: BTreeMap<u64, Asker>,
+    changes: BTreeMap<u64, Changing>,
+    requests: u64,
+    /// The requests that this host has sent.
+    sent: BTreeMap<Link, Sender<Outcome>>,
+    /// Each pause, with the tick at which it ends.
+    pauses: Vec<(u64, Sender<()>)>,
+    /// The state that another host is fetching, and the tick at which it is given up.
+    fetch: Option<(Arc<Mutex<Option<Fetch>>>, u64)>,
+    pub(crate) jobs: Jobs<AgentDone>,
+}
+
+impl Surroundings<'_> {
+    fn disk(&self) -> Disk {
+        Disk {
+            me: self.storage.me(),
+            log: self.storage.log(FIRST_GROUP),
+            snapshots: Arc::clone(&self.storage.snapshots),
+        }
+    }
+
+    /// Returns whether the data of a group is being removed from this host.
+    fn is_leaving(&self, id: GroupId) -> bool {
+        self.life_cycle.is_deleted(id) || self.reconciler.is_leaving(id)
+    }
+}
+
+impl Agent {
+    pub(crate) fn call(&mut self, call: RecoveryCall, host: &mut Surroundings<'_>) {
+        let (question, caller) = match call {
+            RecoveryCall::Ask(question, caller) => (question, caller),
+            RecoveryCall::Pause(caller) => {
+                return self
+                    .pauses
+                    .push((host.groups.now() + 2 * ELECTION_TICKS, caller));
+            }
+        };
+        match NodeId::new(question.to).filter(|_| question.to != host.storage.me()) {
+            Some(to) => {
+                let known = question
+                    .member
+                    .map(|it| (ReplicaId(question.to), it))
+                    .into_iter()
+                    .collect();
+                host.transport.learn(&Members {
+                    known,
+                    ..Members::default()
+                });
+                self.sent
+                    .insert(host.transport.ask(to, &encode(&question.request)), caller);
+            }
+            None => self.serve(question.request, Asker::Own(caller), host),
+        }
+    }
+
+    pub(crate) fn replied(&mut self, link: Link, result: Result<Bytes, NoReply>) {
+        if let Some(caller) = self.sent.remove(&link) {
+            reply(caller, decode_outcome(result));
+        }
+    }
+
+    pub(crate) fn asked(&mut self, link: Link, request: &[u8], host: &mut Surroundings<'_>) {
+        match rmp_serde::from_slice(request) {
+            Ok(request) => self.serve(request, Asker::Other(link), host),
+            Err(_) => host
+                .transport
+                .reply(link, &encode(&Outcome::Err(Failure::OldRelease))),
+        }
+    }
+
+    fn serve(&mut self, request: Request, asker: Asker, host: &mut Surroundings<'_>) {
+        self.requests += 1;
+        let (number, disk) = (self.requests, host.disk());
+        self.askers.insert(number, asker);
+        if host.transport.cluster.is_none() || host.life_cycle.failure() == Some(&State::Outdated) {
+            return self.answer(number, Err(Failure::Silence), host.transport);
+        }
+        let open = |id| {
+            host.groups
+                .get(id)
+                .map(|it| Arc::clone(&it.applier.replica))
+        };
+        let read: Box<dyn FnOnce() -> Outcome + Send> = match request {
+            Request::Survey(only) => {
+                let knowledge = host.knowledge(only);
+                Box::new(move || Ok(Reply::Inventory(Box::new(disk.inventory(knowledge, only)?))))
+            }
+            Request::Catalog => {
+                let catalog = open(CATALOG);
+                Box::new(move || disk.catalog(catalog))
+            }
+            Request::Entries(id, after) => {
+                Box::new(move || disk.entries(GroupId(id), LogIndex(after)))
+            }
+            Request::File(name, offset) => Box::new(move || disk.piece_of_file(&name, offset)),
+            Request::State(id, piece) => {
+                let (fetch, until) = self.fetch.get_or_insert_default();
+                *until = host.groups.now() + 10 * REQUEST_TICKS;
+                let (fetch, replica) = (Arc::clone(fetch), open(GroupId(id)));
+                Box::new(move || disk.piece_of_state(&mut fetch.lock(), (id, piece), replica))
+            }
+            Request::Change(fence, steps) => {
+                match Changing::begin(fence, steps, host) {
+                    Ok(changing) => drop(self.changes.insert(number, changing)),
+                    Err(failure) => self.answer(number, Err(failure), host.transport),
+                }
+                return self.advance(number, host);
+            }
+        };
+        self.jobs.push(TypedJob::background(move || {
+            Some(AgentDone(number, Finding::Read(read())))
+        }));
+    }
+
+    fn answer(&mut self, number: u64, outcome: Outcome, transport: &mut Transport) {
+        match self.askers.remove(&number) {
+            Some(Asker::Other(link)) => transport.reply(link, &encode(&outcome)),
+            Some(Asker::Own(caller)) => reply(caller, outcome),
+            None => {}
+        }
+    }
+
+    /// Takes the next steps of a change, unless it waits for the log or for a job.
+    fn advance(&mut self, number: u64, host: &mut Surroundings<'_>) {
+        let outcome = self
+            .changes
+            .get_mut(&number)
+            .and_then(|it| it.advance(number, host, &mut self.jobs));
+        if let Some(outcome) = outcome {
+            self.changes.remove(&number);
+            self.answer(number, outcome, host.transport);
+        }
+        host.life_cycle.is_suspended = self.changes.values().any(Changing::needs_closed_groups);
+    }
+
+    /// Continues a request whose changes have become durable.
+    pub(crate) fn written(&mut self, number: u64, host: &mut Surroundings<'_>) {
+        self.changes.get_mut(&number).map(Changing::written);
+        self.advance(number, host);
+    }
+
+    pub(crate) fn done(
+        &mut self,
+        AgentDone(number, finding): AgentDone,
+        host: &mut Surroundings<'_>,
+    ) {
+        match (finding, self.changes.get_mut(&number)) {
+            (Finding::Read(outcome), _) => self.answer(number, outcome, host.transport),
+            (Finding::Prepared(batches), Some(changing)) => {
+                changing.prepared(number, batches, host)
+            }
+            (Finding::Prepared(_), None) => {}
+        }
+    }
+
+    pub(crate) fn tick(&mut self, host: &mut Surroundings<'_>) {
+        let now = host.groups.now();
+        let (over, others): (Vec<_>, _) = mem::take(&mut self.pauses)
+            .into_iter()
+            .partition(|it| it.0 <= now);
+        self.pauses = others;
+        over.into_iter().for_each(|it| reply(it.1, ()));
+        if let Some((fetch, _)) = self.fetch.take_if(|it| it.1 <= now) {
+            self.jobs.push(TypedJob::background(move || {
+                drop(fetch);
+                None
+            }));
+        }
+        for number in Vec::from_iter(self.changes.keys().copied()) {
+            if self.changes[&number].is_late(now) && host.storage.is_failing() {
+                // The change stays, because its batches may still be written.
+                self.answer(
+                    number,
+                    Err(failed("its log cannot be written")),
+                    host.transport,
+                );
+            }
+            self.advance(number, host);
+        }
+    }
+
+    /// Asserts that groups can be opened unless a change needs them closed.
+    pub(crate) fn check_invariants(&self, life_cycle: &LifeCycle) {
+        assert!(
+            !life_cycle.is_suspended || !self.changes.is_empty(),
+            "no group is ever opened again"
+        );
+    }
+}

@@ -1,0 +1,208 @@
+//! One request that changes replicas, from its arrival until all its steps are durable.
+
+use std::mem;
+
+use almadia::LogId;
+
+use super::{AgentDone, Finding, Surroundings};
+use crate::jobs::{Jobs, TypedJob};
+use crate::membership::{CATALOG, Fence, RESERVED};
+use crate::node::tuning::REQUEST_TICKS;
+use crate::recovery::protocol::{Action, Failure, Outcome, Reply, Step, failed};
+use crate::storage::log::{Batch, GroupId};
+use crate::storage::{Written, write_diverged, write_fence};
+
+pub(super) struct Changing {
+    pending: Vec<Step>,
+    /// The steps for replicas that were closed before the last write began.
+    closed: Vec<Step>,
+    /// The entries that open replicas have received, and must have stored after that write.
+    expected: Vec<(GroupId, LogId)>,
+    changes_logs: bool,
+    needs_write: bool,
+    is_waiting: bool,
+    since: u64,
+    /// The other steps continue after a failure.
+    failure: Option<Failure>,
+}
+
+impl Surroundings<'_> {
+    /// Returns whether a replica is gone, so that a step would only leave garbage.
+    fn lacks(&self, id: GroupId) -> bool {
+        let is_placed =
+            id != CATALOG && self.life_cycle.has_placement() && RESERVED.contains(&id.0);
+        self.is_leaving(id) || is_placed && self.reconciler.mark_of(id).is_none()
+    }
+}
+
+impl Changing {
+    pub(super) fn begin(
+        fence: Option<Fence>,
+        steps: Vec<Step>,
+        host: &mut Surroundings<'_>,
+    ) -> Result<Self, Failure> {
+        if let Some(fence) = fence.filter(|it| host.transport.fence() != Some(it)) {
+            if !fence.follows(host.transport.fence()) {
+                return Err(Failure::Superseded);
+            }
+            tracing::warn!(lost = ?fence.lost, "a recovery excludes the lost hosts");
+            write_fence(host.storage.report(Written::Nothing), Some(&fence));
+            host.transport.set_fence(fence);
+        }
+        Ok(Self {
+            changes_logs: steps.iter().any(Step::changes_log),
+            pending: steps,
+            closed: Vec::new(),
+            expected: Vec::new(),
+            needs_write: true,
+            is_waiting: false,
+            since: host.groups.now(),
+            failure: None,
+        })
+    }
+
+    pub(super) const fn needs_closed_groups(&self) -> bool {
+        self.changes_logs
+    }
+
+    pub(super) const fn is_late(&self, now: u64) -> bool {
+        now - self.since > REQUEST_TICKS
+    }
+
+    pub(super) const fn written(&mut self) {
+        self.is_waiting = false;
+    }
+
+    fn note<T>(&mut self, result: Result<T, Failure>) -> Option<T> {
+        result.map_err(|it| self.failure.get_or_insert(it)).ok()
+    }
+
+    /// Returns the outcome when the request is complete.
+    pub(super) fn advance(
+        &mut self,
+        number: u64,
+        host: &mut Surroundings<'_>,
+        jobs: &mut Jobs<AgentDone>,
+    ) -> Option<Outcome> {
+        if self.is_waiting {
+            return None;
+        }
+        for (id, last) in mem::take(&mut self.expected) {
+            let log = host.storage.log(id);
+            if log.term(last.index) != Ok(last.term) && log.begins_after() < last && !host.lacks(id)
+            {
+                self.note::<()>(Err(failed(format_args!(
+                    "group {id} has not stored its entries"
+                ))));
+            }
+        }
+        if !self.closed.is_empty() {
+            let (disk, steps) = (host.disk(), mem::take(&mut self.closed).into_iter());
+            let steps = Vec::from_iter(steps.map(|it| (host.storage.hold(it.id()), it)));
+            jobs.push(TypedJob::background(move || {
+                let batches = steps
+                    .into_iter()
+                    .map(|(hold, step)| (disk.change(&step, hold), step));
+                Some(AgentDone(
+                    number,
+                    Finding::Prepared(batches.map(|(batch, step)| (step, batch)).collect()),
+                ))
+            }));
+            self.is_waiting = true;
+            return None;
+        }
+        for step in mem::take(&mut self.pending)
+            .into_iter()
+            .filter(|it| !host.lacks(it.id()))
+            .collect::<Vec<_>>()
+        {
+            let result = self.take(step, host);
+            self.note(result);
+        }
+        if mem::take(&mut self.needs_write) {
+            host.storage.report(Written::Recovery(number));
+            self.is_waiting = true;
+            return None;
+        }
+        match self.pending.first() {
+            Some(_) if !self.is_late(host.groups.now()) => None,
+            Some(step) => Some(Err(failed(format_args!(
+                "the state machine of group {} does not finish opening",
+                step.group
+            )))),
+            None => Some(self.failure.take().map_or(Ok(Reply::Done), Err)),
+        }
+    }
+
+    fn take(&mut self, step: Step, host: &mut Surroundings<'_>) -> Result<(), Failure> {
+        let id = step.id();
+        let node = host.groups.get(id).map(|it| it.raft.node());
+        let open = node.map(|it| (it.current_term(), it.last_log()));
+        if matches!(step.action, Action::Forget) && open.is_none_or(|it| it.1 == LogId::ZERO) {
+            host.life_cycle.close_at_once(id, host.groups);
+        }
+        let open = open.filter(|_| host.groups.contains(id));
+        if open.is_none() && step.changes_log() {
+            match host.life_cycle.is_opening(id) {
+                true => self.pending.push(step),
+                false => self.closed.push(step),
+            }
+            self.needs_write |= !self.closed.is_empty();
+            return Ok(());
+        }
+        let (term, last) =
+            open.unwrap_or((host.storage.log(id).hard_state().current_term, LogId::ZERO));
+        let hold = step.check(host.storage.hold(id), term)?;
+        if matches!(step.action, Action::SetAside { .. } | Action::Forget) {
+            return Err(failed(format_args!("group {id} has opened meanwhile")));
+        }
+        self.needs_write = true;
+        hold.into_iter()
+            .for_each(|it| host.storage.store_hold(id, it));
+        if let Some(group) = host.groups.touch(id) {
+            group.raft.hold(Term(step.term));
+        }
+        if let Some(entries) = step.entries(last)? {
+            self.expected
+                .extend(entries.entries.last_id().map(|it| (id, it)));
+            host.groups.append_recovered(id, entries);
+        }
+        if matches!(step.action, Action::Continue(_))
+            && host.groups.get(id).is_some_and(|it| it.diverged.is_some())
+        {
+            write_diverged(&mut host.storage.batch, id, None);
+        }
+        Ok(())
+    }
+
+    /// Writes the changes of closed replicas, unless another recovery has come first.
+    pub(super) fn prepared(
+        &mut self,
+        number: u64,
+        batches: Vec<(Step, Result<Batch, Failure>)>,
+        host: &mut Surroundings<'_>,
+    ) {
+        for (step, batch) in batches
+            .into_iter()
+            .filter(|it| !host.lacks(it.0.id()))
+            .collect::<Vec<_>>()
+        {
+            let term = host.storage.log(step.id()).hard_state().current_term;
+            let batch = step.check(host.storage.hold(step.id()), term).and(batch);
+            let Some(batch) = self.note(batch) else {
+                continue;
+            };
+            host.storage.batch.append_batch(&batch);
+            if matches!(step.action, Action::Forget) {
+                host.life_cycle.listed().remove(&step.group);
+            } else if let (Action::SetAside { usable_from, .. }, CATALOG) =
+                (&step.action, step.id())
+            {
+                host.catalog.begin_again(*usable_from);
+            }
+        }
+        host.storage.report(Written::Recovery(number));
+    }
+}
+
+use almadia::Term;

@@ -1,0 +1,99 @@
+//! The part of an inventory that a running host has in its memory.
+
+use almadia::NodeId;
+
+use super::Surroundings;
+use crate::group::RunningGroup;
+use crate::membership::{FIRST_GROUP, Features};
+use crate::recovery::inventory::{Knowledge, Open};
+use crate::recovery::protocol::Inventory;
+use crate::recovery::survey::own_member;
+
+fn open(group: &RunningGroup) -> Open {
+    let node = group.raft.node();
+    Open {
+        members: (
+            group.handed.max(group.raft.restored()),
+            node.membership().to_conf_state(),
+        ),
+        commit: node.commit_index(),
+        has_disk: group.applier.replica.has_disk(),
+        is_working: !group.is_machine_stuck(),
+    }
+}
+
+impl Surroundings<'_> {
+    pub(super) fn knowledge(&mut self, only: Option<u64>) -> Knowledge {
+        let (groups, storage, transport) = (&*self.groups, &*self.storage, &*self.transport);
+        let is_old = |id: &NodeId| {
+            transport
+                .features
+                .get(&ReplicaId(id.get()))
+                .is_some_and(|it| !it.has(Features::RECOVERY))
+        };
+        let mut inventory = Inventory {
+            nonce: self.random.id(),
+            fence: transport.fence().cloned(),
+            names: groups
+                .wanted()
+                .members
+                .known
+                .iter()
+                .map(|(id, it)| (id.0, it.clone()))
+                .collect(),
+            roster: self.catalog.roster().collect(),
+            heard: self.hosts.running().map(NodeId::get).collect(),
+            outdated: groups
+                .member_ids()
+                .into_iter()
+                .filter(is_old)
+                .map(NodeId::get)
+                .collect(),
+            has_leases: groups.settings.has_leases,
+            ..Inventory::default()
+        };
+        inventory
+            .names
+            .entry(storage.me())
+            .or_insert_with(|| own_member(&groups.settings));
+        let is_wanted = |id: u64| only.is_none_or(|it| it == id);
+        let mut knowledge = Knowledge {
+            inventory,
+            open: groups
+                .all()
+                .filter(|it| is_wanted(it.id().0))
+                .map(|it| (it.id(), open(it)))
+                .collect(),
+            leaving: storage
+                .logged_groups()
+                .into_iter()
+                .filter(|&it| self.is_leaving(it))
+                .collect(),
+            ..Knowledge::default()
+        };
+        if only.is_none() {
+            let voters = |id| {
+                (
+                    id,
+                    self.life_cycle.known_first_voters(id).unwrap_or_default(),
+                )
+            };
+            knowledge
+                .listed
+                .extend(self.life_cycle.known_groups().into_iter().map(voters));
+            let founders = storage
+                .about
+                .identity
+                .plan
+                .iter()
+                .flat_map(|it| it.members.keys());
+            knowledge.listed.insert(
+                FIRST_GROUP,
+                founders.flat_map(|it| it.0.to_le_bytes()).collect(),
+            );
+        }
+        knowledge
+    }
+}
+
+use crate::membership::ReplicaId;

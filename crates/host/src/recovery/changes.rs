@@ -1,0 +1,122 @@
+//! The steps of a recovery for a replica that is closed. They return the changes of its log, which the caller has to write.
+
+use almadia::{AppendEntries, Entry, LogId, LogIndex, Payload, Term};
+use bytes::{Bytes, BytesMut};
+
+use super::inventory::Disk;
+use super::protocol::{Action, Failure, Step, decode_entries, encode_entries, failed};
+use crate::membership::{CATALOG, era_of};
+use crate::storage::files::AnyFiles;
+use crate::storage::log::{Batch, GroupId, GroupLog};
+use crate::storage::{
+    Hold, entries_from, take_over, write_acted, write_blank, write_diverged, write_hold,
+};
+use crate::transport::wire::write_frame;
+
+pub(super) fn last_entry(log: &GroupLog<AnyFiles>) -> Result<LogId, Failure> {
+    let index = log.last_index();
+    Ok(LogId::new(log.term(index).map_err(failed)?.0, index.0))
+}
+
+impl Step {
+    pub(super) const fn id(&self) -> GroupId {
+        GroupId(self.group)
+    }
+
+    /// Checks that no other recovery has changed a replica with this hold and this term. Returns its next hold, if that differs.
+    pub(super) fn check(&self, hold: Option<Hold>, term: Term) -> Result<Option<Hold>, Failure> {
+        let hold = hold.unwrap_or_default();
+        let new = |chosen, keeps_data| Hold {
+            term: self.term,
+            chosen,
+            keeps_data: hold.keeps_data || keeps_data,
+        };
+        match &self.action {
+            Action::Forget => Ok(None),
+            Action::Hold if hold.term.max(era_of(term.0)) < self.term => Ok(Some(new(None, false))),
+            Action::Hold => Err(Failure::Superseded),
+            _ if hold.term != self.term || term.0 > self.term => Err(Failure::Superseded),
+            Action::Follow(chosen) => Ok(Some(new(Some(chosen.clone()), false))),
+            Action::SetAside { keeps_data, .. } => Ok(Some(new(None, *keeps_data))),
+            Action::Append(_) | Action::Continue(_) => Ok(None),
+        }
+    }
+
+    /// Returns whether this step changes the entries, so that no job may open the replica meanwhile.
+    pub(super) const fn changes_log(&self) -> bool {
+        !matches!(self.action, Action::Hold | Action::Follow(_))
+    }
+
+    /// Returns the entries of this step for a log that ends with the entry `last`.
+    pub(super) fn entries(&self, last: LogId) -> Result<Option<AppendEntries>, Failure> {
+        let commands = match &self.action {
+            Action::Append(entries) => return decode_entries(entries.clone()).map(Some),
+            Action::Continue(commands) => commands,
+            Action::Hold | Action::Follow(_) | Action::SetAside { .. } | Action::Forget => {
+                return Ok(None);
+            }
+        };
+        let entry = |(index, command): (u64, &Bytes)| Entry {
+            id: LogId::new(self.term, index),
+            payload: Payload::Data(command.clone()),
+            context: Bytes::new(),
+        };
+        Ok(Some(AppendEntries {
+            prev_log: last,
+            leader_commit: LogIndex(last.index.0 + commands.len() as u64),
+            entries: Vec::from_iter((last.index.0 + 1..).zip(commands).map(entry)).into(),
+        }))
+    }
+}
+
+impl Disk {
+    /// Takes a step with a closed replica. `hold` is its current one.
+    pub(super) fn change(&self, step: &Step, hold: Option<Hold>) -> Result<Batch, Failure> {
+        let (log, mut batch) = (self.log.other(step.id()), Batch::default());
+        let hold = step.check(hold, log.hard_state().current_term)?;
+        if let Some(entries) = step.entries(last_entry(&log)?)? {
+            batch = take_over(&log, &entries).ok_or_else(|| failed("its log has changed"))?;
+        }
+        match step.action {
+            Action::SetAside { usable_from, .. } => {
+                self.set_aside(&log, step.term)?;
+                write_blank(&mut batch, &log, Term(step.term));
+                if step.id() == CATALOG {
+                    write_acted(&mut batch, usable_from);
+                }
+            }
+            Action::Forget if log.last_index() == LogIndex::ZERO => batch.remove(step.id()),
+            Action::Forget => return Err(Failure::Superseded),
+            // No majority is left from which this replica could differ.
+            Action::Continue(_) => write_diverged(&mut batch, step.id(), None),
+            Action::Hold | Action::Append(_) | Action::Follow(_) => {}
+        }
+        hold.inspect(|it| write_hold(&mut batch, step.id(), it));
+        Ok(batch)
+    }
+
+    /// Saves the entries up to the first damaged one, and renames the snapshots. The log must be cleared afterwards.
+    fn set_aside(&self, log: &GroupLog<AnyFiles>, term: u64) -> Result<(), Failure> {
+        let (id, mut prev_log) = (log.id(), log.begins_after());
+        let label = format!("{}-{term}", self.me);
+        let readable = entries_from(log, log.first_index()).map_while(Result::ok);
+        let frames = readable.map(|entries| {
+            let last = entries.last_id().unwrap_or(prev_log);
+            let message = encode_entries(AppendEntries {
+                prev_log: std::mem::replace(&mut prev_log, last),
+                leader_commit: log.hard_state().commit_index,
+                entries,
+            });
+            let mut frame = BytesMut::new();
+            write_frame(&mut frame, |out| out.extend_from_slice(&message));
+            Ok(frame.freeze())
+        });
+        let name = format!("{label}-{:016x}.entries", id.0);
+        self.snapshots
+            .write_set_aside(&name, frames)
+            .map_err(failed)?;
+        self.snapshots.set_aside(id, &label).map_err(failed)?;
+        tracing::warn!(group = %id, "a recovery has found this replica damaged. Its files now have names that end with `.set-aside`");
+        Ok(())
+    }
+}

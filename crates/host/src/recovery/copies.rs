@@ -1,0 +1,126 @@
+//! Reads the data that a host sends during a recovery: entries, states, the catalog, and files that were set aside.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use almadia::{AppendEntries, Entries, LogId, LogIndex, Snapshot};
+use almadia_proto::Encode;
+use bytes::Bytes;
+
+use super::inventory::{Disk, last_snapshot};
+use super::protocol::{Failure, Outcome, Reply, encode_entries, failed};
+use crate::machine::{AnyReplica, Replica, StateMachine, replay};
+use crate::membership::CATALOG;
+use crate::placement::machine::CatalogMachine;
+use crate::storage::entries_from;
+use crate::storage::log::GroupId;
+
+/// The size of the pieces of states and files.
+pub(super) const PIECE_BYTES: u64 = 4 << 20;
+
+/// A state that another host fetches piece by piece.
+pub(super) struct Fetch {
+    /// The group, and the number of the next piece.
+    next: (u64, u64),
+    position: Bytes,
+    content: Box<dyn Read + Send>,
+}
+
+type State = (Snapshot, Box<dyn Read + Send>);
+
+fn data(bytes: impl Into<Bytes>) -> Reply {
+    Reply::Data(Bytes::new(), bytes.into())
+}
+
+impl Disk {
+    /// Returns the state of an open replica, or else its snapshot.
+    fn state(
+        &self,
+        id: GroupId,
+        open: Option<Arc<dyn AnyReplica>>,
+    ) -> Result<Option<State>, Failure> {
+        let (start, copy) = (self.log.other(id).begins_after(), open.map(|it| it.copy()));
+        let error = match copy {
+            Some(Ok(copy)) => return Ok(Some(copy)),
+            Some(Err(error)) => error,
+            None => io::Error::other(format!("group {id} is closed, and has no snapshot")),
+        };
+        match last_snapshot(&self.log.other(id))? {
+            Some(snapshot) => {
+                let content = self
+                    .snapshots
+                    .read(id, snapshot.last_included)
+                    .map_err(failed)?;
+                Ok(Some((snapshot, Box::new(content))))
+            }
+            None if start == LogId::ZERO => Ok(None),
+            None => Err(failed(error)),
+        }
+    }
+
+    pub(super) fn piece_of_state(
+        &self,
+        fetch: &mut Option<Fetch>,
+        next: (u64, u64),
+        open: Option<Arc<dyn AnyReplica>>,
+    ) -> Outcome {
+        let mut current = match (fetch.take(), next.1) {
+            (_, 0) => {
+                let (position, content) = self
+                    .state(GroupId(next.0), open)?
+                    .ok_or_else(|| failed("it has no state"))?;
+                Fetch {
+                    next,
+                    position: position.encode(),
+                    content,
+                }
+            }
+            (Some(current), _) if current.next == next => current,
+            _ => return Err(Failure::Superseded),
+        };
+        let mut piece = Vec::new();
+        let read = current
+            .content
+            .by_ref()
+            .take(PIECE_BYTES)
+            .read_to_end(&mut piece);
+        let (length, position) = (read.map_err(failed)?, current.position.clone());
+        current.next.1 += 1;
+        *fetch = (length as u64 == PIECE_BYTES).then_some(current);
+        Ok(Reply::Data(position, piece.into()))
+    }
+
+    pub(super) fn piece_of_file(&self, name: &str, offset: u64) -> Outcome {
+        let piece = self.snapshots.read_set_aside(name, offset, PIECE_BYTES);
+        piece.map(data).map_err(failed)
+    }
+
+    pub(super) fn entries(&self, id: GroupId, after: LogIndex) -> Outcome {
+        let log = self.log.other(id);
+        let entries = entries_from(&log, after.next())
+            .next()
+            .transpose()
+            .map_err(failed)?;
+        Ok(data(encode_entries(AppendEntries {
+            prev_log: LogId::new(log.term(after).map_err(failed)?.0, after.0),
+            // The recovery may still choose another log.
+            leader_commit: LogIndex::ZERO,
+            entries: entries.unwrap_or_else(Entries::empty),
+        })))
+    }
+
+    /// Returns the snapshot that the catalog would have after its whole log.
+    pub(super) fn catalog(&self, open: Option<Arc<dyn AnyReplica>>) -> Outcome {
+        let mut replica = Replica::new(CatalogMachine::default());
+        if let Some((_, content)) = self.state(CATALOG, open)? {
+            replica.restore_backup(content).map_err(failed)?;
+        }
+        replay(&mut replica, &self.log.other(CATALOG)).map_err(failed)?;
+        let mut bytes = Vec::new();
+        let content = replica.machine().snapshot();
+        content
+            .and_then(|mut it| it.read_to_end(&mut bytes))
+            .map_err(failed)?;
+        Ok(data(bytes))
+    }
+}

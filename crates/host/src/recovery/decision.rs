@@ -1,0 +1,293 @@
+//! Which groups need a recovery, and with which copy each of them continues. These are pure functions of the inventories.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::protocol::{Inventory, Lineup, Stored};
+use crate::membership::{CATALOG, FIRST_GROUP, RESERVED, era_of, host_of};
+use crate::placement::{Catalog, Record};
+use crate::storage::Reach;
+
+#[cfg(test)]
+mod tests;
+
+/// The inventory of each remaining host.
+pub(super) type Inventories = BTreeMap<u64, Inventory>;
+
+#[derive(Debug)]
+pub(super) enum Fate {
+    Unaffected,
+    Continues(Box<Choice>),
+    /// No remaining host has a readable copy. These hosts have damaged ones.
+    NoCopy(Vec<u64>),
+}
+
+#[derive(Debug)]
+pub(super) struct Choice {
+    /// The replica that becomes the only voter.
+    pub(super) survivor: Stored,
+    /// The replica with the latest log. The survivor first gets the entries that it lacks.
+    pub(super) donor: Stored,
+}
+
+/// What a recovery knows about one group.
+#[derive(Default)]
+pub(super) struct Case<'a> {
+    pub(super) copies: Vec<&'a Stored>,
+    /// Whether the catalog decides about the replicas, and its record if it still has one.
+    pub(super) is_placed: bool,
+    pub(super) record: Option<&'a Record>,
+}
+
+fn latest<'a>(copies: &[&'a Stored]) -> Option<&'a Stored> {
+    Reach::latest(copies, |it| &it.reach).copied()
+}
+
+impl Stored {
+    /// Returns whether this log can be completed with the entries of another one.
+    pub(super) fn can_follow(&self, donor: &Self) -> bool {
+        let (reach, start) = (&self.reach, donor.start());
+        reach.committed >= start.index.0
+            || reach.index >= start.index.0 && reach.id_at(start.index.0) == start
+    }
+
+    /// Returns whether this replica may have acknowledged writes that the other log lacks.
+    pub(super) fn is_later_than(&self, other: &Reach) -> bool {
+        self.reach.last() > other.last()
+            || self.reach.last().term >= other.last_committed().term
+                && other.lacks(self.reach.last_committed())
+    }
+}
+
+impl<'a> Case<'a> {
+    pub(super) fn with_logs(&self) -> Vec<&'a Stored> {
+        self.copies
+            .iter()
+            .copied()
+            .filter(|it| it.has_log)
+            .collect()
+    }
+
+    pub(super) fn is_wanted(&self, copy: &Stored) -> bool {
+        self.record
+            .is_none_or(|it| it.is_adopting || it.replicas.contains(&copy.replica))
+    }
+
+    /// Returns the members from the commit index of the latest log to its end.
+    pub(super) fn lineups(&self) -> Vec<Lineup> {
+        let mut known = self.with_logs();
+        known.retain(|it| !it.lineups.is_empty());
+        let Some(best) = latest(&known) else {
+            let lists = self.record.iter().flat_map(|it| [&*it.voters, it.target()]);
+            return lists
+                .map(|it| Lineup {
+                    voters: it.to_vec(),
+                    ..Lineup::default()
+                })
+                .collect();
+        };
+        // A learner cannot tell the voters what it knows.
+        let mut lineups = best.lineups.clone();
+        known.retain(|copy| {
+            best.lineups
+                .iter()
+                .any(|it| it.voters.contains(&copy.replica))
+        });
+        lineups.splice(
+            ..0,
+            latest(&known).into_iter().flat_map(|it| it.lineups.clone()),
+        );
+        lineups
+    }
+
+    /// A replica that is closed, paused or failed counts, because it can vote again. So does one that its host has not created yet.
+    fn has_majority(&self, hosts: &Inventories) -> bool {
+        let remains = |&&replica: &&u64| match self.copies.iter().find(|it| it.replica == replica) {
+            Some(copy) => {
+                copy.is_readable() && (copy.is_running || !copy.is_doubtful) && self.is_wanted(copy)
+            }
+            None if self.is_placed => {
+                hosts.contains_key(&host_of(replica))
+                    && self.record.is_some_and(|it| it.replicas.contains(&replica))
+            }
+            None => hosts.contains_key(&replica),
+        };
+        let has = |voters: &[u64]| {
+            voters.is_empty() || voters.iter().filter(remains).count() > voters.len() / 2
+        };
+        let lineups = self.lineups();
+        !lineups.is_empty()
+            && lineups
+                .iter()
+                .all(|it| has(&it.voters) && has(&it.outgoing))
+    }
+
+    /// Returns the term of the last recovery that has begun.
+    pub(super) fn era(&self) -> u64 {
+        let eras = self
+            .copies
+            .iter()
+            .map(|it| it.era.max(era_of(it.reach.last().term.0)));
+        eras.chain(self.record.map(Record::recovery_term))
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Returns whether the group lacks a majority, or waits for the end of a recovery.
+    pub(super) fn is_affected(&self, hosts: &Inventories) -> bool {
+        let ended = latest(&self.with_logs()).map_or(0, |it| era_of(it.reach.last().term.0));
+        let is_unknown = self.is_placed && self.record.is_none();
+        ended < self.era() || is_unknown || !self.has_majority(hosts)
+    }
+
+    /// Chooses the copy with which the group continues. `gatherer` is the host that has to get all data.
+    pub(super) fn choose(&self, may_be_empty: bool, gatherer: Option<u64>) -> Fate {
+        let mut logs = self.with_logs();
+        // A replica that an earlier recovery has dropped belongs to another history.
+        let era = self.record.map_or(0, Record::recovery_term);
+        logs.retain(|it| self.is_wanted(it) || it.era >= era);
+        if planted!(RecoveryAlone) {
+            logs.truncate(1);
+        }
+        while let Some(donor) = latest(&logs).filter(|it| may_be_empty || it.reach.index > 0) {
+            let able = logs
+                .iter()
+                .filter(|it| it.has_state && it.can_follow(donor));
+            if let Some(&survivor) = able.max_by_key(|it| self.rank(it, donor, gatherer)) {
+                let is_same = survivor.reach.last() == donor.reach.last();
+                let mut donor = (if is_same { survivor } else { donor }).clone();
+                let committed = logs.iter().map(|it| it.reach.committed).max().unwrap_or(0);
+                donor.reach.committed = donor.reach.committed.max(committed.min(donor.reach.index));
+                return Fate::Continues(Box::new(Choice {
+                    survivor: survivor.clone(),
+                    donor,
+                }));
+            }
+            logs.retain(|it| it.host != donor.host);
+        }
+        Fate::NoCopy(
+            self.copies
+                .iter()
+                .filter(|it| !it.is_readable())
+                .map(|it| it.host)
+                .collect(),
+        )
+    }
+
+    fn rank(&self, copy: &Stored, donor: &Stored, gatherer: Option<u64>) -> impl Ord + use<> {
+        let is_voter = donor
+            .lineups
+            .last()
+            .is_some_and(|it| it.voters.contains(&copy.replica));
+        // Without a preference, the groups spread over the hosts.
+        let spread = crc32fast::hash(&(copy.group() ^ copy.host).to_le_bytes());
+        (
+            (
+                !copy.is_doubtful,
+                gatherer == Some(copy.host),
+                gatherer.is_some() && copy.can_send,
+            ),
+            (copy.is_working, self.is_wanted(copy), is_voter),
+            copy.reach.last() == donor.reach.last(),
+            self.record.is_some_and(|it| it.leader == copy.host),
+            spread,
+        )
+    }
+}
+
+/// Returns the copies of one group on all hosts.
+pub(super) fn case_of(group: u64, hosts: &Inventories) -> Case<'_> {
+    let all = hosts.values().flat_map(|it| &it.replicas);
+    Case {
+        copies: all.filter(|it| it.group() == group).collect(),
+        ..Case::default()
+    }
+}
+
+/// Returns each group that the catalog or a remaining host knows, unless it is deleted.
+pub(super) fn cases<'a>(hosts: &'a Inventories, catalog: &'a Catalog) -> BTreeMap<u64, Case<'a>> {
+    let mut cases: BTreeMap<u64, Case<'_>> = BTreeMap::new();
+    for (id, record) in catalog.groups() {
+        let case = cases.entry(id).or_default();
+        (case.is_placed, case.record) = (true, Some(record));
+    }
+    let mut deleted = BTreeSet::new();
+    for (inventory, copy) in hosts
+        .values()
+        .flat_map(|host| host.replicas.iter().map(move |it| (host, it)))
+    {
+        let (id, is_marked) = (copy.group(), copy.mark.is_some());
+        let case = cases.entry(id).or_default();
+        case.copies.push(copy);
+        case.is_placed |= is_marked;
+        // Only a host that has followed the catalog further can know a group that it lacks.
+        let is_known =
+            catalog.records.contains_key(&id) || is_marked && inventory.acted <= catalog.index();
+        deleted.extend((case.record.is_none() && is_known).then_some(id));
+    }
+    cases.retain(|id, _| !deleted.contains(id));
+    cases
+}
+
+/// Decides about all groups. With a `gatherer`, all of them continue on this host, because the others may be emptied.
+pub(super) fn decide(
+    hosts: &Inventories,
+    cases: &BTreeMap<u64, Case<'_>>,
+    gatherer: Option<u64>,
+) -> BTreeMap<u64, Fate> {
+    let judge = |id: u64, case: &Case<'_>, is_forced: bool| {
+        let is_affected = case.is_affected(hosts);
+        // With a majority, a group without entries has never committed any.
+        let is_new = case.record.is_some_and(|it| it.seed.is_none()) && case.has_majority(hosts);
+        match is_affected || is_forced || gatherer.is_some() {
+            true => case.choose(id == FIRST_GROUP.0 || id == CATALOG.0 || is_new, gatherer),
+            false => Fate::Unaffected,
+        }
+    };
+    let mut fates: BTreeMap<u64, Fate> = cases
+        .iter()
+        .map(|(&id, case)| (id, judge(id, case, false)))
+        .collect();
+    // The first group has to forget groups without data, and the catalog contains its index.
+    let mut is_forced = cases
+        .iter()
+        .any(|(id, case)| is_forgotten(*id, case, &fates[id]));
+    for (id, case) in [FIRST_GROUP.0, CATALOG.0]
+        .into_iter()
+        .filter_map(|id| Some((id, cases.get(&id)?)))
+    {
+        let fate = match judge(id, case, is_forced) {
+            Fate::NoCopy(_) if id == CATALOG.0 => empty_catalog(case, gatherer),
+            fate => fate,
+        };
+        is_forced = !matches!(fate, Fate::Unaffected);
+        fates.insert(id, fate);
+    }
+    fates
+}
+
+/// Returns whether a group on all hosts has no data, and begins again when it is opened.
+pub(super) fn is_forgotten(id: u64, case: &Case<'_>, fate: &Fate) -> bool {
+    !case.is_placed
+        && id > FIRST_GROUP.0
+        && !RESERVED.contains(&id)
+        && matches!(fate, Fate::NoCopy(damaged) if damaged.is_empty())
+}
+
+/// If all copies of the catalog are damaged, it begins again with the groups that the hosts have.
+fn empty_catalog(case: &Case<'_>, gatherer: Option<u64>) -> Fate {
+    let Some(&copy) = case
+        .copies
+        .iter()
+        .max_by_key(|it| gatherer == Some(it.host))
+    else {
+        return Fate::NoCopy(Vec::new());
+    };
+    let blank = Stored {
+        reach: Reach::nothing(CATALOG.0),
+        ..copy.clone()
+    };
+    Fate::Continues(Box::new(Choice {
+        survivor: blank.clone(),
+        donor: blank,
+    }))
+}

@@ -1,0 +1,232 @@
+//! Reads what a host has stored. This changes nothing, and needs no state machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use almadia::{ConfState, LogIndex, Membership, NodeId, Payload, Snapshot, StorageError};
+use bytes::Bytes;
+
+use super::protocol::{Failure, Inventory, Lineup, Stored, failed};
+use crate::api::error::replica::is_permanent;
+use crate::machine::{first_voters, reset_in};
+use crate::membership::{FIRST_GROUP, Member, Members, era_of};
+use crate::placement::read_mark;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::{GroupId, GroupLog};
+use crate::storage::snapshots::Snapshots;
+use crate::storage::{
+    GroupStorage, Reach, entries_from, is_temporary, is_to_recover, read_acted, read_diverged,
+    read_first_voters, read_hold, read_on_disk,
+};
+
+/// The files of a host.
+#[derive(Clone)]
+pub(super) struct Disk {
+    pub(super) me: u64,
+    pub(super) log: GroupLog<AnyFiles>,
+    pub(super) snapshots: Arc<Snapshots<AnyFiles>>,
+}
+
+/// What an open replica knows beyond its files.
+pub(super) struct Open {
+    /// The members after the entry at this index.
+    pub(super) members: (LogIndex, ConfState),
+    pub(super) commit: LogIndex,
+    pub(super) has_disk: bool,
+    pub(super) is_working: bool,
+}
+
+/// What a host knows beyond its files.
+#[derive(Default)]
+pub(super) struct Knowledge {
+    /// Everything that does not come from the files.
+    pub(super) inventory: Inventory,
+    pub(super) open: BTreeMap<GroupId, Open>,
+    /// The groups on all hosts with their first voters, even if they have no data here.
+    pub(super) listed: BTreeMap<GroupId, Bytes>,
+    /// The groups whose data is being removed.
+    pub(super) leaving: BTreeSet<GroupId>,
+}
+
+fn ids(nodes: &[NodeId]) -> Vec<u64> {
+    nodes.iter().map(|it| it.get()).collect()
+}
+
+fn lineup(members: &Membership) -> Lineup {
+    Lineup {
+        voters: ids(members.incoming()),
+        outgoing: ids(members.outgoing()),
+        learners: ids(members.learners()),
+    }
+}
+
+pub(super) fn last_snapshot(log: &GroupLog<AnyFiles>) -> Result<Option<Snapshot>, Failure> {
+    let storage = GroupStorage::new(log.clone(), ConfState::default());
+    storage.last_snapshot().map_err(failed)
+}
+
+/// The result of reading the entries of a replica.
+struct Scan {
+    lineups: Vec<Lineup>,
+    names: Members,
+    is_intact: bool,
+}
+
+/// Follows the members from `base` to the end of the log. Reads the entries from `first` on.
+fn scan(
+    log: &GroupLog<AnyFiles>,
+    base: Option<(LogIndex, ConfState)>,
+    (first, commit): (LogIndex, LogIndex),
+) -> Result<Scan, StorageError> {
+    let after = base.as_ref().map_or(LogIndex::ZERO, |it| it.0);
+    let mut members = base.and_then(|it| Membership::try_from(&it.1).ok());
+    members.take_if(|it| it.is_empty() || after.next() < first);
+    let mut scan = Scan {
+        lineups: Vec::from_iter(members.as_ref().map(lineup)),
+        names: Members::default(),
+        is_intact: true,
+    };
+    for entries in entries_from(log, first) {
+        let entries = match entries {
+            Err(StorageError::Other(error)) if !is_temporary(&*error) => {
+                scan.is_intact = false;
+                break;
+            }
+            entries => entries?,
+        };
+        for entry in entries.iter().filter(|it| it.id.index > after) {
+            members = match &entry.payload {
+                Payload::Change(change) => {
+                    scan.names.changed(change);
+                    // An impossible change has no effect.
+                    members.map(|it| it.changed(change).unwrap_or(it))
+                }
+                Payload::Data(data) => match reset_in(data) {
+                    Some(reset) => Membership::try_from(&reset.conf_state()).ok(),
+                    None => continue,
+                },
+            };
+            if entry.id.index <= commit {
+                scan.lineups.clear();
+            }
+            scan.lineups.extend(members.as_ref().map(lineup));
+        }
+    }
+    Ok(scan)
+}
+
+impl Disk {
+    /// Returns the size of a snapshot, or `None` if it is damaged. Only a closed replica depends on the file, so only its file is read.
+    fn check_snapshot(
+        &self,
+        id: GroupId,
+        snapshot: &Snapshot,
+        is_open: bool,
+    ) -> Result<Option<u64>, Failure> {
+        let last = snapshot.last_included;
+        let size = match is_open {
+            true => {
+                return Ok(Some(
+                    self.snapshots.open_file(id, last).map_or(0, |it| it.0),
+                ));
+            }
+            false => self
+                .snapshots
+                .read(id, last)
+                .and_then(|mut it| io::copy(&mut it, &mut io::sink())),
+        };
+        match size {
+            Err(error) if is_permanent(&error) || error.kind() == io::ErrorKind::UnexpectedEof => {
+                Ok(None)
+            }
+            size => size.map(Some).map_err(failed),
+        }
+    }
+
+    fn describe(&self, id: GroupId, knowledge: &Knowledge) -> Result<(Stored, Members), Failure> {
+        let (log, open) = (self.log.other(id), knowledge.open.get(&id));
+        let (snapshot, on_disk, start) =
+            (last_snapshot(&log)?, read_on_disk(&log), log.begins_after());
+        let first = read_first_voters(&log).or_else(|| knowledge.listed.get(&id).cloned());
+        let first = first_voters(&first.unwrap_or_default());
+        let positions = snapshot.iter().chain(&on_disk);
+        let stored = positions
+            .map(|it| (it.last_included.index, it.conf_state.clone()))
+            .max_by_key(|it| it.0);
+        let base = open
+            .map(|it| it.members.clone())
+            .or(stored)
+            .unwrap_or((LogIndex::ZERO, first.clone()));
+
+        let mut reach = Reach::of(&log).map_err(failed)?;
+        // A state machine has applied only committed entries.
+        let known = open.map_or(base.0, |it| it.commit).0;
+        reach.committed = reach.committed.max(known.min(reach.index));
+        let from = open.map_or(start.index, |_| base.0.max(start.index)).next();
+        let scan = scan(&log, Some(base), (from, LogIndex(reach.committed))).map_err(failed)?;
+
+        let file = snapshot
+            .as_ref()
+            .map(|it| self.check_snapshot(id, it, open.is_some()))
+            .transpose()?;
+        let lacks_file = snapshot.is_none() && start.index > LogIndex::ZERO;
+        let has_disk = open.map_or(on_disk.is_some() || lacks_file, |it| it.has_disk);
+        let is_restored = snapshot
+            .zip(on_disk)
+            .is_some_and(|(file, it)| it.last_included >= file.last_included);
+        let (is_damaged, is_diverged) = (file == Some(None), read_diverged(&log).is_some());
+        let mark = read_mark(&log);
+        let hold = read_hold(&log).map_or(0, |it| it.term);
+        let stored = Stored {
+            host: self.me,
+            replica: mark.as_ref().map_or(self.me, |it| it.replica),
+            mark: mark.map(|it| (it.name, it.kind)),
+            first_voters: ids(&first.voters),
+            reach,
+            begins_after: (start.term.0, start.index.0),
+            era: hold.max(era_of(log.hard_state().current_term.0)),
+            lineups: scan.lineups,
+            has_log: scan.is_intact,
+            has_state: has_disk || !is_damaged,
+            is_doubtful: is_diverged || is_damaged && !is_restored,
+            has_disk,
+            is_running: open.is_some(),
+            is_working: open.is_some_and(|it| it.is_working),
+            can_send: open.is_some() && !is_diverged || !lacks_file && !is_damaged,
+            size_bytes: file.flatten().unwrap_or(0) + log.size_bytes(),
+        };
+        Ok((stored, scan.names))
+    }
+
+    /// Completes the inventory with one group, or with all.
+    pub(super) fn inventory(
+        &self,
+        mut knowledge: Knowledge,
+        only: Option<u64>,
+    ) -> Result<Inventory, Failure> {
+        let mut inventory = std::mem::take(&mut knowledge.inventory);
+        let mut groups = BTreeSet::from_iter(self.log.groups());
+        groups.extend(knowledge.listed.keys().chain(knowledge.open.keys()));
+        groups.retain(|it| *it >= FIRST_GROUP && only.is_none_or(|only| only == it.0));
+        // An earlier release has left the latter to be recovered when they are opened.
+        groups
+            .retain(|&it| !knowledge.leaving.contains(&it) && !is_to_recover(&self.log.other(it)));
+        for id in groups {
+            // The log of a working group can change while it is read.
+            let describe = |_| self.describe(id, &knowledge);
+            let (stored, names) = self
+                .describe(id, &knowledge)
+                .or_else(describe)
+                .or_else(describe)?;
+            inventory.replicas.push(stored);
+            let names = names.known.into_iter().filter(|_| id == FIRST_GROUP);
+            inventory
+                .names
+                .extend(names.map(|(id, member): (_, Member)| (id.0, member)));
+        }
+        inventory.acted = read_acted(&self.log).unwrap_or(0);
+        inventory.set_aside = self.snapshots.files_set_aside().map_err(failed)?;
+        Ok(inventory)
+    }
+}

@@ -1,0 +1,370 @@
+//! The recovery on a stopped host. It first brings the best copy of every group to this host, so that the others can be emptied.
+//!
+//! Then it excludes the other hosts too. If they got their votes back, emptying them would cost the cluster its majority again.
+
+mod stopped;
+
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+
+use almadia::{HardState, Snapshot, Term};
+use almadia_proto::Decode;
+use bytes::{Buf, Bytes};
+
+use self::stopped::Stopped;
+use super::copies::PIECE_BYTES;
+use super::decision::{Fate, case_of};
+use super::plan::RecoveryOutcome;
+use super::procedure::Recovery;
+use super::protocol::{Action, Hosts, Request, Stored};
+use super::survey::{Lost, Survey};
+use crate::api::error::OpenError;
+use crate::api::error::recovery::RecoveryError;
+use crate::api::settings::Settings;
+use crate::cluster::Network;
+use crate::machine::Machine;
+use crate::membership::{CATALOG, FIRST_GROUP, replica_id};
+use crate::placement::{Mark, write_mark};
+use crate::storage::files::AnyFiles;
+use crate::storage::group::write;
+use crate::storage::log::{Batch, GroupId};
+use crate::storage::{Hold, write_acted, write_first_voters, write_hold};
+
+/// The log position at which a group continues after [`HostBuilder::recover`](crate::HostBuilder::recover).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecoveredGroup {
+    /// The id of the group. The first group of a cluster has the id 1.
+    pub id: u64,
+    /// The index of the last entry that is known to have been committed.
+    pub committed: u64,
+    /// The index of the last entry in the latest log that any remaining host has. The group continues after this entry. If it had later
+    /// entries, they are lost, because only the lost hosts had them. If this is 0, no remaining host has any data of the group. The
+    /// cluster does not have such a group on all hosts until you open it again.
+    pub last_entry: u64,
+}
+
+const SET_ASIDE: Action = Action::SetAside {
+    keeps_data: true,
+    usable_from: u64::MAX,
+};
+
+type Offline<'h, 'n> = Recovery<'h, Stopped<'n>>;
+
+/// A stopped host answers each call before it returns.
+fn complete<T>(future: impl Future<Output = T>) -> T {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => unreachable!("a stopped host never waits"),
+    }
+}
+
+impl From<RecoveryError> for OpenError {
+    fn from(error: RecoveryError) -> Self {
+        match error {
+            RecoveryError::UnknownMember(name) => Self::UnknownMember(name),
+            RecoveryError::StillAnswers(name) => Self::StillRuns(name),
+            RecoveryError::DoesNotAnswer(name) => Self::DoesNotAnswer(name),
+            RecoveryError::NeedsUpgrade(_)
+            | RecoveryError::OutdatedPlan(_)
+            | RecoveryError::Superseded
+            | RecoveryError::Host(..)
+            | RecoveryError::Stopped
+            | RecoveryError::TimedOut => Self::Recovery(error),
+        }
+    }
+}
+
+/// Recovers the cluster on a stopped host. See [`HostBuilder::recover`](crate::HostBuilder::recover).
+///
+/// # Errors
+///
+/// If the cluster can continue, or if the data of a remaining host cannot be taken over.
+pub fn recover<M: Machine>(
+    settings: Settings,
+    files: AnyFiles,
+    (lost, machine): (BTreeSet<String>, M),
+    network: &mut dyn Network,
+) -> Result<Vec<RecoveredGroup>, OpenError> {
+    let mut host = Stopped::open(settings, files, machine, network)?;
+    let result = run(&mut host, &lost);
+    // An error of this host is more exact than its text in a reply.
+    host.error.take().map_or(result, Err)
+}
+
+fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredGroup>, OpenError> {
+    let me = host.me();
+    let survey = complete(Survey::of_cluster(host, Lost::Named(lost)))?;
+    let is_repeated = !survey.listed.is_empty() && survey.listed.is_subset(&survey.fenced());
+    let is_affected = case_of(FIRST_GROUP.0, &survey.inventories).is_affected(&survey.inventories);
+    if !is_affected && !is_repeated && !planted!(RecoveryOfMajority) {
+        let other = survey.inventories.keys().find(|&&it| it != me);
+        return Err(OpenError::StillRuns(
+            other.map(|&it| survey.name(it)).unwrap_or_default(),
+        ));
+    }
+    let mut recovery = complete(Recovery::of_cluster(survey, Some(me)))?;
+    recovery.check_sources()?;
+    complete(recovery.fence())?;
+    complete(recovery.prepare())?;
+    let sources = recovery.sources();
+    for (done, source) in sources.iter().enumerate() {
+        tracing::info!(
+            group = source.group(),
+            done,
+            of = sources.len(),
+            "the recovery fetches a group"
+        );
+        // The other host can compact its log between the state and the entries.
+        recovery
+            .gather(source)
+            .or_else(|_| recovery.gather(source))?;
+    }
+    complete(recovery.refresh())?;
+    complete(recovery.prepare())?;
+    if let Some(source) = recovery.sources().first() {
+        return Err(OpenError::LaterLog(recovery.survey.name(source.host)));
+    }
+    let plan = recovery.plan();
+    recovery.gather_damaged()?;
+    recovery.continue_alone()?;
+    let groups = plan.groups.iter().map(|group| {
+        let (committed, last_entry) = match group.outcome {
+            RecoveryOutcome::Continues {
+                committed,
+                last_entry,
+                ..
+            } => (committed, last_entry),
+            RecoveryOutcome::Unaffected | RecoveryOutcome::NoCopy => (0, 0),
+        };
+        RecoveredGroup {
+            id: group.id,
+            committed,
+            last_entry,
+        }
+    });
+    Ok(groups.collect())
+}
+
+impl Offline<'_, '_> {
+    /// Returns the best copies that this host lacks.
+    fn sources(&self) -> Vec<Stored> {
+        let survivors = self.choices().map(|it| &it.1.survivor);
+        survivors
+            .filter(|it| it.host != self.survey.hosts.me())
+            .cloned()
+            .collect()
+    }
+
+    /// Refuses before anything has changed, if this host cannot get all data.
+    fn check_sources(&self) -> Result<(), OpenError> {
+        let (sources, host) = (self.sources(), &self.survey.hosts);
+        if let Some(source) = sources.iter().find(|it| !it.can_send) {
+            return Err(OpenError::LaterLog(self.survey.name(source.host)));
+        }
+        let others = self
+            .survey
+            .inventories
+            .iter()
+            .filter(|it| *it.0 != host.me());
+        let set_aside = others.flat_map(|it| &it.1.set_aside).map(|it| it.1);
+        let needed: u64 = sources
+            .iter()
+            .map(|it| it.size_bytes)
+            .chain(set_aside)
+            .sum();
+        match host.disk.snapshots.space_bytes().filter(|it| it.0 < needed) {
+            Some((free, _)) => {
+                let text = format!(
+                    "the recovery needs {needed} bytes for the data of the other hosts, but only {free} are free"
+                );
+                Err(host.file_error(io::Error::new(io::ErrorKind::StorageFull, text)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Replaces the replica of this host with a copy of another one.
+    fn gather(&mut self, source: &Stored) -> Result<(), OpenError> {
+        let (id, me) = (GroupId(source.group()), self.survey.hosts.me());
+        let term = self.step(id.0, Action::Hold).term;
+        let own = self.survey.inventories[&me]
+            .replicas
+            .iter()
+            .find(|it| it.group() == id.0)
+            .cloned();
+        if own.as_ref().is_some_and(|it| !it.is_readable()) {
+            complete(self.change([(me, vec![self.step(id.0, SET_ASIDE)])].into()))?;
+        }
+        let mut batch = Batch::default();
+        if own.is_none() {
+            self.create(source, &mut batch);
+            write_hold(
+                &mut batch,
+                id,
+                &Hold {
+                    term,
+                    ..Hold::default()
+                },
+            );
+        }
+        if source.mark.is_none() && !source.first_voters.is_empty() && id != FIRST_GROUP {
+            let voters = source.first_voters.iter().flat_map(|it| it.to_le_bytes());
+            write_first_voters(&mut batch, id, &Vec::from_iter(voters));
+        }
+        let mut after = 0;
+        if source.start().index.0 > 0 {
+            let snapshot = self.fetch_state(source)?;
+            let hard_state = HardState {
+                current_term: Term(term),
+                voted_for: None,
+                commit_index: snapshot.last_included.index,
+            };
+            write(&mut batch, id, Some(&snapshot), &[], Some(hard_state));
+            after = snapshot.last_included.index.0;
+        }
+        write_diverged(&mut batch, id, None);
+        self.survey.hosts.write(&batch)?;
+        self.holds.entry(id.0).or_default().1.insert(me);
+        Ok(complete(self.copy_entries(id.0, (source.host, me), after))?)
+    }
+
+    /// Gives this host a replica of a placed group.
+    fn create(&self, source: &Stored, batch: &mut Batch) {
+        let record = self.catalog.get(source.group());
+        let known = record.map(|it| (it.about.name.clone(), it.about.kind.clone()));
+        if let Some((name, kind)) = known.or_else(|| source.mark.clone()) {
+            let me = self.survey.hosts.me();
+            if record.is_none() {
+                // Otherwise the group would count as deleted as soon as the other hosts are excluded.
+                write_acted(batch, u64::MAX);
+            }
+            let replica = record.map_or(replica_id(me, 1), |it| it.next_replica_on(me));
+            write_mark(
+                batch,
+                GroupId(source.group()),
+                &Mark {
+                    replica,
+                    name,
+                    kind,
+                },
+            );
+        }
+    }
+
+    fn fetch_state(&mut self, source: &Stored) -> Result<Snapshot, OpenError> {
+        let (group, host) = (source.group(), source.host);
+        let (position, first) = complete(self.survey.read(host, Request::State(group, 0)))?;
+        let snapshot = Snapshot::decode(position)
+            .map_err(|_| RecoveryError::NeedsUpgrade(self.survey.name(host)))?;
+        let (snapshots, mut number) = (self.survey.hosts.disk.snapshots.clone(), 0);
+        let mut failure = None;
+        let next = || {
+            number += 1;
+            let piece = complete(self.survey.read(host, Request::State(group, number)));
+            piece
+                .map(|it| it.1)
+                .map_err(|it| io::Error::other(failure.insert(it).to_string()))
+        };
+        let mut pieces = Pieces {
+            is_last: (first.len() as u64) < PIECE_BYTES,
+            piece: first,
+            next,
+        };
+        let written = snapshots.write(GroupId(group), snapshot.last_included, &mut pieces);
+        failure.map_or(Ok(()), Err)?;
+        written.map_err(|it| self.survey.hosts.file_error(it))?;
+        Ok(snapshot)
+    }
+
+    fn continue_alone(&mut self) -> Result<(), OpenError> {
+        let (me, survey) = (self.survey.hosts.me(), &mut self.survey);
+        survey
+            .lost
+            .extend(survey.inventories.keys().filter(|&&it| it != me));
+        survey.inventories.retain(|&host, _| host == me);
+        complete(self.refresh())?;
+        complete(self.fence())?;
+        complete(self.prepare())?;
+        let acted = match self.fates.get(&CATALOG.0) {
+            Some(Fate::Continues(choice)) => {
+                choice.donor.reach.index + 1 + self.amendments().len() as u64
+            }
+            Some(Fate::Unaffected | Fate::NoCopy(_)) | None => return Ok(complete(self.finish())?),
+        };
+        // After its start, the host must not act on the catalog before that contains the recovery.
+        self.store_acted(acted.max(self.survey.inventories[&me].acted))?;
+        complete(self.finish())?;
+        self.store_acted(acted)
+    }
+
+    fn store_acted(&mut self, index: u64) -> Result<(), OpenError> {
+        let mut batch = Batch::default();
+        write_acted(&mut batch, index);
+        self.survey.hosts.write(&batch)
+    }
+
+    /// Lets the other hosts set their damaged replicas aside, and copies all such files.
+    fn gather_damaged(&mut self) -> Result<(), OpenError> {
+        let (me, mut steps) = (self.survey.hosts.me(), Steps::new());
+        let all = self.survey.inventories.values().flat_map(|it| &it.replicas);
+        for copy in all
+            .filter(|it| it.host != me && !it.is_readable() && self.holds.contains_key(&it.group()))
+        {
+            steps
+                .entry(copy.host)
+                .or_default()
+                .push(self.step(copy.group(), SET_ASIDE));
+        }
+        complete(self.change(steps))?;
+        complete(self.survey.refresh())?;
+        let own = self.survey.inventories[&self.survey.hosts.me()]
+            .set_aside
+            .clone();
+        let all = self
+            .survey
+            .inventories
+            .iter()
+            .flat_map(|(&host, it)| it.set_aside.iter().map(move |file| (host, file.clone())));
+        // The names come from other hosts.
+        let is_plain = |name: &str| {
+            name.bytes()
+                .all(|it| it.is_ascii_alphanumeric() || b"-.".contains(&it))
+        };
+        for (host, (name, size)) in
+            Vec::from_iter(all.filter(|it| !own.contains(&it.1) && is_plain(&it.1.0)))
+        {
+            let snapshots = self.survey.hosts.disk.snapshots.clone();
+            let pieces = (0..size).step_by(PIECE_BYTES as usize).map(|offset| {
+                let piece = complete(self.survey.read(host, Request::File(name.clone(), offset)));
+                piece.map(|it| it.1).map_err(io::Error::other)
+            });
+            let written = snapshots.write_set_aside(&name, pieces);
+            written.map_err(|it| self.survey.hosts.file_error(it))?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads a state from another host.
+struct Pieces<F> {
+    piece: Bytes,
+    is_last: bool,
+    next: F,
+}
+
+impl<F: FnMut() -> io::Result<Bytes>> Read for Pieces<F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.piece.is_empty() && !self.is_last {
+            self.piece = (self.next)()?;
+            self.is_last = (self.piece.len() as u64) < PIECE_BYTES;
+        }
+        (&mut self.piece).reader().read(buffer)
+    }
+}
+
+use crate::storage::write_diverged;
+
+use super::procedure::Steps;

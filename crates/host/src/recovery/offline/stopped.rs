@@ -1,0 +1,304 @@
+//! A host without an engine. It serves its own requests from its directory, and sends the others in conversations.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+use almadia::{LogIndex, NodeId};
+
+use crate::api::error::OpenError;
+use crate::api::settings::Settings;
+use crate::clock::Clock;
+use crate::cluster::start::first_replica;
+use crate::cluster::{Conversation, Network};
+use crate::machine::Machine;
+use crate::membership::{FIRST_GROUP, Members, ReplicaId};
+use crate::node::tuning::{ELECTION_TICKS, MAX_TRANSPORT_TICK};
+use crate::placement::Amendment;
+use crate::recovery::inventory::{Disk, Knowledge, Open};
+use crate::recovery::protocol::{
+    Failure, Hosts, Inventory, Outcome, Question, Reply, Request, decode_outcome, encode, failed,
+};
+use crate::recovery::survey::own_member;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::{Batch, GroupId};
+use crate::storage::{GroupStorage, HostDirectory, read_hold, write_fence};
+use crate::transport::{Link, NetEffect, NetEvent, Report, Transport};
+
+pub(super) struct Stopped<'n> {
+    settings: Settings,
+    directory: HostDirectory,
+    pub(super) disk: Disk,
+    /// What the state of the first group contains.
+    first: FirstState,
+    transport: Transport,
+    network: &'n mut dyn Network,
+    /// The first error of this host.
+    pub(super) error: Option<OpenError>,
+}
+
+struct FirstState {
+    members: Arc<Members>,
+    replicas: (LogIndex, almadia::ConfState),
+    listed: BTreeMap<GroupId, bytes::Bytes>,
+    deleted: Vec<GroupId>,
+    has_disk: bool,
+}
+
+/// Waits for the replies to some requests, and at least until a given time.
+struct Exchange<'a> {
+    transport: &'a mut Transport,
+    clock: Clock,
+    replies: BTreeMap<Link, Option<Outcome>>,
+    effects: VecDeque<NetEffect>,
+    until: Option<Instant>,
+    is_outdated: bool,
+}
+
+impl Conversation for Exchange<'_> {
+    fn handle(&mut self, event: NetEvent) {
+        self.transport.handle(event);
+    }
+
+    fn poll(&mut self, now: Instant) -> Option<NetEffect> {
+        if self.clock.ticks(now) > 0 {
+            self.transport.tick(self.clock.tick, &|_| false);
+        }
+        self.until.take_if(|it| *it <= now);
+        while let Some(report) = self.transport.next_report(&|_| false) {
+            self.is_outdated |= matches!(report, Report::Outdated);
+            if let Report::Replied(link, reply) = report {
+                self.replies.insert(link, Some(decode_outcome(reply)));
+            }
+        }
+        self.effects.extend(self.transport.effects());
+        self.effects.pop_front()
+    }
+
+    fn next_deadline(&self) -> Instant {
+        self.clock.next
+    }
+
+    fn is_finished(&self) -> bool {
+        self.until.is_none()
+            && self.effects.is_empty()
+            && self.replies.values().all(Option::is_some)
+    }
+}
+
+impl<'n> Stopped<'n> {
+    pub(super) fn open<M: Machine>(
+        settings: Settings,
+        files: AnyFiles,
+        machine: M,
+        network: &'n mut dyn Network,
+    ) -> Result<Self, OpenError> {
+        let directory = HostDirectory::open(files, &settings)?;
+        let (log, about) = (directory.log.group(FIRST_GROUP), &directory.about);
+        let plan = about
+            .identity
+            .plan
+            .clone()
+            .filter(|_| about.identity.has_started)
+            .ok_or(OpenError::Identity)?;
+        let mut replica = first_replica(machine, plan.cluster, &about.former_clusters);
+        let mut storage = GroupStorage::new(log.clone(), plan.conf_state());
+        replica
+            .open(&mut storage, &directory.snapshots, Members::new(&plan))
+            .map_err(OpenError::State)?;
+        let listed = replica.groups().map(GroupId);
+        let first = FirstState {
+            members: Arc::clone(replica.members()),
+            replicas: (replica.last_applied().index, replica.replicas().clone()),
+            listed: listed
+                .map(|id| (id, replica.first_voters_of(id).unwrap_or_default()))
+                .collect(),
+            deleted: replica
+                .deleted_groups()
+                .iter()
+                .copied()
+                .map(GroupId)
+                .collect(),
+            has_disk: M::HAS_DISK,
+        };
+        let mut transport = Transport::new(&settings, &directory);
+        transport.cluster = Some(plan.cluster);
+        let disk = Disk {
+            me: about.identity.replica.0,
+            log,
+            snapshots: Arc::new(directory.snapshots.clone()),
+        };
+        Ok(Self {
+            settings,
+            directory,
+            disk,
+            first,
+            transport,
+            network,
+            error: None,
+        })
+    }
+
+    pub(super) fn file_error(&self, error: io::Error) -> OpenError {
+        let path = self.settings.directory.clone();
+        OpenError::Directory { path, error }
+    }
+
+    pub(super) fn write(&mut self, batch: &Batch) -> Result<(), OpenError> {
+        match batch.is_empty() {
+            true => Ok(()),
+            false => Ok(self.directory.log.write(batch)?),
+        }
+    }
+
+    fn knowledge(&mut self) -> Knowledge {
+        let (first, me) = (&self.first, self.disk.me);
+        let mut inventory = Inventory {
+            nonce: self.directory.random.id(),
+            fence: self.directory.fence(),
+            names: first
+                .members
+                .known
+                .iter()
+                .map(|(id, it)| (id.0, it.clone()))
+                .collect(),
+            has_leases: self.settings.has_leases,
+            ..Inventory::default()
+        };
+        inventory
+            .names
+            .entry(me)
+            .or_insert_with(|| own_member(&self.settings));
+        let open = Open {
+            members: first.replicas.clone(),
+            commit: first.replicas.0,
+            has_disk: first.has_disk,
+            is_working: true,
+        };
+        // A copy from another host replaces the state.
+        let is_current = self.disk.log.begins_after().index <= first.replicas.0;
+        Knowledge {
+            inventory,
+            open: is_current
+                .then_some((FIRST_GROUP, open))
+                .into_iter()
+                .collect(),
+            listed: first.listed.clone(),
+            leaving: first.deleted.iter().copied().collect(),
+        }
+    }
+
+    fn serve(&mut self, request: Request) -> Outcome {
+        let (fence, steps) = match request {
+            Request::Survey(only) => {
+                let knowledge = self.knowledge();
+                return Ok(Reply::Inventory(Box::new(
+                    self.disk.inventory(knowledge, only)?,
+                )));
+            }
+            Request::Catalog => return self.disk.catalog(None),
+            Request::Entries(id, after) => return self.disk.entries(GroupId(id), LogIndex(after)),
+            Request::State(..) | Request::File(..) => {
+                return Err(failed("it fetches its own data"));
+            }
+            Request::Change(fence, steps) => (fence, steps),
+        };
+        let mut batch = Batch::default();
+        if let Some(fence) = fence {
+            write_fence(&mut batch, Some(&fence));
+            self.transport.set_fence(fence);
+        }
+        for step in &steps {
+            batch.append_batch(
+                &self
+                    .disk
+                    .change(step, read_hold(&self.disk.log.other(step.id())))?,
+            );
+        }
+        let written = self.write(&batch);
+        written
+            .map(|()| Reply::Done)
+            .map_err(|it| failed(self.error.get_or_insert(it)))
+    }
+
+    /// Returns the replies on these links.
+    fn converse(
+        &mut self,
+        links: impl Iterator<Item = Link>,
+        until: Option<Instant>,
+    ) -> BTreeMap<Link, Option<Outcome>> {
+        let mut exchange = Exchange {
+            transport: &mut self.transport,
+            clock: Clock::new(self.network.time(), MAX_TRANSPORT_TICK, false),
+            replies: links.map(|it| (it, None)).collect(),
+            effects: VecDeque::new(),
+            until,
+            is_outdated: false,
+        };
+        let result = if exchange.is_finished() {
+            Ok(())
+        } else {
+            self.network.converse(&mut exchange)
+        };
+        let outdated = exchange
+            .is_outdated
+            .then(|| OpenError::Outdated(self.settings.directory.clone()));
+        self.error = self.error.take().or(result.err()).or(outdated);
+        exchange.replies
+    }
+}
+
+impl Hosts for Stopped<'_> {
+    fn me(&self) -> u64 {
+        self.disk.me
+    }
+
+    async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome> {
+        let mut asked = Vec::new();
+        for Question {
+            to,
+            member,
+            request,
+        } in questions
+        {
+            asked.push(match NodeId::new(to).filter(|_| to != self.disk.me) {
+                _ if self.error.is_some() => Err(Err(Failure::Silence)),
+                Some(node) => {
+                    let known = member.map(|it| (ReplicaId(to), it)).into_iter().collect();
+                    self.transport.learn(&Members {
+                        known,
+                        ..Members::default()
+                    });
+                    Ok(self.transport.ask(node, &encode(&request)))
+                }
+                None => Err(self.serve(request)),
+            });
+        }
+        let mut replies = self.converse(
+            asked.iter().filter_map(|it| it.as_ref().ok().copied()),
+            None,
+        );
+        let reply = |link| {
+            replies
+                .remove(&link)
+                .flatten()
+                .unwrap_or(Err(Failure::Silence))
+        };
+        let mut reply = reply;
+        asked
+            .into_iter()
+            .map(|it| it.map_or_else(|own| own, &mut reply))
+            .collect()
+    }
+
+    async fn pause(&mut self) {
+        let until = self.network.time() + 2 * ELECTION_TICKS as u32 * self.settings.tick();
+        self.converse([].into_iter(), Some(until));
+    }
+
+    /// This recovery always includes the catalog.
+    async fn amend(&mut self, _: Amendment) -> bool {
+        false
+    }
+}

@@ -1,0 +1,236 @@
+//! The plan of a recovery, as users see it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::decision::{Case, Fate};
+use super::protocol::Hosts;
+use super::survey::Survey;
+use crate::api::error::recovery::RecoveryError;
+use crate::membership::{CATALOG, FIRST_GROUP};
+
+/// What a recovery does with each group. [`Replicated::plan_recovery`](crate::Replicated::plan_recovery) returns it.
+///
+/// `Display` lists the affected groups. With serde, a tool can store the plan, and apply it later on any remaining host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecoveryPlan {
+    /// The names of the hosts that take part.
+    pub remaining: Vec<String>,
+    /// The names of the hosts that can never run again with their directories, once the plan is applied.
+    pub lost: Vec<String>,
+    /// All groups, by their ids.
+    pub groups: Vec<GroupRecovery>,
+    remaining_ids: BTreeSet<u64>,
+    lost_ids: BTreeSet<u64>,
+}
+
+/// The part of a [`RecoveryPlan`] for one group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupRecovery {
+    /// The id of the group. The first group has the id 1.
+    pub id: u64,
+    /// The name of a placed group.
+    pub name: Option<String>,
+    /// What happens to the group.
+    pub outcome: RecoveryOutcome,
+    /// The hosts whose copies are damaged, and may contain writes that the group loses. Their files stay in their directories.
+    pub damaged: Vec<String>,
+}
+
+/// What a recovery does with a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum RecoveryOutcome {
+    /// The group still has a majority, and loses nothing.
+    Unaffected,
+    /// The group continues with the best copy. If it had later entries, only the lost hosts have stored them.
+    #[non_exhaustive]
+    Continues {
+        /// The name of the host with this copy.
+        host: String,
+        /// The index of the last entry that is known to be committed.
+        committed: u64,
+        /// The index of the last entry that the group keeps.
+        last_entry: u64,
+        /// The term of this entry.
+        term: u64,
+    },
+    /// No remaining host has a readable copy. A placed group stays unavailable until you delete it, and restore a backup. A group on all
+    /// hosts without any copy begins empty when you open it again.
+    NoCopy,
+}
+
+impl GroupRecovery {
+    fn title(&self) -> String {
+        match &self.name {
+            Some(name) => format!("group {name:?}"),
+            None if self.id == FIRST_GROUP.0 => "the first group".to_owned(),
+            None if self.id == CATALOG.0 => "the catalog".to_owned(),
+            None => format!("group {}", self.id),
+        }
+    }
+
+    /// Returns a value that rises with the data that the group keeps.
+    const fn kept(&self) -> (u8, u64, u64) {
+        match self.outcome {
+            RecoveryOutcome::NoCopy => (0, 0, 0),
+            RecoveryOutcome::Continues {
+                term, last_entry, ..
+            } => (1, term, last_entry),
+            RecoveryOutcome::Unaffected => (2, 0, 0),
+        }
+    }
+}
+
+impl RecoveryPlan {
+    pub(super) fn new(
+        survey: &Survey<'_, impl Hosts>,
+        cases: &BTreeMap<u64, Case<'_>>,
+        fates: &BTreeMap<u64, Fate>,
+    ) -> Self {
+        let names = |hosts: &mut dyn Iterator<Item = u64>| {
+            Vec::from_iter(BTreeSet::from_iter(hosts.map(|it| survey.name(it))))
+        };
+        let group = |(&id, fate): (&u64, &Fate)| {
+            let case = &cases[&id];
+            let (outcome, damaged) = match fate {
+                Fate::Unaffected => (RecoveryOutcome::Unaffected, Vec::new()),
+                Fate::NoCopy(damaged) => (RecoveryOutcome::NoCopy, damaged.clone()),
+                Fate::Continues(choice) => {
+                    let reach = &choice.donor.reach;
+                    let outcome = RecoveryOutcome::Continues {
+                        host: survey.name(choice.survivor.host),
+                        committed: reach.committed,
+                        last_entry: reach.index,
+                        term: reach.last().term.0,
+                    };
+                    let later = case
+                        .copies
+                        .iter()
+                        .filter(|it| !it.is_readable() && it.is_later_than(reach));
+                    (outcome, later.map(|it| it.host).collect())
+                }
+            };
+            let marked = || case.copies.iter().find_map(|it| Some(it.mark.clone()?.0));
+            GroupRecovery {
+                id,
+                name: case.record.map(|it| it.about.name.clone()).or_else(marked),
+                outcome,
+                damaged: names(&mut damaged.into_iter()),
+            }
+        };
+        let remaining = names(&mut survey.inventories.keys().copied());
+        let mut lost = names(&mut survey.listed.iter().copied());
+        lost.retain(|it| !remaining.contains(it));
+        Self {
+            remaining,
+            lost,
+            groups: fates.iter().map(group).collect(),
+            remaining_ids: survey.inventories.keys().copied().collect(),
+            lost_ids: survey.lost.clone(),
+        }
+    }
+
+    pub(super) const fn lost_ids(&self) -> &BTreeSet<u64> {
+        &self.lost_ids
+    }
+
+    /// Returns whether applying the plan would change anything. If not, it also excludes no host.
+    #[must_use]
+    pub fn is_needed(&self) -> bool {
+        self.groups
+            .iter()
+            .any(|it| matches!(it.outcome, RecoveryOutcome::Continues { .. }))
+    }
+
+    /// Checks that the recovery would now lose no more than this plan says.
+    pub(super) fn check(&self, now: &Self) -> Result<(), RecoveryError> {
+        if self.remaining_ids != now.remaining_ids {
+            let reason = format!(
+                "the remaining hosts have changed: they are now {}",
+                now.remaining.join(", ")
+            );
+            return Err(RecoveryError::OutdatedPlan(reason));
+        }
+        let planned: BTreeMap<u64, _> = self.groups.iter().map(|it| (it.id, it.kept())).collect();
+        let is_worse = |it: &&GroupRecovery| match planned.get(&it.id) {
+            Some(&kept) => it.kept() < kept,
+            None => it.outcome != RecoveryOutcome::Unaffected,
+        };
+        let worse = now.groups.iter().find(is_worse);
+        worse.map_or(Ok(()), |it| {
+            Err(RecoveryError::OutdatedPlan(format!(
+                "{} would now lose more",
+                it.title()
+            )))
+        })
+    }
+}
+
+impl fmt::Display for GroupRecovery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ", self.title())?;
+        match &self.outcome {
+            RecoveryOutcome::Unaffected => f.write_str("is unaffected"),
+            RecoveryOutcome::Continues {
+                host, last_entry, ..
+            } => write!(f, "continues from host {host} at entry {last_entry}"),
+            RecoveryOutcome::NoCopy => f.write_str("has NO COPY on a remaining host"),
+        }?;
+        match &self.damaged[..] {
+            [] => Ok(()),
+            hosts => write!(
+                f,
+                "; a DAMAGED copy on {} may have later writes",
+                hosts.join(", ")
+            ),
+        }
+    }
+}
+
+impl fmt::Display for RecoveryPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |names: &[String]| {
+            if names.is_empty() {
+                "none".to_owned()
+            } else {
+                names.join(", ")
+            }
+        };
+        writeln!(
+            f,
+            "lost hosts: {}\nremaining hosts: {}",
+            list(&self.lost),
+            list(&self.remaining)
+        )?;
+        let mut groups = Vec::from_iter(&self.groups);
+        // The worst news comes last, where it stays on the screen.
+        groups.sort_by_key(|it| {
+            (
+                it.outcome == RecoveryOutcome::NoCopy,
+                !it.damaged.is_empty(),
+            )
+        });
+        let mut counts = [0; 3];
+        for group in groups {
+            counts[usize::from(group.kept().0)] += 1;
+            if group.outcome != RecoveryOutcome::Unaffected {
+                writeln!(f, "{group}")?;
+            }
+        }
+        let [without, continuing, unaffected] = counts;
+        write!(
+            f,
+            "groups: {unaffected} unaffected, {continuing} to recover, {without} without a copy"
+        )?;
+        match self.is_needed() {
+            true => Ok(()),
+            false => f.write_str("\nA recovery would change nothing."),
+        }
+    }
+}

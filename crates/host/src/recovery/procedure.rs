@@ -1,0 +1,481 @@
+//! The order of the steps of a recovery.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::decision::{Case, Choice, Fate, case_of, cases, decide, is_forgotten};
+use super::plan::RecoveryPlan;
+use super::protocol::{Action, Hosts, Request, Step, decode_entries};
+use super::survey::{Lost, Result, Survey};
+use crate::api::error::recovery::RecoveryError;
+use crate::machine::LogCommand;
+use crate::membership::{
+    CATALOG, Census, FIRST_GROUP, Fence, RESERVED, ReplicaId, Reset, Target, next_era,
+};
+use crate::placement::machine::{encode, restore_catalog};
+use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Policy};
+
+/// The number of groups in one command for the catalog.
+const AMENDED_GROUPS: usize = 1000;
+
+/// After this number of surveys, the replicas should have stopped changing.
+const MAX_ROUNDS: usize = 10;
+
+/// The steps for each host.
+pub(super) type Steps = BTreeMap<u64, Vec<Step>>;
+
+/// One attempt to recover a cluster or a group.
+pub(super) struct Recovery<'h, H> {
+    pub(super) survey: Survey<'h, H>,
+    pub(super) catalog: Catalog,
+    pub(super) fates: BTreeMap<u64, Fate>,
+    /// The stopped host that has to get all data.
+    gatherer: Option<u64>,
+    /// `None` until the hosts are fenced, and for a single group.
+    fence: Option<Fence>,
+    /// The term for each affected group, and the hosts whose replicas this attempt has held.
+    pub(super) holds: BTreeMap<u64, (u64, BTreeSet<u64>)>,
+    /// Whether this is the recovery of a single group, with a given record.
+    is_single: bool,
+}
+
+/// Returns what a recovery without these hosts would do.
+pub(crate) async fn plan(hosts: &mut impl Hosts, lost: &BTreeSet<String>) -> Result<RecoveryPlan> {
+    let survey = Survey::of_cluster(hosts, Lost::Named(lost)).await?;
+    Ok(Recovery::of_cluster(survey, None).await?.plan())
+}
+
+/// Carries out a plan. Returns what has happened, which can be better than the plan.
+pub(crate) async fn apply(hosts: &mut impl Hosts, plan: &RecoveryPlan) -> Result<RecoveryPlan> {
+    let survey = Survey::of_cluster(hosts, Lost::Known(plan.lost_ids())).await?;
+    let mut recovery = Recovery::of_cluster(survey, None).await?;
+    if recovery.has_work() {
+        plan.check(&recovery.plan())?;
+        recovery.fence().await?;
+        recovery.prepare().await?;
+        recovery.finish().await?;
+    }
+    Ok(recovery.plan())
+}
+
+impl<'h, H: Hosts> Recovery<'h, H> {
+    fn new(
+        survey: Survey<'h, H>,
+        catalog: Catalog,
+        gatherer: Option<u64>,
+        is_single: bool,
+    ) -> Self {
+        Self {
+            survey,
+            catalog,
+            fates: BTreeMap::new(),
+            gatherer,
+            fence: None,
+            holds: BTreeMap::new(),
+            is_single,
+        }
+    }
+
+    pub(super) async fn of_cluster(survey: Survey<'h, H>, gatherer: Option<u64>) -> Result<Self> {
+        let mut recovery = Self::new(survey, Catalog::default(), gatherer, false);
+        recovery.decide().await?;
+        Ok(recovery)
+    }
+
+    /// `catalog` contains only the record of the group.
+    pub(super) async fn of_group(survey: Survey<'h, H>, catalog: Catalog) -> Result<Self> {
+        let mut recovery = Self::new(survey, catalog, None, true);
+        recovery.decide().await?;
+        Ok(recovery)
+    }
+
+    pub(super) fn cases(&self) -> BTreeMap<u64, Case<'_>> {
+        cases(&self.survey.inventories, &self.catalog)
+    }
+
+    async fn decide(&mut self) -> Result<()> {
+        if !self.is_single {
+            self.catalog = self.read_catalog().await?;
+        }
+        self.fates = decide(&self.survey.inventories, &self.cases(), self.gatherer);
+        if let Some(Fate::NoCopy(damaged)) = self.fates.get(&FIRST_GROUP.0) {
+            let host = self
+                .survey
+                .name(damaged.first().copied().unwrap_or(self.survey.hosts.me()));
+            return Err(RecoveryError::Host(
+                host,
+                "the first group is damaged on all remaining hosts".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn refresh(&mut self) -> Result<()> {
+        self.survey.refresh().await?;
+        self.decide().await
+    }
+
+    async fn read_catalog(&mut self) -> Result<Catalog> {
+        let Fate::Continues(choice) =
+            case_of(CATALOG.0, &self.survey.inventories).choose(false, None)
+        else {
+            return Ok(Catalog::default());
+        };
+        let host = if choice.donor.has_state {
+            choice.donor.host
+        } else {
+            choice.survivor.host
+        };
+        let (_, snapshot) = self.survey.read(host, Request::Catalog).await?;
+        restore_catalog(&snapshot)
+            .ok_or_else(|| RecoveryError::NeedsUpgrade(self.survey.name(self.survey.hosts.me())))
+    }
+
+    pub(super) fn choices(&self) -> impl Iterator<Item = (u64, &Choice)> {
+        self.fates.iter().filter_map(|(&id, fate)| match fate {
+            Fate::Continues(choice) => Some((id, &**choice)),
+            Fate::Unaffected | Fate::NoCopy(_) => None,
+        })
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        self.choices().next().is_some()
+    }
+
+    pub(super) fn plan(&self) -> RecoveryPlan {
+        RecoveryPlan::new(&self.survey, &self.cases(), &self.fates)
+    }
+
+    pub(super) async fn change(&mut self, steps: Steps) -> Result<()> {
+        let requests = steps
+            .into_iter()
+            .map(|(host, steps)| (host, Request::Change(self.fence.clone(), steps)));
+        self.survey.ask_all(requests.collect()).await.map(drop)
+    }
+
+    /// Makes all remaining hosts refuse the others.
+    pub(super) async fn fence(&mut self) -> Result<()> {
+        let inventories = &self.survey.inventories;
+        let earlier = inventories.values().filter_map(|it| it.fence.as_ref());
+        self.fence = Some(Fence {
+            id: inventories
+                .get(&self.survey.hosts.me())
+                .map_or(0, |it| it.nonce),
+            earlier: earlier
+                .flat_map(|it| it.earlier.iter().chain([&it.id]))
+                .copied()
+                .collect(),
+            remaining: inventories.keys().copied().collect(),
+            lost: self.survey.lost.clone(),
+        });
+        let all: Steps = inventories.keys().map(|&it| (it, Vec::new())).collect();
+        tracing::warn!(
+            remaining = all.len(),
+            "a recovery begins: it excludes the lost hosts"
+        );
+        // Of two recoveries that begin together, one ends at the first host, and has changed nothing.
+        self.change(all.keys().take(1).map(|&it| (it, Vec::new())).collect())
+            .await?;
+        self.change(all).await
+    }
+
+    /// Returns the holds that the replicas of affected groups still lack.
+    fn missing_holds(&mut self) -> Steps {
+        let (mut holds, mut steps) = (std::mem::take(&mut self.holds), Steps::new());
+        let cases = self.cases();
+        // The hosts that will be emptied must not begin to serve a group that has no data yet.
+        let is_held = |fate: &Fate| matches!(fate, Fate::Continues(_)) || self.gatherer.is_some();
+        for (&group, _) in self.fates.iter().filter(|it| is_held(it.1)) {
+            let case = &cases[&group];
+            let (term, hosts) = holds
+                .entry(group)
+                .or_insert_with(|| (next_era(case.era()), BTreeSet::new()));
+            for copy in &case.copies {
+                if hosts.insert(copy.host) || copy.era != *term {
+                    let (term, action) = (*term, Action::Hold);
+                    steps.entry(copy.host).or_default().push(Step {
+                        group,
+                        term,
+                        action,
+                    });
+                }
+            }
+        }
+        self.holds = holds;
+        steps
+    }
+
+    /// Holds all replicas of the affected groups, and gives each survivor the latest log.
+    pub(super) async fn prepare(&mut self) -> Result<()> {
+        for _ in 0..MAX_ROUNDS {
+            let holds = self.missing_holds();
+            let behind = self
+                .choices()
+                .filter(|it| it.1.survivor.host != it.1.donor.host);
+            let behind = Vec::from_iter(
+                behind.map(|(id, it)| (id, it.donor.host, it.survivor.host, it.first_missing())),
+            );
+            if !holds.is_empty() {
+                tracing::info!(
+                    groups = self.holds.len(),
+                    "the recovery stops the affected groups"
+                );
+                self.change(holds).await?;
+            } else if !behind.is_empty() {
+                for (group, donor, survivor, after) in behind {
+                    self.copy_entries(group, (donor, survivor), after).await?;
+                }
+            } else {
+                return Ok(());
+            }
+            self.refresh().await?;
+        }
+        Err(RecoveryError::Superseded)
+    }
+
+    /// Sends the entries after an index from one host to another one.
+    pub(super) async fn copy_entries(
+        &mut self,
+        group: u64,
+        (from, to): (u64, u64),
+        mut after: u64,
+    ) -> Result<()> {
+        loop {
+            let (_, bytes) = self
+                .survey
+                .read(from, Request::Entries(group, after))
+                .await?;
+            let entries = decode_entries(bytes.clone()).ok();
+            let Some(last) = entries.and_then(|it| it.entries.last_id()) else {
+                return Ok(());
+            };
+            self.change([(to, vec![self.step(group, Action::Append(bytes))])].into())
+                .await?;
+            after = last.index.0;
+        }
+    }
+
+    pub(super) fn step(&self, group: u64, action: Action) -> Step {
+        let term = self.holds.get(&group).map_or(0, |it| it.0);
+        Step {
+            group,
+            term,
+            action,
+        }
+    }
+
+    /// Lets the affected groups continue. The catalog comes first, so that it keeps the replicas of the others.
+    pub(super) async fn finish(&mut self) -> Result<()> {
+        if self.survey.inventories.values().any(|it| it.has_leases) {
+            self.survey.hosts.pause().await;
+        }
+        let amendments = self.amendments();
+        if matches!(self.fates.get(&CATALOG.0), Some(Fate::Continues(_))) {
+            let term = self.step(CATALOG.0, Action::Hold).term;
+            let commands = (term..).zip(amendments).map(|(number, it)| {
+                LogCommand::write_of_recovery(number, &encode(&Change::Amend(it)))
+            });
+            self.continue_groups(|id| id == CATALOG.0, commands.collect())
+                .await?;
+        } else {
+            for amendment in amendments {
+                self.survey
+                    .hosts
+                    .amend(amendment)
+                    .await
+                    .then_some(())
+                    .ok_or(RecoveryError::Stopped)?;
+            }
+        }
+        self.continue_groups(|id| id != CATALOG.0, Vec::new())
+            .await?;
+        tracing::warn!(groups = self.choices().count(), "the recovery is complete");
+        Ok(())
+    }
+
+    /// Tells the other replicas of some groups what happens to them, and then appends the reset and `commands` to each survivor.
+    async fn continue_groups(
+        &mut self,
+        is_due: impl Fn(u64) -> bool,
+        commands: Vec<Bytes>,
+    ) -> Result<()> {
+        let (cases, mut others, mut resets) = (self.cases(), Steps::new(), Steps::new());
+        for (&id, fate) in self.fates.iter().rev().filter(|it| is_due(*it.0)) {
+            for copy in &cases[&id].copies {
+                let action = match fate {
+                    Fate::Continues(choice) if !copy.is_readable() => Action::SetAside {
+                        keeps_data: copy.has_disk && copy.is_later_than(&choice.donor.reach),
+                        usable_from: choice.donor.reach.index + 1 + commands.len() as u64,
+                    },
+                    Fate::Continues(choice) if !copy.is_running => {
+                        Action::Follow(choice.donor.reach.clone())
+                    }
+                    _ if is_forgotten(id, &cases[&id], fate) => Action::Forget,
+                    Fate::Continues(_) | Fate::Unaffected | Fate::NoCopy(_) => continue,
+                };
+                others
+                    .entry(copy.host)
+                    .or_default()
+                    .push(self.step(id, action));
+            }
+            if let Fate::Continues(choice) = fate {
+                let reset = LogCommand::reset(&self.reset(id, choice, &cases));
+                let action =
+                    Action::Continue([reset].into_iter().chain(commands.clone()).collect());
+                resets
+                    .entry(choice.survivor.host)
+                    .or_default()
+                    .push(self.step(id, action));
+            }
+        }
+        self.change(others).await?;
+        self.change(resets).await
+    }
+
+    fn reset(&self, id: u64, choice: &Choice, cases: &BTreeMap<u64, Case<'_>>) -> Reset {
+        let (case, voter) = (&cases[&id], choice.survivor.replica);
+        let target = case.is_placed.then(|| Target {
+            epoch: self.step(id, Action::Hold).term,
+            voters: case.target(choice),
+        });
+        let mut learners: BTreeSet<u64> = match &target {
+            Some(target) => target.voters.iter().copied().collect(),
+            None => case
+                .lineups()
+                .last()
+                .into_iter()
+                .flat_map(|it| it.members())
+                .collect(),
+        };
+
+        let remains = |it: &u64| case.is_placed || self.survey.inventories.contains_key(it);
+        learners.retain(|it| *it != voter && remains(it));
+        Reset {
+            voter,
+            learners: learners.into_iter().collect(),
+            target,
+            cluster: (id == FIRST_GROUP.0).then(|| Box::new(self.census(cases))),
+        }
+    }
+
+    fn census(&self, cases: &BTreeMap<u64, Case<'_>>) -> Census {
+        let mut groups: BTreeMap<Vec<u64>, Vec<u64>> = BTreeMap::new();
+        let kept = cases.iter().filter(|(id, it)| {
+            **id > FIRST_GROUP.0 && !it.is_placed && !is_forgotten(**id, it, &self.fates[id])
+        });
+        for (&id, case) in kept {
+            let voters = case
+                .copies
+                .iter()
+                .map(|it| &it.first_voters)
+                .find(|it| !it.is_empty());
+            groups
+                .entry(voters.cloned().unwrap_or_default())
+                .or_default()
+                .push(id);
+        }
+        let placed = cases.iter().filter(|it| it.1.is_placed).map(|it| it.0);
+        let names = self
+            .survey
+            .names
+            .iter()
+            .filter(|it| self.survey.inventories.contains_key(it.0));
+        Census {
+            hosts: names.map(|(&id, it)| (ReplicaId(id), it.clone())).collect(),
+            groups: groups.into_iter().collect(),
+            adopted: placed
+                .chain(self.catalog.records.keys())
+                .copied()
+                .filter(|it| !RESERVED.contains(it))
+                .collect(),
+        }
+    }
+
+    /// Returns the commands for the catalog. If it is recovered itself, there is at least one.
+    pub(super) fn amendments(&self) -> Vec<Amendment> {
+        let cases = self.cases();
+        let placed = self.choices().filter(|it| cases[&it.0].is_placed);
+        let all =
+            Vec::from_iter(placed.map(|(id, choice)| {
+                cases[&id].continuation(choice, self.step(id, Action::Hold).term)
+            }));
+        let mut amendments = Vec::from_iter(all.chunks(AMENDED_GROUPS).map(|it| Amendment {
+            unaffected: None,
+            groups: it.to_vec(),
+        }));
+        if matches!(self.fates.get(&CATALOG.0), Some(Fate::Continues(_))) {
+            let unaffected = self
+                .fates
+                .iter()
+                .filter(|it| matches!(it.1, Fate::Unaffected) && cases[it.0].is_placed);
+            amendments.insert(
+                0,
+                Amendment {
+                    unaffected: Some(unaffected.map(|it| *it.0).collect()),
+                    groups: Vec::new(),
+                },
+            );
+        }
+        amendments
+    }
+}
+
+impl Choice {
+    /// Returns the index after which the survivor needs the entries of the donor.
+    fn first_missing(&self) -> u64 {
+        self.survivor
+            .reach
+            .committed
+            .max(self.donor.start().index.0)
+    }
+}
+
+impl Case<'_> {
+    /// Returns the survivor, and the other replicas that can follow it.
+    fn target(&self, choice: &Choice) -> Vec<u64> {
+        let others = self
+            .copies
+            .iter()
+            .filter(|it| it.is_readable() && self.is_wanted(it) && it.host != choice.survivor.host);
+        let others = others
+            .map(|it| it.replica)
+            .filter(|_| !planted!(CopiesDropped));
+        [choice.survivor.replica]
+            .into_iter()
+            .chain(others)
+            .collect()
+    }
+
+    fn continuation(&self, choice: &Choice, term: u64) -> Continuation {
+        let unreadable = || self.copies.iter().filter(|it| !it.is_readable());
+        let mark = self
+            .copies
+            .iter()
+            .find_map(|it| it.mark.clone())
+            .filter(|_| self.record.is_none());
+        // The policy is lost with the record.
+        let replicas = self
+            .lineups()
+            .iter()
+            .map(|it| it.voters.len())
+            .max()
+            .unwrap_or(0)
+            .max(self.copies.len());
+        Continuation {
+            id: choice.survivor.group(),
+            term,
+            about: mark.map(|(name, kind)| Description {
+                name,
+                kind,
+                policy: Policy::replicas(replicas),
+            }),
+            target: self.target(choice),
+            unreadable: unreadable().map(|it| it.replica).collect(),
+            barred: unreadable()
+                .filter(|it| it.has_disk && it.is_later_than(&choice.donor.reach))
+                .map(|it| it.host)
+                .collect(),
+        }
+    }
+}

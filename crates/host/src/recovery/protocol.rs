@@ -1,0 +1,224 @@
+//! The requests of a recovery and their replies, as MessagePack.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia::{AppendEntries, Body, LogId, Message, NodeId, Term};
+use almadia_proto::{Decode, Encode};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::membership::{Fence, Member};
+use crate::placement::Amendment;
+use crate::storage::Reach;
+use crate::transport::NoReply;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Asks for the [`Inventory`], with only this group or with all.
+    Survey(Option<u64>),
+    /// Asks for the state of the catalog at the end of its log.
+    Catalog,
+    /// Asks for entries of a group after this index.
+    Entries(u64, u64),
+    /// Asks for a piece of the state of a group, by its number. Piece 0 takes a new copy.
+    State(u64, u64),
+    /// Asks for a piece of a file that was set aside, from this offset on.
+    File(String, u64),
+    /// Stores the fence, and takes the steps. The reply follows when all this is durable.
+    Change(Option<Fence>, Vec<Step>),
+}
+
+/// A change of one replica.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Step {
+    pub(super) group: u64,
+    /// The term of the recovery. A replica accepts only one hold for each term, and further steps only in the term of its hold.
+    pub(super) term: u64,
+    pub(super) action: Action,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Action {
+    Hold,
+    /// Adds the entries of a later log.
+    Append(Bytes),
+    /// Tells a closed replica with which log the group continues.
+    Follow(Reach),
+    /// Moves the files of an unreadable replica out of the way.
+    SetAside {
+        keeps_data: bool,
+        /// For the catalog: the index from which the host may act on it again.
+        usable_from: u64,
+    },
+    /// Removes a group on all hosts of which no host has data.
+    Forget,
+    /// Appends these commands, and commits the whole log.
+    Continue(Vec<Bytes>),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Inventory(Box<Inventory>),
+    /// A piece of data, which is empty at the end. For a state, the first bytes describe its position.
+    Data(Bytes, Bytes),
+    Done,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Failure {
+    Silence,
+    OldRelease,
+    /// Another recovery has come first.
+    Superseded,
+    Error(String),
+}
+
+pub(crate) type Outcome = Result<Reply, Failure>;
+
+/// A request, and the host for it.
+pub(crate) struct Question {
+    pub(crate) to: u64,
+    /// The host may have joined after the last entry that this one has.
+    pub(crate) member: Option<Member>,
+    pub(crate) request: Request,
+}
+
+/// How the procedure reaches the hosts, including its own.
+pub(crate) trait Hosts {
+    fn me(&self) -> u64;
+
+    /// Sends requests at the same time. Returns their outcomes in the same order.
+    async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome>;
+
+    /// Waits for two election timeouts.
+    async fn pause(&mut self);
+
+    /// Commits a command in a catalog that has a majority. Returns false if this host cannot follow the catalog.
+    async fn amend(&mut self, amendment: Amendment) -> bool;
+}
+
+/// What a host has stored.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Inventory {
+    /// A random number.
+    pub(super) nonce: u64,
+    pub(super) fence: Option<Fence>,
+    /// All hosts whose names this host knows, including its own.
+    pub(super) names: BTreeMap<u64, Member>,
+    /// The members in the catalog.
+    pub(super) roster: BTreeSet<u64>,
+    /// The hosts that have sent something within the last election timeout.
+    pub(super) heard: BTreeSet<u64>,
+    /// The members that have announced a release without this protocol.
+    pub(super) outdated: BTreeSet<u64>,
+    pub(super) has_leases: bool,
+    /// The highest index of the catalog on which the host has acted.
+    pub(super) acted: u64,
+    pub(super) replicas: Vec<Stored>,
+    /// The names of the files that recoveries have set aside, with their sizes.
+    pub(super) set_aside: Vec<(String, u64)>,
+}
+
+/// The members of a group at one position of its log.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Lineup {
+    pub(super) voters: Vec<u64>,
+    /// The former voters during a joint change.
+    pub(super) outgoing: Vec<u64>,
+    pub(super) learners: Vec<u64>,
+}
+
+/// One replica in an inventory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(super) host: u64,
+    pub(super) replica: u64,
+    /// The name and the kind of a placed group.
+    pub(super) mark: Option<(String, String)>,
+    pub(super) first_voters: Vec<u64>,
+    pub(super) reach: Reach,
+    /// The term and the index of the entry before the first one in the log.
+    pub(super) begins_after: (u64, u64),
+    /// The term of the last recovery that has held the replica, or 0.
+    pub(super) era: u64,
+    /// The members at the commit index, and after each later change. Empty if only a closed state machine knows them.
+    pub(super) lineups: Vec<Lineup>,
+    /// Whether the entries, and the state before them, are undamaged.
+    pub(super) has_log: bool,
+    pub(super) has_state: bool,
+    /// Whether the state has diverged, or may depend on a damaged snapshot.
+    pub(super) is_doubtful: bool,
+    pub(super) has_disk: bool,
+    pub(super) is_running: bool,
+    /// Whether the state machine applies commands.
+    pub(super) is_working: bool,
+    /// Whether another host can get the state. A closed state machine on a disk has no snapshot.
+    pub(super) can_send: bool,
+    pub(super) size_bytes: u64,
+}
+
+impl Lineup {
+    pub(super) fn members(&self) -> impl Iterator<Item = u64> {
+        self.voters
+            .iter()
+            .chain(&self.outgoing)
+            .chain(&self.learners)
+            .copied()
+    }
+}
+
+impl Stored {
+    pub(super) const fn group(&self) -> u64 {
+        self.reach.group
+    }
+
+    pub(super) const fn is_readable(&self) -> bool {
+        self.has_log && self.has_state
+    }
+
+    pub(super) fn start(&self) -> LogId {
+        LogId::new(self.begins_after.0, self.begins_after.1)
+    }
+}
+
+impl From<NoReply> for Failure {
+    fn from(cause: NoReply) -> Self {
+        match cause {
+            NoReply::Silence => Self::Silence,
+            NoReply::OldRelease => Self::OldRelease,
+        }
+    }
+}
+
+pub(super) fn failed(error: impl ToString) -> Failure {
+    Failure::Error(error.to_string())
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    rmp_serde::to_vec(value).expect("all lengths are known")
+}
+
+pub(super) fn decode_outcome(reply: Result<Bytes, NoReply>) -> Outcome {
+    rmp_serde::from_slice(&reply?).map_err(failed)?
+}
+
+pub(super) fn encode_entries(entries: AppendEntries) -> Bytes {
+    let nobody = NodeId::new(1).expect("it is not 0");
+    let message = Message {
+        from: nobody,
+        to: nobody,
+        term: Term(1),
+        body: Body::AppendEntries(entries),
+    };
+    message.encode()
+}
+
+pub(super) fn decode_entries(bytes: Bytes) -> Result<AppendEntries, Failure> {
+    match Message::decode(bytes).map_err(failed)?.body {
+        Body::AppendEntries(entries) => Ok(entries),
+        other => Err(failed(format_args!(
+            "it has received {:?} in place of entries",
+            other.kind()
+        ))),
+    }
+}

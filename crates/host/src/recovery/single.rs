@@ -1,0 +1,119 @@
+//! The recovery of one placed group. The catalog must work. Only the old replicas of the group are excluded, and not their hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::decision::Fate;
+use super::procedure::Recovery;
+use super::protocol::{Failure, Hosts};
+use super::survey::Survey;
+use crate::api::error::recovery::RecoveryError;
+use crate::membership::host_of;
+use crate::placement::{Catalog, PlacementError};
+
+const STILL_ANSWERS: &str = "still answers. Remove it from the list of lost hosts";
+const SILENT: &str = "does not answer for the group. Start it, or list it as lost";
+
+/// Recovers the only group in `catalog` without the members in `lost`.
+pub(crate) async fn recover_group(
+    hosts: &mut impl Hosts,
+    catalog: Catalog,
+    lost: &BTreeSet<String>,
+) -> Result<(), PlacementError> {
+    let Some((id, record)) = catalog.groups().next().map(|(id, it)| (id, it.clone())) else {
+        return Ok(());
+    };
+    let refuse = |reason| PlacementError::Group(record.about.name.clone(), reason);
+    if record.parent().is_some() {
+        return Err(refuse("is being split off. Recover its parent first"));
+    }
+    let (members, mut survey) = (catalog.members().clone(), Survey::new(hosts, Some(id)));
+    survey.require(vec![survey.hosts.me()]).await?;
+    let is_listed = |host: &u64| members.get(host).is_some_and(|it| lost.contains(it));
+    let is_old = survey
+        .inventories
+        .values()
+        .flat_map(|it| &it.outdated)
+        .any(|it| !is_listed(it));
+    let asked = record.replicas.iter().copied().map(host_of);
+    let failures = survey
+        .collect(asked.filter(|it| members.contains_key(it)))
+        .await;
+
+    let case = super::decision::cases(&survey.inventories, &catalog)
+        .remove(&id)
+        .unwrap_or_default();
+    if record.recovery_term() > 0 && !case.is_affected(&survey.inventories) {
+        return Ok(());
+    }
+    check_hosts(&survey, &failures, &members, is_listed)?;
+    // A host whose replica has failed can be listed, to give this replica up.
+    survey.inventories.retain(|host, _| !is_listed(host));
+    let mut recovery = Recovery::of_group(survey, catalog).await?;
+    match recovery.fates.get(&id) {
+        Some(Fate::Continues(_)) if is_old => return Err(PlacementError::NeedsUpgrade),
+        Some(Fate::Continues(_)) => {}
+        Some(Fate::NoCopy(damaged)) if damaged.is_empty() => {
+            return Err(PlacementError::NoData(record.about.name));
+        }
+        Some(Fate::NoCopy(_)) => {
+            return Err(refuse(
+                "has only damaged copies. Keep the directories of their hosts, and restore a backup under another name",
+            ));
+        }
+        Some(Fate::Unaffected) | None => {
+            return Err(refuse(
+                "still has a majority, and needs no recovery. If it does not work, check the status of its hosts",
+            ));
+        }
+    }
+    recovery.prepare().await?;
+    Ok(recovery.finish().await?)
+}
+
+fn check_hosts(
+    survey: &Survey<'_, impl Hosts>,
+    failures: &BTreeMap<u64, Failure>,
+    members: &BTreeMap<u64, String>,
+    is_listed: impl Fn(&u64) -> bool,
+) -> Result<(), PlacementError> {
+    let name = |host: &u64| members.get(host).cloned().unwrap_or_default();
+    let mut running = survey
+        .inventories
+        .iter()
+        .filter(|it| it.1.replicas.iter().any(|it| it.is_running));
+    if let Some((host, _)) = running.find(|it| is_listed(it.0)) {
+        return Err(PlacementError::Member(name(host), STILL_ANSWERS));
+    }
+    for (host, failure) in failures {
+        match (failure, is_listed(host)) {
+            (Failure::Silence | Failure::Error(_), true) => {}
+            (Failure::OldRelease | Failure::Superseded, true) => {
+                return Err(PlacementError::Member(name(host), STILL_ANSWERS));
+            }
+            (Failure::OldRelease, false) => return Err(PlacementError::NeedsUpgrade),
+            (Failure::Error(error), false) => {
+                return Err(RecoveryError::Host(name(host), error.clone()).into());
+            }
+            (Failure::Silence | Failure::Superseded, false) => {
+                return Err(PlacementError::Member(name(host), SILENT));
+            }
+        }
+    }
+    Ok(())
+}
+
+impl From<RecoveryError> for PlacementError {
+    fn from(error: RecoveryError) -> Self {
+        match error {
+            RecoveryError::Stopped => Self::Stopped,
+            RecoveryError::TimedOut => Self::TimedOut,
+            RecoveryError::NeedsUpgrade(_) => Self::NeedsUpgrade,
+            RecoveryError::UnknownMember(_)
+            | RecoveryError::StillAnswers(_)
+            | RecoveryError::DoesNotAnswer(_)
+            | RecoveryError::OutdatedPlan(_)
+            | RecoveryError::Superseded
+            | RecoveryError::Host(..) => Self::Recovery(error),
+        }
+    }
+}

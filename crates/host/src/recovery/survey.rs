@@ -1,0 +1,251 @@
+//! Finds the remaining hosts, and checks the list of lost ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::decision::{Inventories, case_of};
+use super::protocol::{Failure, Hosts, Outcome, Question, Reply, Request};
+use crate::api::error::recovery::RecoveryError;
+use crate::api::settings::Settings;
+use crate::membership::{FIRST_GROUP, Member, host_of};
+
+pub(super) type Result<T> = std::result::Result<T, RecoveryError>;
+
+/// The hosts that the operator has declared lost.
+#[derive(Clone, Copy)]
+pub(super) enum Lost<'a> {
+    Named(&'a BTreeSet<String>),
+    /// A plan contains ids, because the names can belong to new hosts by now.
+    Known(&'a BTreeSet<u64>),
+}
+
+/// The hosts of a recovery, and what they have stored.
+pub(super) struct Survey<'h, H> {
+    pub(super) hosts: &'h mut H,
+    pub(super) inventories: Inventories,
+    pub(super) names: BTreeMap<u64, Member>,
+    /// The hosts that were asked, and do not take part.
+    pub(super) lost: BTreeSet<u64>,
+    /// Those of them that the operator has listed.
+    pub(super) listed: BTreeSet<u64>,
+    /// The only group of this recovery, if it concerns just one.
+    only: Option<u64>,
+}
+
+pub(super) fn own_member(settings: &Settings) -> Member {
+    let address = settings.address().unwrap_or_default();
+    let name = settings.name.clone().unwrap_or_else(|| address.clone());
+    Member { name, address }
+}
+
+impl<'h, H: Hosts> Survey<'h, H> {
+    pub(super) const fn new(hosts: &'h mut H, only: Option<u64>) -> Self {
+        Self {
+            hosts,
+            inventories: Inventories::new(),
+            names: BTreeMap::new(),
+            lost: BTreeSet::new(),
+            listed: BTreeSet::new(),
+            only,
+        }
+    }
+
+    pub(super) fn name(&self, host: u64) -> String {
+        self.names
+            .get(&host)
+            .map_or_else(|| format!("with the id {host}"), |it| it.name.clone())
+    }
+
+    fn error(&self, host: u64, failure: Failure) -> RecoveryError {
+        match failure {
+            Failure::Silence if host == self.hosts.me() => RecoveryError::Stopped,
+            Failure::Silence => RecoveryError::DoesNotAnswer(self.name(host)),
+            Failure::OldRelease => RecoveryError::NeedsUpgrade(self.name(host)),
+            Failure::Superseded => RecoveryError::Superseded,
+            Failure::Error(error) => RecoveryError::Host(self.name(host), error),
+        }
+    }
+
+    async fn send(&mut self, requests: Vec<(u64, Request)>) -> Vec<(u64, Outcome)> {
+        let asked = Vec::from_iter(requests.iter().map(|it| it.0));
+        let question = |(to, request)| Question {
+            to,
+            member: self.names.get(&to).cloned(),
+            request,
+        };
+        let questions = requests.into_iter().map(question).collect();
+        asked
+            .into_iter()
+            .zip(self.hosts.ask(questions).await)
+            .collect()
+    }
+
+    /// Sends requests at the same time. Returns the first failure, after all of them have ended.
+    pub(super) async fn ask_all(&mut self, requests: Vec<(u64, Request)>) -> Result<Vec<Reply>> {
+        let outcomes = self.send(requests).await.into_iter();
+        outcomes
+            .map(|(host, outcome)| outcome.map_err(|it| self.error(host, it)))
+            .collect()
+    }
+
+    /// Sends a request whose reply is [`Reply::Data`].
+    pub(super) async fn read(
+        &mut self,
+        host: u64,
+        request: Request,
+    ) -> Result<(bytes::Bytes, bytes::Bytes)> {
+        match self.ask_all(vec![(host, request)]).await?.pop() {
+            Some(Reply::Data(header, data)) => Ok((header, data)),
+            Some(Reply::Inventory(_) | Reply::Done) | None => {
+                Err(self.error(host, Failure::OldRelease))
+            }
+        }
+    }
+
+    /// Asks hosts for their inventories. Returns the failures.
+    pub(super) async fn collect(
+        &mut self,
+        hosts: impl Iterator<Item = u64>,
+    ) -> BTreeMap<u64, Failure> {
+        let requests = hosts.map(|it| (it, Request::Survey(self.only))).collect();
+        let mut failures = BTreeMap::new();
+        for (host, outcome) in self.send(requests).await {
+            match outcome {
+                Ok(Reply::Inventory(inventory)) => {
+                    for (&id, member) in &inventory.names {
+                        self.names.entry(id).or_insert_with(|| member.clone());
+                    }
+                    self.inventories.insert(host, *inventory);
+                }
+                Ok(Reply::Data(..) | Reply::Done) => {
+                    drop(failures.insert(host, Failure::OldRelease))
+                }
+                Err(failure) => drop(failures.insert(host, failure)),
+            }
+        }
+        failures
+    }
+
+    /// Asks these hosts, which all have to answer.
+    pub(super) async fn require(&mut self, hosts: Vec<u64>) -> Result<()> {
+        let first = self.collect(hosts.into_iter()).await.pop_first();
+        first.map_or(Ok(()), |(host, failure)| Err(self.error(host, failure)))
+    }
+
+    pub(super) async fn refresh(&mut self) -> Result<()> {
+        self.require(self.inventories.keys().copied().collect())
+            .await
+    }
+
+    /// Returns the hosts that an earlier recovery has declared lost.
+    pub(super) fn fenced(&self) -> BTreeSet<u64> {
+        let fences = self.inventories.values().filter_map(|it| it.fence.as_ref());
+        fences.flat_map(|it| &it.lost).copied().collect()
+    }
+
+    /// Asks each host that any inventory mentions. Returns the failures.
+    async fn explore(&mut self) -> Result<BTreeMap<u64, Failure>> {
+        self.inventories.clear();
+        self.require(vec![self.hosts.me()]).await?;
+        let mut failures = BTreeMap::new();
+        loop {
+            let mut new = BTreeSet::new();
+            for inventory in self.inventories.values() {
+                let lineups = inventory.replicas.iter().flat_map(|it| &it.lineups);
+                let replicas = lineups.flat_map(|it| it.members());
+                new.extend(replicas.map(|it| {
+                    if self.names.contains_key(&it) {
+                        it
+                    } else {
+                        host_of(it)
+                    }
+                }));
+                new.extend(inventory.roster.iter().chain(&inventory.heard));
+            }
+            let fenced = self.fenced();
+            new.retain(|it| {
+                !self.inventories.contains_key(it)
+                    && !failures.contains_key(it)
+                    && !fenced.contains(it)
+            });
+            if new.is_empty() {
+                return Ok(failures);
+            }
+            failures.append(&mut self.collect(new.into_iter()).await);
+        }
+    }
+
+    /// Surveys the whole cluster.
+    pub(super) async fn of_cluster(hosts: &'h mut H, lost: Lost<'_>) -> Result<Self> {
+        let mut survey = Self::new(hosts, None);
+        let mut failures = survey.explore().await?;
+        if survey.heard(&failures).is_some() {
+            // The host may have failed a moment ago.
+            survey.hosts.pause().await;
+            failures = survey.explore().await?;
+        }
+        survey.check(lost, failures)?;
+        Ok(survey)
+    }
+
+    /// Returns a host that does not answer this one, but has just sent something to a remaining one.
+    pub(super) fn heard(&self, failures: &BTreeMap<u64, Failure>) -> Option<u64> {
+        let mut silent = failures
+            .iter()
+            .filter(|it| *it.1 == Failure::Silence)
+            .map(|it| *it.0);
+        silent.find(|host| self.inventories.values().any(|it| it.heard.contains(host)))
+    }
+
+    fn check(&mut self, lost: Lost<'_>, mut failures: BTreeMap<u64, Failure>) -> Result<()> {
+        let (me, fenced) = (self.hosts.me(), self.fenced());
+        if fenced.contains(&me) {
+            return Err(RecoveryError::Stopped);
+        }
+        self.inventories.retain(|host, _| !fenced.contains(host));
+        failures.retain(|host, _| !fenced.contains(host));
+        if let Lost::Named(names) = lost {
+            let is_unknown = |name: &&String| {
+                self.names
+                    .iter()
+                    .all(|(&id, it)| it.name != **name || id == me)
+            };
+            if let Some(name) = names.iter().find(is_unknown) {
+                return Err(RecoveryError::UnknownMember(name.clone()));
+            }
+        }
+        let is_listed = |host: &u64| match lost {
+            Lost::Named(names) => names.contains(&self.name(*host)),
+            Lost::Known(ids) => ids.contains(host),
+        };
+        let running = failures
+            .iter()
+            .filter(|it| *it.1 != Failure::Silence)
+            .map(|it| *it.0);
+        let mut answering = self
+            .inventories
+            .keys()
+            .copied()
+            .chain(running)
+            .chain(self.heard(&failures));
+        if let Some(host) = answering.find(is_listed) {
+            return Err(RecoveryError::StillAnswers(self.name(host)));
+        }
+        let lineups = case_of(FIRST_GROUP.0, &self.inventories).lineups();
+        let members = BTreeSet::from_iter(lineups.iter().flat_map(|it| it.members()));
+        // The old directory of a member that has a new one cannot come back.
+        let has_successor = |host: u64| {
+            self.inventories
+                .keys()
+                .any(|&it| self.name(it) == self.name(host))
+        };
+        for (&host, failure) in &failures {
+            let is_needed = members.contains(&host) && !is_listed(&host) && !has_successor(host);
+            if is_needed || members.contains(&host) && *failure != Failure::Silence {
+                return Err(self.error(host, failure.clone()));
+            }
+        }
+        let all: BTreeSet<u64> = failures.into_keys().chain(fenced).collect();
+        (self.listed, self.lost) = (all.iter().copied().filter(is_listed).collect(), all);
+        Ok(())
+    }
+}

@@ -1,0 +1,75 @@
+//! Files that a recovery has set aside, because they are damaged but may contain the latest data of a group. Nothing removes them.
+
+use std::io;
+
+use almadia::LogId;
+use bytes::Bytes;
+
+use super::{Snapshots, name_of};
+use crate::storage::log::{File, Files, GroupId};
+
+const SET_ASIDE: &str = ".set-aside";
+
+impl<F: Files> Snapshots<F> {
+    /// Renames all snapshots of a group. The new names begin with `label`.
+    pub(crate) fn set_aside(&self, group: GroupId, label: &str) -> io::Result<()> {
+        let all = name_of(group, LogId::ZERO)..=name_of(group, LogId::new(u64::MAX, u64::MAX));
+        for name in self
+            .files
+            .names()?
+            .into_iter()
+            .filter(|it| all.contains(it) && it.ends_with(super::COMPLETE))
+        {
+            self.files
+                .rename(&name, &format!("{label}-{name}{SET_ASIDE}"))?;
+            self.complete.lock().remove(&name);
+        }
+        self.files.sync_names()
+    }
+
+    /// Writes a file that is set aside. It gets its name only when it is complete.
+    pub(crate) fn write_set_aside(
+        &self,
+        name: &str,
+        pieces: impl Iterator<Item = io::Result<Bytes>>,
+    ) -> io::Result<()> {
+        let mut partial = self.begin()?;
+        for piece in pieces {
+            partial.append(&piece?)?;
+        }
+        partial.file.sync()?;
+        if let Some(incomplete) = &partial.name {
+            self.files
+                .rename(incomplete, &format!("{name}{SET_ASIDE}"))?;
+        }
+        partial.name = None;
+        self.files.sync_names()
+    }
+
+    /// Returns the names without their common ending, and the sizes.
+    pub(crate) fn files_set_aside(&self) -> io::Result<Vec<(String, u64)>> {
+        let names = self.files.names()?;
+        let found = names
+            .iter()
+            .filter_map(|it| Some((it, it.strip_suffix(SET_ASIDE)?)));
+        found
+            .map(|(file, name)| Ok((name.to_owned(), self.files.open(file)?.size_bytes()?)))
+            .collect()
+    }
+
+    pub(crate) fn read_set_aside(
+        &self,
+        name: &str,
+        offset: u64,
+        max_bytes: u64,
+    ) -> io::Result<Vec<u8>> {
+        // The name comes from another host.
+        let listed = self.files_set_aside()?.into_iter().find(|it| it.0 == name);
+        let (_, size) = listed.ok_or(io::ErrorKind::NotFound)?;
+        let mut piece = vec![0; size.saturating_sub(offset).min(max_bytes) as usize];
+        self.files
+            .open(&format!("{name}{SET_ASIDE}"))?
+            .read_at(&mut piece, offset)?;
+        Ok(piece)
+    }
+}

@@ -1,0 +1,126 @@
+//! The requests of a recovery. Each one has a link of its own, so the caller needs no listener.
+//!
+//! The caller sends one frame. The other host sends empty frames while it works, and then one frame with its reply.
+
+use std::time::Duration;
+
+use almadia::NodeId;
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::connections::Connections;
+use super::net::Link;
+use super::wire::{MAX_FRAME_BYTES, Purpose, read_frame, write_frame};
+use super::{Report, Role, Transport};
+use crate::membership::Features;
+use crate::node::tuning::{CONFIRM_INTERVAL, REPLY_TIMEOUT};
+
+/// Why a request has no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoReply {
+    Silence,
+    /// The host runs, but has a release without these requests.
+    OldRelease,
+}
+
+/// One end of the link of a request.
+pub(super) struct Exchange {
+    /// The request, until it is sent.
+    request: Option<Bytes>,
+    /// Whether this host is working on the reply.
+    is_working: bool,
+    /// The time of the last bytes. `None` during the handshake, which has its own limit.
+    progressed: Option<Duration>,
+}
+
+fn frame(content: &[u8]) -> Bytes {
+    let mut bytes = BytesMut::new();
+    write_frame(&mut bytes, |out| out.put_slice(content));
+    bytes.freeze()
+}
+
+impl Exchange {
+    pub(super) const fn accepted(now: Duration) -> Self {
+        Self {
+            request: None,
+            is_working: false,
+            progressed: Some(now),
+        }
+    }
+
+    pub(super) fn tick(&mut self, link: Link, connections: &mut Connections) {
+        let silence = self
+            .progressed
+            .map_or(Duration::ZERO, |it| connections.now - it);
+        if self.is_working && silence >= CONFIRM_INTERVAL {
+            self.progressed = Some(connections.now);
+            connections.send(link, frame(&[]));
+        } else if silence > REPLY_TIMEOUT {
+            connections.close(link);
+        }
+    }
+
+    pub(super) const fn progress(&mut self, now: Duration) {
+        self.progressed = Some(now);
+    }
+}
+
+impl Transport {
+    /// Sends a request to a host. One [`Report::Replied`] with the returned link follows.
+    pub(crate) fn ask(&mut self, to: NodeId, request: &[u8]) -> Link {
+        let exchange = Exchange {
+            request: Some(frame(request)),
+            is_working: false,
+            progressed: None,
+        };
+        self.dial(to, Purpose::Compare, Role::Asking(to, exchange))
+    }
+
+    /// Answers a [`Report::Asked`]. The caller then closes the link.
+    pub(crate) fn reply(&mut self, link: Link, reply: &[u8]) {
+        if let Some(Role::Asked(exchange)) = self.roles.get_mut(&link) {
+            *exchange = Exchange::accepted(self.connections.now);
+            self.connections.send(link, frame(reply));
+        }
+    }
+
+    /// Continues after the handshake with a host that has these features.
+    pub(super) fn send_request(&mut self, link: Link, features: Features) {
+        if !features.has(Features::RECOVERY) {
+            return self.end_request(link, Err(NoReply::OldRelease));
+        }
+        if let Some(Role::Asking(_, exchange)) = self.roles.get_mut(&link) {
+            exchange.progress(self.connections.now);
+            let request = exchange.request.take().unwrap_or_default();
+            self.connections.send(link, request);
+        }
+    }
+
+    fn end_request(&mut self, link: Link, result: Result<Bytes, NoReply>) {
+        self.roles.remove(&link);
+        self.connections.close(link);
+        self.reports.push_back(Report::Replied(link, result));
+    }
+
+    pub(super) fn receive_exchange(&mut self, link: Link) {
+        let now = self.connections.now;
+        while let Some((buffer, role)) =
+            self.connections.buffer(link).zip(self.roles.get_mut(&link))
+        {
+            let is_caller = matches!(role, Role::Asking(..));
+            let (Role::Asking(_, exchange) | Role::Asked(exchange)) = role else {
+                return;
+            };
+            exchange.progress(now);
+            match read_frame(buffer, MAX_FRAME_BYTES) {
+                Ok(None) => return,
+                Ok(Some(content)) if content.is_empty() => {}
+                Ok(Some(reply)) if is_caller => self.end_request(link, Ok(reply)),
+                Ok(Some(request)) => {
+                    exchange.is_working = true;
+                    self.reports.push_back(Report::Asked(link, request));
+                }
+                Err(_) => self.connections.close(link),
+            }
+        }
+    }
+}

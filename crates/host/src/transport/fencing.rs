@@ -1,0 +1,73 @@
+//! The links with hosts that a recovery has excluded.
+
+use super::wire::{Answer, Hello};
+use super::{Report, Role, Transport};
+use crate::membership::{Features, Fence, Standing};
+
+impl Transport {
+    pub(crate) const fn fence(&self) -> Option<&Fence> {
+        self.fence.as_ref()
+    }
+
+    pub(super) fn standing(&self) -> Standing<'_> {
+        Standing {
+            host: self.identity().replica.0,
+            fence: self.fence(),
+            is_blank: self.starts.is_empty(),
+        }
+    }
+
+    /// Refuses the hosts that a fence excludes from now on. The caller has to store it.
+    pub(crate) fn set_fence(&mut self, fence: Fence) {
+        for (&link, role) in &self.roles {
+            let stays = match role {
+                Role::Inbound(inbound) => fence.remaining.contains(&inbound.from.get()),
+                // Their senders try again.
+                Role::Receiving | Role::Comparing => false,
+                Role::Greeting(_)
+                | Role::Lane(..)
+                | Role::Sending(_)
+                | Role::Asking(..)
+                | Role::Asked(_) => true,
+            };
+            if !stays {
+                self.connections.close(link);
+            }
+        }
+        self.fence = Some(fence);
+    }
+
+    /// Compares the fences of this host and of a caller from the same cluster. Returns the answer if one of them is excluded.
+    pub(super) fn check_fences(&mut self, hello: &Hello) -> Option<Answer> {
+        let caller = Standing {
+            host: hello.from.0,
+            fence: hello.fence.as_ref(),
+            is_blank: hello.is_blank,
+        };
+        let own = self.standing();
+        let is_lost = own.fence.is_some_and(|it| it.lost.contains(&caller.host));
+        match (own.excludes(caller) && !planted!(Unfenced), caller.excludes(own)) {
+            (true, true) => Some(Answer::Refused(
+                "two recoveries have declared each other's hosts lost, so there are two clusters. Stop the hosts of one of them, and keep \
+                 their directories"
+                    .to_owned(),
+            )),
+            // Such a host cannot say that it is new.
+            (true, false) if !is_lost && !hello.features.has(Features::RECOVERY) => Some(Answer::Refused(
+                "this cluster was recovered, which the release of the other host does not know. Upgrade that host".to_owned(),
+            )),
+            (true, false) => Some(Answer::Outdated),
+            (false, true) => {
+                self.reports.push_back(Report::Outdated);
+                Some(Answer::Other)
+            }
+            (false, false) => {
+                if let Some(later) = caller.fence.filter(|it| it.follows(own.fence)) {
+                    self.set_fence(later.clone());
+                    self.reports.push_back(Report::Fenced);
+                }
+                None
+            }
+        }
+    }
+}
