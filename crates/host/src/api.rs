@@ -3,10 +3,13 @@
 //! `builder` collects the settings, and starts the engine and its runtime. `founding` and `recovery` add the other ways to start.
 //! `replicated`, `service`, `writing`, `waiting`, `members` and `groups` pass calls to the engine, and wait for their results.
 //! `placement` and `placed` do the same for placed groups, with the steps in `client`. They decide nothing.
+//! `recovery`, `cluster_backup` and `cluster_restore` run the procedures for the whole cluster.
 
 mod backup;
 mod builder;
 mod client;
+mod cluster_backup;
+mod cluster_restore;
 mod config;
 pub(crate) mod error;
 mod founding;
@@ -33,6 +36,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
 pub use self::builder::HostBuilder;
+pub use self::cluster_backup::{BackupFile, ClusterBackup};
+pub use self::cluster_restore::ClusterRestore;
 pub use self::config::Config;
 pub use self::founding::FirstMember;
 pub use self::placed::Placed;

@@ -2,6 +2,7 @@
 //! API**, and can change in any release.
 
 pub use crate::api::settings::{Divergence, Limits, Settings, WallClock};
+pub use crate::backup::archive::{Archive, Source};
 pub use crate::cluster::inquiry::{Conversation, Network};
 pub use crate::cluster::start::find_cluster;
 pub use crate::jobs::Queue;
@@ -12,7 +13,7 @@ pub use crate::machine::{Agenda, CheckKind, IsSame, Rules, Stamp};
 pub use crate::membership::features::Features;
 pub use crate::node::Engine;
 pub use crate::node::event::{Call, Done, Effect, Event, Job, JobContext, Process};
-pub use crate::node::launch::{Environment, Started, found, open, restore};
+pub use crate::node::launch::{Environment, Started, found, open, restore, restore_cluster};
 pub use crate::placement::kinds::Kinds;
 pub use crate::placement::request::PlacedReplica;
 pub use crate::recovery::offline::{RecoveredGroup, recover};

@@ -4,6 +4,7 @@
 mod planted;
 
 mod api;
+mod backup;
 mod clock;
 mod cluster;
 mod compat;
@@ -26,6 +27,7 @@ mod transport;
 
 #[doc(no_inline)]
 pub use almadia::LogIndex;
+pub use api::error::backup::BackupError;
 pub use api::error::recovery::RecoveryError;
 pub use api::error::replica::ReplicaError;
 pub use api::error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
@@ -35,9 +37,11 @@ pub use api::status::{
     PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification,
 };
 pub use api::{
-    Config, FirstMember, Host, HostBuilder, LocalReplica, Placed, Placement, Replicated,
-    ServiceHandle,
+    BackupFile, ClusterBackup, ClusterRestore, Config, FirstMember, Host, HostBuilder,
+    LocalReplica, Placed, Placement, Replicated, ServiceHandle,
 };
+pub use backup::format::{BackupSummary, GroupBackup};
+pub use backup::saving::BackupProgress;
 #[doc(no_inline)]
 pub use bytes::Bytes;
 #[expect(deprecated, reason = "it is released")]

@@ -39,7 +39,7 @@ pub(crate) use self::items::{Contents, Items};
 pub(crate) use self::opening::{Backup, Beginning, Create, Opening, PlacedBeginning};
 pub use self::output::Output;
 pub(crate) use self::recovery::{begin_with_state, replace_log, replay};
-pub(crate) use self::replica::{Applied, Replica, Task, first_voters};
+pub(crate) use self::replica::{Applied, Replica, ReplicaBackup, Task, first_voters};
 pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId};
 pub(crate) use self::saving::Saving;
 pub use self::service::{Agenda, CheckKind, IsSame, Rules, Stamp};

@@ -73,6 +73,8 @@ pub(crate) enum Fault {
     OldEra,
     Unfenced,
     CopiesDropped,
+    CutUnpaused,
+    CutUnsteady,
     SnapshotReplicas,
     RemovalUnconfirmed,
     RemovalUnstored,

@@ -12,7 +12,7 @@
 //!
 //! Each step only adds to the logs, and the survey shows what an earlier attempt has done. So any host can repeat the procedure.
 //!
-//! The `agent` of a running host serves the requests in `protocol`. `changes` and `copies` do the work on the files. `offline` is the
+//! The `agent` of a running host serves the requests in `protocol`, also for backups. `changes` and `copies` do the work on the files. `offline` is the
 //! recovery on a stopped host, and `single` that of one placed group.
 
 mod agent;
@@ -28,6 +28,11 @@ mod single;
 mod survey;
 
 pub(crate) use self::agent::{Agent, AgentDone, RecoveryCall, Surroundings};
+pub(crate) use self::copies::is_last_piece;
 pub(crate) use self::procedure::{apply, plan};
-pub(crate) use self::protocol::{Failure, Hosts, Outcome, Question};
+#[cfg(test)]
+pub(crate) use self::protocol::ReplicaPosition;
+pub(crate) use self::protocol::{
+    Copied, Failure, Hosts, Lead, Outcome, Pausing, Positions, Question, Reply, Request, Wanted,
+};
 pub(crate) use self::single::recover_group;

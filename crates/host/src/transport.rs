@@ -46,9 +46,7 @@ use self::sending::{Offer, Piece, Sending};
 pub(crate) use self::sending::{SendError, Transferred};
 pub(crate) use self::survey::Survey;
 use self::wire::Purpose;
-pub(crate) use self::wire::{
-    Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts, read_frame, write_json,
-};
+pub(crate) use self::wire::{Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts};
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
 use crate::api::status::SnapshotTransfer;

@@ -1,4 +1,4 @@
-//! The files of backups. A backup has the format of a snapshot file.
+//! The files of backups. That of one group has the format of a snapshot file.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
@@ -11,20 +11,35 @@ use crate::storage::snapshots::{Checked, write_checked};
 
 /// Writes a backup into the file `path`. The file has a temporary name until it is complete, so an error does not damage an
 /// existing backup.
-pub(super) fn write(content: &mut dyn Read, path: &Path) -> io::Result<()> {
+pub(super) fn replace<T, E: From<io::Error>>(
+    path: &Path,
+    write: impl FnOnce(&mut File) -> Result<T, E>,
+) -> Result<T, E> {
     let mut incomplete = path.as_os_str().to_owned();
     incomplete.push(format!(".{}.incomplete", rand::random::<u64>()));
-    let written = File::create(&incomplete).and_then(|mut file| {
-        write_checked(content, |piece| file.write_all(piece))?;
-        file.sync_data()
+    let mut file = File::create(&incomplete).map_err(|it| named(path, &it))?;
+    let named = write(&mut file).and_then(|value| {
+        file.sync_data()?;
+        fs::rename(&incomplete, path)?;
+        Ok(value)
     });
-    let named = written.and_then(|()| fs::rename(&incomplete, path));
-    if named.is_err() {
+    match named {
+        Ok(_) => sync_name(path)?,
         // The other error is more useful.
-        drop(fs::remove_file(&incomplete));
-        return named;
+        Err(_) => drop(fs::remove_file(&incomplete)),
     }
-    sync_name(path)
+    named
+}
+
+pub(super) fn named(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Writes the backup of one group.
+pub(super) fn write(content: &mut dyn Read, path: &Path) -> io::Result<()> {
+    replace(path, |file| {
+        write_checked(content, |piece| file.write_all(piece))
+    })
 }
 
 /// Returns a function that opens the backup in the file `path`.
@@ -32,8 +47,19 @@ pub(super) fn reader(path: &Path) -> Backup {
     let path = path.to_path_buf();
     Box::new(move || {
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
+        let opened = opened.and_then(|(size, file)| {
+    let mut file = BufReader::new(file);
+    match file.fill_buf()?.starts_with(MAGIC) {
+        true => Err(io::Error::other("this is the backup of a whole cluster. Call `cluster_restore`, or `BackupFile::extract` for one group")),
+        false => Ok((size, file)),
+    }
+});
         let (size, file) = opened.map_err(|error| OpenError::Directory { path, error })?;
         let content = size.saturating_sub(Checked::<File>::CHECKSUM_BYTES);
-        Ok(Box::new(Checked::new(BufReader::new(file), content)))
+        Ok(Box::new(Checked::new(file, content)))
     })
 }
+
+use std::io::BufRead;
+
+use crate::backup::format::MAGIC;

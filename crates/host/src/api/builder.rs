@@ -383,10 +383,10 @@ impl HostBuilder {
     }
 
     /// Runs the engine that `begin` creates.
-    pub(super) fn start<M: Machine>(
+    pub(super) fn start<M: Machine, E: From<OpenError>>(
         self,
-        begin: impl FnOnce(Settings, AnyFiles, &mut Blocking) -> Result<Started<M>, OpenError>,
-    ) -> Result<Replicated<M>, OpenError> {
+        begin: impl FnOnce(Settings, AnyFiles, &mut Blocking) -> Result<Started<M>, E>,
+    ) -> Result<Replicated<M>, E> {
         let (settings, files, mut environment, lock) = self.prepare()?;
         let mut started = begin(settings, files, &mut environment)?;
         started.0.set_kinds(self.kinds);

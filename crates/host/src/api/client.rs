@@ -122,4 +122,35 @@ impl Client {
             }
         }
     }
+
+    /// Creates a group from a backup, and returns its id when all its replicas have the data.
+    pub(super) async fn restore(
+        &self,
+        order: fn(Description, u64, u64) -> Order,
+        about: Description,
+        backup: impl Fn() -> Backup,
+    ) -> Outcome<u64> {
+        loop {
+            let ((failure, mut reason), backup, about_group) =
+                (oneshot::channel(), backup(), about.clone());
+            let order = Box::new(move |host, ticket| order(about_group, host, ticket));
+            let Some(id) = self
+                .attempt(|it| PlacementRequest::Restore(order, backup, failure, it))
+                .await?
+            else {
+                continue;
+            };
+            if self.wait_for(id, Record::is_restored).await? {
+                return Ok(id);
+            }
+            let deleted = PlacementError::NoSuchGroup(about.name);
+            return Err(reason.try_recv().map_or(deleted, PlacementError::Backup));
+        }
+    }
 }
+
+use crate::placement::Description;
+
+use crate::machine::Backup;
+
+use tokio::sync::oneshot;

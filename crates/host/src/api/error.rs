@@ -1,5 +1,6 @@
 //! The errors that the calls of a host return.
 
+pub(crate) mod backup;
 pub(crate) mod recovery;
 pub(crate) mod replica;
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
 use super::backup;
 use super::client::{Client, Outcome};
@@ -17,10 +16,7 @@ use super::status::Status;
 use super::status::published::{GroupStatus, Published};
 use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, host_of};
-use crate::placement::{
-    Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
-    PlacementRequest, Policy, Record,
-};
+use crate::placement::{Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport, PlacementRequest, Policy};
 
 /// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
 ///
@@ -335,22 +331,11 @@ impl Placement {
         backup: impl Fn() -> Backup,
     ) -> Result<Placed<M>, PlacementError> {
         let about = self.describe::<M>(kind, name, policy)?;
-        let restore = async {
-            loop {
-                let ((failure, mut reason), backup) = (oneshot::channel(), backup());
-                let request = |it| PlacementRequest::Restore(about.clone(), backup, failure, it);
-                let Some(id) = self.0.attempt(request).await? else {
-                    continue;
-                };
-                let is_complete = |it: &Record| it.seed.is_none() && it.moving.is_none();
-                if self.0.wait_for(id, is_complete).await? {
-                    return Ok(Placed::new(&self.0, id, name));
-                }
-                let deleted = PlacementError::NoSuchGroup(name.to_owned());
-                return Err(reason.try_recv().map_or(deleted, PlacementError::Backup));
-            }
-        };
-        self.0.in_time(restore).await
+        let id = self
+            .0
+            .in_time(self.0.restore(Order::Restore, about, backup))
+            .await?;
+        Ok(Placed::new(&self.0, id, name))
     }
 
     /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the same data.

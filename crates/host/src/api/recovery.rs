@@ -129,10 +129,10 @@ impl Hosts for Client {
         outcomes
     }
 
-    async fn pause(&mut self) {
+    async fn pause(&mut self, ticks: u64) {
         drop(
             self.host
-                .ask(|caller| Request::Recover(Box::new(RecoveryCall::Pause(caller))))
+                .ask(|caller| Request::Recover(Box::new(RecoveryCall::Pause(ticks, caller))))
                 .await,
         );
     }

@@ -36,27 +36,46 @@ pub(crate) fn restore<M: Machine>(
     network: &mut dyn Network,
 ) -> Result<(HostDirectory, M), OpenError> {
     let mut directory = HostDirectory::open(files, settings)?;
+    let plan = plan_new_cluster(settings, &mut directory, network)?;
+    let mut replica = first_replica(machine, plan.cluster, &[]);
+    replica
+        .restore_backup(backup()?)
+        .map_err(OpenError::State)?;
+    replica.forget_cluster();
+    begin_cluster(&mut directory, &mut replica, plan)?;
+    Ok((directory, replica.into_machine()))
+}
+
+/// Plans the cluster for a backup, unless this host or a listed one already belongs to a cluster.
+pub(crate) fn plan_new_cluster(
+    settings: &Settings,
+    directory: &mut HostDirectory,
+    network: &mut dyn Network,
+) -> Result<Plan, OpenError> {
     if directory.about.identity.plan.is_some() {
         return Err(OpenError::NotEmpty(settings.directory.clone()));
     }
-    let backup = backup()?;
     let greetings = ask(network, settings.others().cloned(), Duration::ZERO)?;
     let has_cluster = |it: &Greeting| it.identity.has_started && !planted!(SecondCluster);
     if let Some((address, _)) = greetings.into_iter().find(|it| has_cluster(&it.1)) {
         return Err(OpenError::OtherCluster(address));
     }
-    let plan = alone(settings, &mut directory, settings.name.clone())?;
-    let mut replica = first_replica(machine, plan.cluster, &[]);
-    replica.restore_backup(backup).map_err(OpenError::State)?;
-    replica.forget_cluster();
+    alone(settings, directory, settings.name.clone())
+}
+
+/// Makes the directory belong to a new cluster that begins with the state of `replica`.
+pub(crate) fn begin_cluster<M: Machine>(
+    directory: &mut HostDirectory,
+    replica: &mut Replica<M>,
+    plan: Plan,
+) -> Result<(), OpenError> {
     replica.continue_in(&plan);
     let batch = replace_log(
-        &replica,
+        replica,
         &directory.log.group(FIRST_GROUP),
         &directory.snapshots,
     );
-    join(&mut directory, plan, batch.map_err(OpenError::State)?)?;
-    Ok((directory, replica.into_machine()))
+    join(directory, plan, batch.map_err(OpenError::State)?)
 }
 
 /// Begins a cluster whose hosts have the same state, unless the directory already belongs to one.

@@ -3,6 +3,7 @@
 //! Makes sure that each write is applied only once, and that stored data belongs to this group. This code does not access the
 //! Raft node.
 
+mod backup;
 mod beginning;
 mod placed;
 mod position;
@@ -27,6 +28,8 @@ use crate::membership::{Members, SplitStage};
 use crate::storage::GroupStorage;
 use crate::storage::log::{Files, GroupId};
 use crate::storage::snapshots::Snapshots;
+
+pub(crate) use self::backup::ReplicaBackup;
 
 /// A task that changes the replicated state of a group.
 #[derive(Debug)]
@@ -518,17 +521,6 @@ impl<M: Machine> Replica<M> {
     /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. In this case, the old state is unchanged.
     pub fn restore(&mut self, snapshot: &Snapshot, from: impl Read) -> Result<(), ReplicaError> {
         self.load(from, &snapshot.conf_state, Some(snapshot.last_included))
-    }
-
-    /// Replaces the state with the data of a backup. The members of the Raft group stay the same, because a backup does not
-    /// contain them.
-    ///
-    /// # Errors
-    ///
-    /// The same errors as [`restore`](Self::restore).
-    pub fn restore_backup(&mut self, from: impl Read) -> Result<(), ReplicaError> {
-        let replicas = self.state.replicas.clone();
-        self.load(from, &replicas, None)
     }
 
     fn load(

@@ -72,6 +72,11 @@ impl Engine {
                 self.with_agent(|agent, host| agent.call(*call, host));
                 self.take_reports();
             }
+            Request::Restored(caller) => {
+                self.storage.about.restoring = None;
+                self.storage.store_about(Written::Nothing);
+                reply(caller, ());
+            }
             Request::HandOver(caller) => self.leave(Some(caller)),
             Request::Stop(true) => self.leave(None),
             Request::Stop(false) => self.stop(),
@@ -85,3 +90,5 @@ impl Engine {
             .send_keepalives(&self.groups, &self.storage, &mut self.transport);
     }
 }
+
+use crate::storage::Written;

@@ -138,6 +138,8 @@ pub(crate) enum Request {
     ChangeRole(RoleChange, Waiter),
     Place(Box<PlacementRequest>),
     Recover(Box<RecoveryCall>),
+    /// All groups of the backup of a cluster are restored.
+    Restored(Sender<()>),
     Open(Box<OpenRequest>),
     Close(GroupId, Waiter),
     /// Closes this run of a group, whose caller has given up before it took the handle.

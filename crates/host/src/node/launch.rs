@@ -46,6 +46,21 @@ pub fn restore<M: Machine>(
     launch(settings, directory, machine, environment.now())
 }
 
+/// Starts a new cluster with the groups on all hosts of a backup. See [`HostBuilder::cluster_restore`](crate::HostBuilder::cluster_restore).
+///
+/// # Errors
+///
+/// The same errors as [`restore`].
+pub fn restore_cluster<M: Machine>(
+    settings: Settings,
+    files: AnyFiles,
+    first: (&Archive, M),
+    environment: &mut impl Environment,
+) -> Result<Started<M>, BackupError> {
+    let (directory, machine) = prepare(&settings, files, first, environment)?;
+    Ok(launch(settings, directory, machine, environment.now())?)
+}
+
 /// Starts a cluster whose hosts have the same state. See [`HostBuilder::found`](crate::HostBuilder::found).
 ///
 /// # Errors
@@ -124,3 +139,9 @@ impl Process for &mut dyn Conversation {
         Conversation::is_finished(*self)
     }
 }
+
+use crate::backup::archive::Archive;
+
+use crate::backup::restore::prepare;
+
+use crate::api::error::backup::BackupError;

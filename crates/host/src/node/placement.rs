@@ -12,10 +12,7 @@ use crate::cluster::OwnRequest;
 use crate::jobs::reply;
 use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
-use crate::placement::{
-    CatalogCopy, Coordinator, Kinds, Local, Order, Outbox, PlacedReplica, PlacementError,
-    PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, surveys,
-};
+use crate::placement::{CatalogCopy, Coordinator, Kinds, Local, Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, surveys};
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
 use crate::transport::Frame;
@@ -95,10 +92,10 @@ impl Engine {
             }
             PlacementRequest::Watch(watcher) => catalog.watch(watcher, now, groups),
             PlacementRequest::Order(order, caller) => catalog.order(order, caller),
-            PlacementRequest::Restore(about, backup, restorer, caller) => {
+            PlacementRequest::Restore(order, backup, restorer, caller) => {
                 let ticket = self.random.id();
                 reconciler.keep_backup(ticket, backup, restorer);
-                catalog.order(Order::Restore(about, self.storage.me(), ticket), caller);
+                catalog.order(order(self.storage.me(), ticket), caller);
             }
             PlacementRequest::Adopt(about, id, caller) => {
                 if let Some(group) = groups.get(id) {

@@ -8,6 +8,7 @@ impl Engine {
         let mut surroundings = Surroundings {
             groups: &mut self.groups,
             life_cycle: &mut self.life_cycle,
+            compaction: &mut self.compaction,
             storage: &mut self.storage,
             transport: &mut self.transport,
             catalog: &mut self.placement.catalog,

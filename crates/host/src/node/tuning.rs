@@ -360,3 +360,26 @@ pub(crate) const REQUEST_TICKS: u64 = 10 * ELECTION_TICKS;
 
 /// A replica reports a problem if it has waited for the end of a recovery for this number of ticks.
 pub(crate) const HELD_TICKS: u64 = 5 * ELECTION_TICKS;
+
+// Backups of the cluster
+
+/// Writes wait at most for this time, and until the next tick, while a backup chooses its cut.
+pub(crate) const MAX_WRITE_PAUSE: Duration = Duration::from_millis(500);
+
+/// The number of groups in one request.
+pub(crate) const BACKUP_BATCH: usize = 1024;
+
+/// After this number of bytes, a backup fetches the new entries of the groups that it has copied. A log is usually four times as large.
+pub(crate) const BACKUP_CATCH_UP_BYTES: u64 = 64 << 20;
+
+/// The pause before the next attempt, and the number of cuts that may fail.
+pub(crate) const BACKUP_RETRY_TICKS: u64 = 4;
+pub(crate) const MAX_CUTS: usize = 50;
+
+/// A backup waits for unavailable groups for the first number of ticks. Once it has copied data, it waits for the second one.
+pub(crate) const BACKUP_PATIENCE_TICKS: u64 = 5 * ELECTION_TICKS;
+pub(crate) const BACKUP_TICKS: u64 = 60 * ELECTION_TICKS;
+
+/// A restore begins a further group while fewer groups and bytes than this are on their way.
+pub(crate) const RESTORED_GROUPS: usize = 64;
+pub(crate) const RESTORED_BYTES: u64 = 256 << 20;

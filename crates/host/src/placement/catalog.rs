@@ -92,6 +92,8 @@ pub(crate) enum Change {
     /// Changes a group, unless an epoch is given and the group has another one.
     Group(u64, Option<u64>, GroupChange),
     Amend(Amendment),
+    /// Creates a group for these hosts. It begins on the further host, which has the backup with this ticket.
+    Restore(Description, Vec<u64>, u64, u64),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -137,6 +139,23 @@ impl Catalog {
     /// Returns the name of each member.
     pub(crate) fn members(&self) -> &BTreeMap<u64, String> {
         &self.head.roster.names
+    }
+
+    /// Returns the description of each group, and the groups that take part in a split.
+    pub(crate) fn listing(&self) -> (BTreeMap<u64, Option<Description>>, BTreeSet<u64>) {
+        let is_splitting =
+            |it: &Record| it.child.is_some() || matches!(it.seed.as_deref(), Some(Seed::Split(..)));
+        let splitting = self
+            .groups()
+            .filter(|it| is_splitting(it.1))
+            .map(|it| it.0)
+            .collect();
+        (
+            self.groups()
+                .map(|(id, it)| (id, Some(it.about.clone())))
+                .collect(),
+            splitting,
+        )
     }
 
     /// Returns a catalog with the same hosts, and only one group.
@@ -195,14 +214,19 @@ impl Catalog {
             }
             Change::Amend(amendment) => self.amend(amendment),
             Change::Pause(is_paused) => head.is_paused = is_paused,
-            Change::Create(about, hosts, ticket) => {
+            Change::Create(about, hosts, None) => {
                 hosts.iter().all(stays).then_some(())?;
-                let founders = hosts.get(..ticket.map_or(hosts.len(), |_| 1))?;
-                let mut record = Record::new(about, founders, false)?;
-                if let Some(ticket) = ticket {
-                    record.seed = Some(Box::new(Seed::Backup(ticket)));
-                    record.retarget(&hosts, MoveReason::Operator)?;
-                }
+                return self.add(None, Record::new(about, &hosts, false)?);
+            }
+            Change::Create(about, hosts, Some(ticket)) => {
+                let founder = *hosts.first()?;
+                return self.apply(Change::Restore(about, hosts, founder, ticket));
+            }
+            Change::Restore(about, hosts, founder, ticket) => {
+                hosts.iter().chain([&founder]).all(stays).then_some(())?;
+                let mut record = Record::new(about, &[founder], false)?;
+                record.seed = Some(Box::new(Seed::Backup(ticket)));
+                record.retarget(&hosts, MoveReason::Operator)?;
                 return self.add(None, record);
             }
             Change::Adopt(about, id, [founders, voters, target]) => {

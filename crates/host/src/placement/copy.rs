@@ -186,7 +186,10 @@ impl CatalogCopy {
 
     /// Lets further decisions see a group that is being created. Otherwise many creations at once would choose the same hosts.
     fn count_planned(&mut self, change: &Change, sign: isize) {
-        if let Change::Create(_, hosts, _) | Change::Adopt(_, _, [.., hosts]) = change {
+        if let Change::Create(_, hosts, _)
+        | Change::Restore(_, hosts, ..)
+        | Change::Adopt(_, _, [.., hosts]) = change
+        {
             self.view.planned.count(hosts, hosts[0], sign);
         }
     }

@@ -20,6 +20,8 @@ pub(crate) enum Order {
     Create(Description),
     /// Creates a group on this host from the backup with this ticket.
     Restore(Description, u64, u64),
+    /// Like `Restore`, but the group leaves this host unless it belongs there, and need not meet its policy.
+    RestoreSaved(Description, u64, u64),
     /// Adopts the group with this id, these first voters, and these current voters.
     Adopt(Description, u64, [Vec<u64>; 2]),
     Pause(bool),
@@ -55,6 +57,20 @@ impl ClusterView {
             Order::Restore(about, host, ticket) => self
                 .first_hosts(&about, Some(host))?
                 .map(|it| Change::Create(about, it, Some(ticket))),
+            Order::RestoreSaved(about, host, ticket) => {
+                let mut possible = about.clone();
+                let (policy, usable) = (&mut possible.policy, self.usable(&about.kind).count());
+                policy.replicas = policy.replicas.min(usable.max(1));
+                policy.leader_zone.take_if(|zone| {
+                    self.catalog
+                        .head
+                        .profiles
+                        .values()
+                        .all(|it| it.zone != *zone)
+                });
+                self.first_hosts(&possible, None)?
+                    .map(|it| Change::Restore(about, it, host, ticket))
+            }
             Order::Adopt(about, id, [founders, voters]) => {
                 if self.catalog.records.contains_key(&id) {
                     return Err(PlacementError::Group(id.to_string(), "is placed already"));

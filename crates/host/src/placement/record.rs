@@ -128,6 +128,10 @@ impl Record {
         self.child.is_some() || self.parent().is_some()
     }
 
+    pub(crate) const fn is_restored(&self) -> bool {
+        self.seed.is_none() && self.moving.is_none()
+    }
+
     pub(super) const fn is_at_rest(&self) -> bool {
         self.moving.is_none() && self.seed.is_none() && self.child.is_none()
     }

@@ -46,8 +46,13 @@ pub(crate) enum PlacementRequest {
     Read(Reader),
     Watch(Watcher),
     Order(Order, Orderer),
-    /// The first sender receives the reason if the backup cannot be restored.
-    Restore(Description, Backup, Sender<String>, Orderer),
+    /// The function gets this host and the ticket of the backup. The first sender receives the reason if the backup cannot be restored.
+    Restore(
+        Box<dyn FnOnce(u64, u64) -> Order + Send>,
+        Backup,
+        Sender<String>,
+        Orderer,
+    ),
     Adopt(Description, GroupId, Orderer),
     Survey(GroupId, Sender<Vec<Sighting>>),
     Report(Vec<Sighting>, bool, Sender<PlacementReport>),

@@ -1,10 +1,11 @@
-//! The part of a running host that serves the requests of a recovery, and sends those of its own procedure.
+//! The part of a running host that serves the requests of recoveries and backups, and sends those of its own procedures.
 //!
 //! Jobs read the files. A change of an open replica goes through its Raft node. That of a closed one waits until its earlier writes are
 //! durable, and no group is opened meanwhile.
 
 mod changing;
 mod knowing;
+mod pausing;
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -25,7 +26,7 @@ use crate::api::status::State;
 use crate::group::{Groups, LifeCycle};
 use crate::jobs::{Jobs, TypedJob, reply};
 use crate::membership::{CATALOG, FIRST_GROUP, Liveness, Members, ReplicaId};
-use crate::node::tuning::{ELECTION_TICKS, REQUEST_TICKS};
+use crate::node::tuning::REQUEST_TICKS;
 use crate::placement::{CatalogCopy, Reconciler};
 use crate::storage::log::{Batch, GroupId};
 use crate::storage::{Random, Storage};
@@ -34,13 +35,14 @@ use crate::transport::{Link, NoReply, Transport};
 /// A call of the procedure that runs on this host.
 pub(crate) enum RecoveryCall {
     Ask(Question, Sender<Outcome>),
-    Pause(Sender<()>),
+    Pause(u64, Sender<()>),
 }
 
 /// The parts that the agent reads and directs.
 pub(crate) struct Surroundings<'a> {
     pub(crate) groups: &'a mut Groups,
     pub(crate) life_cycle: &'a mut LifeCycle,
+    pub(crate) compaction: &'a mut Compaction,
     pub(crate) storage: &'a mut Storage,
     pub(crate) transport: &'a mut Transport,
     pub(crate) catalog: &'a mut CatalogCopy,
@@ -73,8 +75,9 @@ pub(crate) struct Agent {
     sent: BTreeMap<Link, Sender<Outcome>>,
     /// Each pause, with the tick at which it ends.
     pauses: Vec<(u64, Sender<()>)>,
-    /// The state that another host is fetching, and the tick at which it is given up.
-    fetch: Option<(Arc<Mutex<Option<Fetch>>>, u64)>,
+    /// The state that each caller is fetching, by its ticket, and the tick at which it is given up.
+    fetches: BTreeMap<u64, (Arc<Mutex<Option<Fetch>>>, u64)>,
+    write_pauses: Pauses,
     pub(crate) jobs: Jobs<AgentDone>,
 }
 
@@ -97,10 +100,8 @@ impl Agent {
     pub(crate) fn call(&mut self, call: RecoveryCall, host: &mut Surroundings<'_>) {
         let (question, caller) = match call {
             RecoveryCall::Ask(question, caller) => (question, caller),
-            RecoveryCall::Pause(caller) => {
-                return self
-                    .pauses
-                    .push((host.groups.now() + 2 * ELECTION_TICKS, caller));
+            RecoveryCall::Pause(ticks, caller) => {
+                return self.pauses.push((host.groups.now() + ticks, caller));
             }
         };
         match NodeId::new(question.to).filter(|_| question.to != host.storage.me()) {
@@ -161,11 +162,28 @@ impl Agent {
                 Box::new(move || disk.entries(GroupId(id), LogIndex(after)))
             }
             Request::File(name, offset) => Box::new(move || disk.piece_of_file(&name, offset)),
-            Request::State(id, piece) => {
-                let (fetch, until) = self.fetch.get_or_insert_default();
-                *until = host.groups.now() + 10 * REQUEST_TICKS;
-                let (fetch, replica) = (Arc::clone(fetch), open(GroupId(id)));
+            Request::State(ticket, id, piece) => {
+                let (fetch, replica) = (self.fetch(ticket, host.groups), open(GroupId(id)));
                 Box::new(move || disk.piece_of_state(&mut fetch.lock(), (id, piece), replica))
+            }
+            Request::Copies(ticket, wanted) => {
+                // The read of a state would wait for a state machine that hangs.
+                let working = |it: &Wanted| {
+                    host.groups
+                        .get(GroupId(it.group))
+                        .filter(|group| it.entries.is_some() || !group.is_machine_stuck())
+                };
+                let wanted = Vec::from_iter(
+                    wanted
+                        .into_iter()
+                        .map(|it| (it, working(&it).and_then(|it| open(it.id())))),
+                );
+                let fetch = self.fetch(ticket, host.groups);
+                Box::new(move || Ok(Reply::Copies(disk.copies(&mut fetch.lock(), wanted))))
+            }
+            Request::Positions(pausing) => {
+                let positions = self.write_pauses.answer(pausing, host);
+                return self.answer(number, Ok(Reply::Positions(positions)), host.transport);
             }
             Request::Change(fence, steps) => {
                 match Changing::begin(fence, steps, host) {
@@ -178,6 +196,12 @@ impl Agent {
         self.jobs.push(TypedJob::background(move || {
             Some(AgentDone(number, Finding::Read(read())))
         }));
+    }
+
+    fn fetch(&mut self, ticket: u64, groups: &Groups) -> Arc<Mutex<Option<Fetch>>> {
+        let (fetch, until) = self.fetches.entry(ticket).or_default();
+        *until = groups.now() + 10 * REQUEST_TICKS;
+        Arc::clone(fetch)
     }
 
     fn answer(&mut self, number: u64, outcome: Outcome, transport: &mut Transport) {
@@ -228,7 +252,9 @@ impl Agent {
             .partition(|it| it.0 <= now);
         self.pauses = others;
         over.into_iter().for_each(|it| reply(it.1, ()));
-        if let Some((fetch, _)) = self.fetch.take_if(|it| it.1 <= now) {
+        self.write_pauses.tick(host);
+        let expired = self.fetches.iter().find(|it| it.1.1 <= now).map(|it| *it.0);
+        if let Some(fetch) = expired.and_then(|it| self.fetches.remove(&it)) {
             self.jobs.push(TypedJob::background(move || {
                 drop(fetch);
                 None
@@ -255,3 +281,9 @@ impl Agent {
         );
     }
 }
+
+use self::pausing::Pauses;
+
+use super::protocol::Wanted;
+
+use crate::group::Compaction;

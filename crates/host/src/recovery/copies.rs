@@ -1,4 +1,4 @@
-//! Reads the data that a host sends during a recovery: entries, states, the catalog, and files that were set aside.
+//! Reads the data that a host sends for a recovery or a backup: entries, states, the catalog, and files that were set aside.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -17,6 +17,10 @@ use crate::storage::log::GroupId;
 
 /// The size of the pieces of states and files.
 pub(super) const PIECE_BYTES: u64 = 4 << 20;
+
+pub(crate) const fn is_last_piece(piece: &[u8]) -> bool {
+    (piece.len() as u64) < PIECE_BYTES
+}
 
 /// A state that another host fetches piece by piece.
 pub(super) struct Fetch {
@@ -90,6 +94,59 @@ impl Disk {
         Ok(Reply::Data(position, piece.into()))
     }
 
+    /// Returns the data of the first groups, until it has about the size of one piece. Only an open replica has data.
+    pub(super) fn copies(
+        &self,
+        fetch: &mut Option<Fetch>,
+        wanted: Vec<(Wanted, Option<Arc<dyn AnyReplica>>)>,
+    ) -> Vec<Copied> {
+        let (mut copies, mut bytes) = (Vec::new(), 0);
+        for (Wanted { group, entries }, open) in wanted {
+            let copied = open.and_then(|open| match entries {
+                Some(((term, index), until)) => {
+                    self.committed(GroupId(group), LogId::new(term, index), LogIndex(until))
+                }
+                None => match self.piece_of_state(fetch, (group, 0), Some(open)) {
+                    Ok(Reply::Data(position, piece)) => {
+                        let last = Snapshot::decode(position).ok()?.last_included;
+                        Some(Copied::State((last.term.0, last.index.0), piece))
+                    }
+                    Ok(_) | Err(_) => None,
+                },
+            });
+            if let Some(Copied::State(_, data) | Copied::Entries(_, data)) = &copied {
+                bytes += data.len() as u64;
+            }
+            copies.push(copied.unwrap_or(Copied::NotNow));
+            if bytes >= PIECE_BYTES {
+                break;
+            }
+        }
+        copies
+    }
+
+    fn committed(&self, id: GroupId, after: LogId, until: LogIndex) -> Option<Copied> {
+        let log = self.log.other(id);
+        // An entry that is not durable yet can still replace the one in the files.
+        let is_stored =
+            log.term(until).is_ok() && log.hard_state().current_term == log.term(until).ok()?;
+        let request = EntriesRequest::new(after.index.next(), until, PIECE_BYTES, Purpose::Scan);
+        let entries = (is_stored && after.index < until).then(|| log.entries(&request));
+        if after.index < log.begins_after().index
+            || is_stored && (after.index >= until || log.term(after.index) != Ok(after.term))
+        {
+            return Some(Copied::Gone);
+        }
+        let entries = entries?.ok()?;
+        let (last, leader_commit) = (entries.last_id()?, until);
+        let message = encode_entries(AppendEntries {
+            prev_log: after,
+            leader_commit,
+            entries,
+        });
+        Some(Copied::Entries((last.term.0, last.index.0), message))
+    }
+
     pub(super) fn piece_of_file(&self, name: &str, offset: u64) -> Outcome {
         let piece = self.snapshots.read_set_aside(name, offset, PIECE_BYTES);
         piece.map(data).map_err(failed)
@@ -124,3 +181,13 @@ impl Disk {
         Ok(data(bytes))
     }
 }
+
+use almadia::EntriesRequest;
+
+use almadia::Purpose;
+
+use almadia_proto::Decode;
+
+use super::protocol::Wanted;
+
+use super::protocol::Copied;

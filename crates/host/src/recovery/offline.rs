@@ -255,21 +255,24 @@ impl Offline<'_, '_> {
     }
 
     fn fetch_state(&mut self, source: &Stored) -> Result<Snapshot, OpenError> {
-        let (group, host) = (source.group(), source.host);
-        let (position, first) = complete(self.survey.read(host, Request::State(group, 0)))?;
+        let (group, host, ticket) = (source.group(), source.host, self.survey.hosts.me());
+        let (position, first) = complete(self.survey.read(host, Request::State(ticket, group, 0)))?;
         let snapshot = Snapshot::decode(position)
             .map_err(|_| RecoveryError::NeedsUpgrade(self.survey.name(host)))?;
         let (snapshots, mut number) = (self.survey.hosts.disk.snapshots.clone(), 0);
         let mut failure = None;
         let next = || {
             number += 1;
-            let piece = complete(self.survey.read(host, Request::State(group, number)));
+            let piece = complete(
+                self.survey
+                    .read(host, Request::State(ticket, group, number)),
+            );
             piece
                 .map(|it| it.1)
                 .map_err(|it| io::Error::other(failure.insert(it).to_string()))
         };
         let mut pieces = Pieces {
-            is_last: (first.len() as u64) < PIECE_BYTES,
+            is_last: is_last_piece(&first),
             piece: first,
             next,
         };
@@ -359,7 +362,7 @@ impl<F: FnMut() -> io::Result<Bytes>> Read for Pieces<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.piece.is_empty() && !self.is_last {
             self.piece = (self.next)()?;
-            self.is_last = (self.piece.len() as u64) < PIECE_BYTES;
+            self.is_last = is_last_piece(&self.piece);
         }
         (&mut self.piece).reader().read(buffer)
     }
@@ -368,3 +371,5 @@ impl<F: FnMut() -> io::Result<Bytes>> Read for Pieces<F> {
 use crate::storage::write_diverged;
 
 use super::procedure::Steps;
+
+use super::copies::is_last_piece;

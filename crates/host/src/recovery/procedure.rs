@@ -268,7 +268,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     /// Lets the affected groups continue. The catalog comes first, so that it keeps the replicas of the others.
     pub(super) async fn finish(&mut self) -> Result<()> {
         if self.survey.inventories.values().any(|it| it.has_leases) {
-            self.survey.hosts.pause().await;
+            self.survey.hosts.pause(2 * ELECTION_TICKS).await;
         }
         let amendments = self.amendments();
         if matches!(self.fates.get(&CATALOG.0), Some(Fate::Continues(_))) {
@@ -479,3 +479,5 @@ impl Case<'_> {
         }
     }
 }
+
+use crate::node::tuning::ELECTION_TICKS;

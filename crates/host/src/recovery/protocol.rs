@@ -1,4 +1,4 @@
-//! The requests of a recovery and their replies, as MessagePack.
+//! The requests of recoveries and of backups, and their replies, as MessagePack.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,11 @@ pub(crate) enum Request {
     Catalog,
     /// Asks for entries of a group after this index.
     Entries(u64, u64),
-    /// Asks for a piece of the state of a group, by its number. Piece 0 takes a new copy.
-    State(u64, u64),
+    /// Asks for a piece of a state: the ticket of the caller, the group, and the number of the piece. Piece 0 takes a new copy.
+    State(u64, u64, u64),
+    Positions(Pausing),
+    /// Asks for the data of groups, with the ticket of the caller. The reply covers as many of them as fit into about one piece.
+    Copies(u64, Vec<Wanted>),
     /// Asks for a piece of a file that was set aside, from this offset on.
     File(String, u64),
     /// Stores the fence, and takes the steps. The reply follows when all this is durable.
@@ -61,7 +64,67 @@ pub(crate) enum Reply {
     Inventory(Box<Inventory>),
     /// A piece of data, which is empty at the end. For a state, the first bytes describe its position.
     Data(Bytes, Bytes),
+    Positions(Positions),
+    Copies(Vec<Copied>),
     Done,
+}
+
+/// What a request for positions does with the writes of a host. A number is the ticket of the caller.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Pausing {
+    /// Nothing, and the reply lists no replicas.
+    OnlyMembers,
+    No,
+    /// The leaders append no further writes. The reply lists no replicas.
+    Begin(u64),
+    End(u64),
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Positions {
+    /// A random number.
+    pub(crate) nonce: u64,
+    pub(crate) cluster: u64,
+    /// The names of the other members that run.
+    pub(crate) members: BTreeMap<u64, String>,
+    pub(crate) replicas: Vec<ReplicaPosition>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaPosition {
+    pub(crate) group: u64,
+    pub(crate) replica: u64,
+    pub(crate) term: u64,
+    pub(crate) lead: Option<Lead>,
+}
+
+/// What a leader knows after its first commit.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Lead {
+    /// The term and the index of the last committed entry.
+    pub(crate) commit: (u64, u64),
+    /// The voters, and the former voters during a joint change.
+    pub(crate) voters: [Vec<u64>; 2],
+    /// Whether the replica has led, and has appended no write, since the pause of the caller has begun.
+    pub(crate) is_steady: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Wanted {
+    pub(crate) group: u64,
+    /// The entries after this term and index, up to a committed index. `None` asks for the state.
+    pub(crate) entries: Option<((u64, u64), u64)>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Copied {
+    /// The term and the index of a state, and its first piece.
+    State((u64, u64), Bytes),
+    /// Entries up to this term and index.
+    Entries((u64, u64), Bytes),
+    /// The log no longer contains the entries.
+    Gone,
+    NotNow,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,8 +153,7 @@ pub(crate) trait Hosts {
     /// Sends requests at the same time. Returns their outcomes in the same order.
     async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome>;
 
-    /// Waits for two election timeouts.
-    async fn pause(&mut self);
+    async fn pause(&mut self, ticks: u64);
 
     /// Commits a command in a catalog that has a majority. Returns false if this host cannot follow the catalog.
     async fn amend(&mut self, amendment: Amendment) -> bool;

@@ -95,9 +95,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
     ) -> Result<(bytes::Bytes, bytes::Bytes)> {
         match self.ask_all(vec![(host, request)]).await?.pop() {
             Some(Reply::Data(header, data)) => Ok((header, data)),
-            Some(Reply::Inventory(_) | Reply::Done) | None => {
-                Err(self.error(host, Failure::OldRelease))
-            }
+            Some(_) | None => Err(self.error(host, Failure::OldRelease)),
         }
     }
 
@@ -116,9 +114,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
                     }
                     self.inventories.insert(host, *inventory);
                 }
-                Ok(Reply::Data(..) | Reply::Done) => {
-                    drop(failures.insert(host, Failure::OldRelease))
-                }
+                Ok(_) => drop(failures.insert(host, Failure::OldRelease)),
                 Err(failure) => drop(failures.insert(host, failure)),
             }
         }
@@ -180,7 +176,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
         let mut failures = survey.explore().await?;
         if survey.heard(&failures).is_some() {
             // The host may have failed a moment ago.
-            survey.hosts.pause().await;
+            survey.hosts.pause(2 * ELECTION_TICKS).await;
             failures = survey.explore().await?;
         }
         survey.check(lost, failures)?;
@@ -249,3 +245,5 @@ impl<'h, H: Hosts> Survey<'h, H> {
         Ok(())
     }
 }
+
+use crate::node::tuning::ELECTION_TICKS;

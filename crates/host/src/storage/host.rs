@@ -56,6 +56,9 @@ pub(crate) struct About {
     /// recovered too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) former_clusters: Vec<u64>,
+    /// The id of the backup from which this host has begun the cluster, until all its placed groups are restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restoring: Option<u64>,
 }
 
 impl About {
@@ -95,6 +98,7 @@ impl HostDirectory {
                     starts: 0,
                     is_alone: false,
                     former_clusters: Vec::new(),
+                    restoring: None,
                 },
             },
         };

@@ -22,6 +22,8 @@ pub(super) struct Room {
     pub(super) probes: BTreeSet<GroupId>,
     /// The ticks at which writes began to wait for room, and at which they last had to.
     waits: Option<(u64, u64)>,
+    /// Whether no leader may append writes, because a backup chooses its cut.
+    is_paused: bool,
 }
 
 impl Room {
@@ -62,8 +64,15 @@ impl Compaction {
         storage.room().saturating_sub(charged)
     }
 
+    pub(crate) const fn pause_writes(&mut self, is_paused: bool) {
+        self.room.is_paused = is_paused;
+    }
+
     /// Returns the number of bytes that a leader may append. Probes end when its entries are close to twice the limit.
     pub(crate) fn room_to_append(&self, id: GroupId, groups: &Groups, storage: &Storage) -> u64 {
+        if self.room.is_paused {
+            return 0;
+        }
         let needed =
             || storage.used_bytes() + self.charged_bytes(id) + groups.len() as u64 * GROUP_BYTES;
         let may_probe =
@@ -102,7 +111,7 @@ impl Compaction {
         groups: &mut Groups,
         storage: &Storage,
     ) -> Option<GroupId> {
-        self.room.queued.front()?;
+        self.room.queued.front().filter(|_| !self.room.is_paused)?;
         let has_room = |&id| self.room_of(id, groups.now(), storage) > 0;
         let position = (storage.room() > 0).then(|| self.room.queued.iter().position(has_room));
         let queued = &mut self.room.queued;

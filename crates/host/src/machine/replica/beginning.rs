@@ -20,6 +20,11 @@ impl<M: Machine> Replica<M> {
         self.state.roles = None;
     }
 
+    /// Adds a group to the list of a new cluster. [`continue_in`](Self::continue_in) gives it its first voters.
+    pub(crate) fn list_group(&mut self, group: GroupId) {
+        self.state.create_group(group);
+    }
+
     /// Makes this state the first state of a new cluster, whose first members are in `plan`.
     pub fn continue_in(&mut self, plan: &Plan) {
         let members = Arc::make_mut(&mut self.state.members);
@@ -97,3 +102,5 @@ impl<M: Machine> Replica<M> {
         self.state.last_applied = LogId::new(term.0.max(1), index.0 + 1);
     }
 }
+
+use crate::storage::log::GroupId;

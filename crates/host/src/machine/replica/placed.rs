@@ -23,10 +23,22 @@ impl<M: Machine> Replica<M> {
     /// Makes a copy of another group the first state of this one. The `child` of a split needs a copy that is frozen for it.
     pub(crate) fn begin_with_copy(
         &mut self,
-        mut from: impl Read,
+        from: impl Read,
         replicas: ConfState,
         child: Option<u64>,
     ) -> Result<(), ReplicaError> {
+        let (has_entries, mut from) = Self::detect_backup(from)?;
+        if has_entries {
+            self.load_with_entries(from)?;
+            let last_applied = LogId::new(1, self.state.last_applied.index.0 + 1);
+            self.state = State {
+                replicas,
+                last_applied,
+                owner: self.owner,
+                ..State::default()
+            };
+            return Ok(());
+        }
         let mut copied = State::default();
         copied.read(&mut from)?;
         let mut state = State {

@@ -14,7 +14,7 @@ use crate::cluster::start::first_replica;
 use crate::cluster::{Conversation, Network};
 use crate::machine::Machine;
 use crate::membership::{FIRST_GROUP, Members, ReplicaId};
-use crate::node::tuning::{ELECTION_TICKS, MAX_TRANSPORT_TICK};
+use crate::node::tuning::MAX_TRANSPORT_TICK;
 use crate::placement::Amendment;
 use crate::recovery::inventory::{Disk, Knowledge, Open};
 use crate::recovery::protocol::{
@@ -199,7 +199,10 @@ impl<'n> Stopped<'n> {
             }
             Request::Catalog => return self.disk.catalog(None),
             Request::Entries(id, after) => return self.disk.entries(GroupId(id), LogIndex(after)),
-            Request::State(..) | Request::File(..) => {
+            Request::State(..)
+            | Request::File(..)
+            | Request::Positions(_)
+            | Request::Copies(..) => {
                 return Err(failed("it fetches its own data"));
             }
             Request::Change(fence, steps) => (fence, steps),
@@ -279,21 +282,21 @@ impl Hosts for Stopped<'_> {
             asked.iter().filter_map(|it| it.as_ref().ok().copied()),
             None,
         );
-        let reply = |link| {
+        let mut reply = |link| {
             replies
                 .remove(&link)
                 .flatten()
                 .unwrap_or(Err(Failure::Silence))
         };
-        let mut reply = reply;
+
         asked
             .into_iter()
             .map(|it| it.map_or_else(|own| own, &mut reply))
             .collect()
     }
 
-    async fn pause(&mut self) {
-        let until = self.network.time() + 2 * ELECTION_TICKS as u32 * self.settings.tick();
+    async fn pause(&mut self, ticks: u64) {
+        let until = self.network.time() + ticks as u32 * self.settings.tick();
         self.converse([].into_iter(), Some(until));
     }
 

@@ -1,0 +1,56 @@
+//! The errors of the backup of a cluster.
+
+use std::io;
+
+use thiserror::Error;
+
+use super::OpenError;
+
+/// Why the [backup of a cluster](crate::Replicated::cluster_backup) cannot be written, checked or restored.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// These groups have no leader with a majority, are closed, or do not finish a split.
+    #[error("these groups are unavailable: {}. Check their status, or allow a partial backup", first_few(.0))]
+    Unavailable(Vec<String>),
+    /// The hosts have not answered within the time for which writes may wait, or have compacted their logs too fast.
+    #[error(
+        "the backup has found no common moment of all groups. Try again with less load, or raise `max_log_bytes`"
+    )]
+    Overloaded,
+    /// The host with this name runs a release without such backups.
+    #[error("host {0} runs an older release. Upgrade it, and try again")]
+    NeedsUpgrade(String),
+    /// The backup cannot be written or read.
+    #[error("cannot use the backup: {0}")]
+    Io(#[from] io::Error),
+    /// The backup has this fault.
+    #[error("the backup is not usable: {0}. Use another one")]
+    Damaged(String),
+    /// The backup has no group with this id.
+    #[error("the backup contains no group with the id {0}. Its summary lists the groups")]
+    NoSuchGroup(u64),
+    /// The first host of the new cluster cannot start.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The new cluster cannot get a member or a group, for this reason.
+    #[error(
+        "the restore has failed: {0}. Remove the cause, and call it again with the same directory"
+    )]
+    Restore(String),
+    /// This host has stopped, or belongs to no cluster yet.
+    #[error("this host has stopped, or is not a member of a cluster. Use another host")]
+    Stopped,
+    /// The [time limit](crate::Replicated::with_timeout) of the handle has passed.
+    #[error("the time limit has passed. Try again with a longer one")]
+    TimedOut,
+}
+
+fn first_few(names: &[String]) -> String {
+    match names.split_at_checked(10) {
+        Some((first, others @ [_, ..])) => {
+            format!("{}, and {} more", first.join(", "), others.len())
+        }
+        Some(_) | None => names.join(", "),
+    }
+}

@@ -1,0 +1,117 @@
+//! A backup that was checked, and from which single groups can be read in any order.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+
+use super::format::{BackupSummary, Item, Parts, read_item, scan};
+use crate::api::error::OpenError;
+use crate::api::error::backup::BackupError;
+use crate::machine::{Backup, ReplicaBackup};
+
+/// The bytes of a backup.
+pub trait Source: Read + Seek + Send {}
+
+impl<T: Read + Seek + Send> Source for T {}
+
+type Open = dyn Fn() -> io::Result<Box<dyn Source>> + Send + Sync;
+
+/// A checked backup of a cluster.
+pub struct Archive {
+    open: Arc<Open>,
+    pub(crate) summary: BackupSummary,
+    groups: BTreeMap<u64, Parts>,
+}
+
+/// Reads one piece after the other.
+pub(crate) struct Joined<I>(Bytes, I);
+
+impl<I: Iterator<Item = io::Result<Bytes>>> Read for Joined<I> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.0.is_empty() {
+            match self.1.next() {
+                Some(piece) => self.0 = piece?,
+                None => return Ok(0),
+            }
+        }
+        (&mut self.0).reader().read(buffer)
+    }
+}
+
+impl Archive {
+    /// Reads and checks a backup. `open` returns a new reader for it.
+    ///
+    /// # Errors
+    ///
+    /// If the backup cannot be read, is cut, or is damaged.
+    pub fn new(
+        open: impl Fn() -> io::Result<Box<dyn Source>> + Send + Sync + 'static,
+    ) -> Result<Self, BackupError> {
+        let (summary, groups) = scan(&mut BufReader::new(open()?))?;
+        let open = Arc::new(open);
+        Ok(Self {
+            open,
+            summary,
+            groups,
+        })
+    }
+
+    pub(super) fn parts(&self, id: u64) -> Result<&Parts, BackupError> {
+        let is_saved = self
+            .summary
+            .groups
+            .binary_search_by_key(&id, |it| it.id)
+            .is_ok();
+        self.groups
+            .get(&id)
+            .filter(|_| is_saved)
+            .ok_or(BackupError::NoSuchGroup(id))
+    }
+
+    /// Returns the data in the frames at these offsets. The file is opened at the first read.
+    pub(super) fn pieces(
+        &self,
+        offsets: Vec<u64>,
+    ) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
+        let (open, mut source) = (Arc::clone(&self.open), None);
+        offsets.into_iter().map(move |offset| {
+            let source = match &mut source {
+                Some(source) => source,
+                none => none.insert(open()?),
+            };
+            source.seek(SeekFrom::Start(offset))?;
+            match read_item(source, offset).map_err(io::Error::other)?.1 {
+                Item::State(_, data) | Item::Entries(_, _, data) => Ok(data),
+                Item::Begin(..) | Item::End(_) => Err(io::Error::other("the backup has changed")),
+            }
+        })
+    }
+
+    pub(super) fn state(&self, parts: &Parts) -> impl Read + Send + use<> {
+        Joined(Bytes::new(), self.pieces(parts.state.clone()))
+    }
+
+    /// Returns the content of a backup of one group.
+    pub(crate) fn content(&self, id: u64) -> Result<impl Read + Send + use<>, BackupError> {
+        let parts = self.parts(id)?;
+        let entries = self
+            .pieces(parts.entries.clone())
+            .map(|it| it.map(|it| ReplicaBackup::entries(&it)));
+        let header = io::Cursor::new(ReplicaBackup::header(parts.state_bytes));
+        Ok(Read::chain(header, self.state(parts)).chain(Joined(Bytes::new(), entries)))
+    }
+
+    /// Returns the backup of one group.
+    ///
+    /// # Errors
+    ///
+    /// If the backup has no such group.
+    pub fn backup(&self, id: u64) -> Result<Backup, BackupError> {
+        let content = self.content(id)?;
+        Ok(Box::new(|| {
+            Ok::<Box<dyn Read>, OpenError>(Box::new(content))
+        }))
+    }
+}

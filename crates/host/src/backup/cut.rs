@@ -1,0 +1,114 @@
+//! The position of each group at one moment.
+//!
+//! First all hosts stop appending writes. Then each host reports its commit indexes, and continues. A write in the cut was appended before
+//! all hosts had stopped. Each write that had returned by then is committed, and so is in the cut too.
+//!
+//! This holds for a group if the same replica leads in both steps, and a majority of its voters knows no later term in the second one.
+
+use std::collections::BTreeMap;
+
+use super::format::Position;
+use crate::recovery::{Lead, Positions};
+
+/// The leader of a group, and its last committed entry.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Source {
+    pub(super) host: u64,
+    pub(super) commit: Position,
+}
+
+/// Returns the groups whose leaders have all committed entries. With `is_cut`, they must also have appended no write meanwhile.
+pub(super) fn sources(hosts: &BTreeMap<u64, Positions>, is_cut: bool) -> BTreeMap<u64, Source> {
+    let all = || {
+        hosts
+            .iter()
+            .flat_map(|(&host, it)| it.replicas.iter().map(move |it| (host, it)))
+    };
+    let terms: BTreeMap<_, _> = all()
+        .map(|(_, it)| ((it.group, it.replica), it.term))
+        .collect();
+    let valid = all().filter_map(|(host, replica)| {
+        let Lead {
+            commit,
+            voters,
+            is_steady,
+        } = replica.lead.as_ref()?;
+        let agrees = |&&voter: &&u64| {
+            terms
+                .get(&(replica.group, voter))
+                .is_some_and(|&it| it <= replica.term)
+        };
+        let has_majority =
+            |all: &Vec<u64>| all.is_empty() || all.iter().filter(agrees).count() > all.len() / 2;
+        let is_valid =
+            voters.iter().all(has_majority) && (*is_steady || !is_cut || planted!(CutUnsteady));
+        is_valid.then_some((
+            replica.group,
+            Source {
+                host,
+                commit: *commit,
+            },
+        ))
+    });
+    let mut sources = BTreeMap::new();
+    for (group, source) in valid {
+        let known: &mut Source = sources.entry(group).or_insert(source);
+        *known = if source.commit > known.commit {
+            source
+        } else {
+            *known
+        };
+    }
+    sources
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recovery::ReplicaPosition;
+
+    fn host(replica: u64, term: u64, is_steady: Option<bool>) -> (u64, Positions) {
+        let lead = is_steady.map(|is_steady| Lead {
+            commit: (term, 9),
+            voters: [vec![1, 2, 3], Vec::new()],
+            is_steady,
+        });
+        let replicas = vec![ReplicaPosition {
+            group: 5,
+            replica,
+            term,
+            lead,
+        }];
+        (
+            replica,
+            Positions {
+                replicas,
+                ..Positions::default()
+            },
+        )
+    }
+
+    #[test]
+    fn a_cut_needs_a_steady_leader_with_a_majority() {
+        let leader = |hosts: &[(u64, Positions)], is_cut| {
+            sources(&hosts.iter().cloned().collect(), is_cut)
+                .get(&5)
+                .map(|it| it.host)
+        };
+        assert_eq!(
+            leader(&[host(1, 4, Some(true)), host(2, 4, None)], true),
+            Some(1)
+        );
+        assert_eq!(
+            leader(&[host(1, 4, Some(true))], true),
+            None,
+            "it may be deposed"
+        );
+        assert_eq!(
+            leader(&[host(1, 4, Some(true)), host(2, 5, None)], true),
+            None
+        );
+        let new = [host(1, 4, Some(false)), host(2, 4, None)];
+        assert_eq!((leader(&new, true), leader(&new, false)), (None, Some(1)));
+    }
+}

@@ -1,0 +1,240 @@
+//! The stream of a backup.
+//!
+//! It begins with [`MAGIC`]. Frames with a length and a CRC-32 follow, as on a connection. Each frame contains its number and an [`Item`], as
+//! MessagePack with the names of the fields. The last item lists the groups, so a cut stream is never taken for a complete one.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::time::{Duration, SystemTime};
+
+use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use crate::api::error::backup::BackupError;
+use crate::placement::Policy;
+use crate::transport::MAX_FRAME_BYTES;
+use crate::transport::wire::{read_frame, write_frame};
+
+/// The name of the format, and its version.
+pub(crate) const MAGIC: &[u8; 24] = b"almadia cluster backup 1";
+
+/// The term and the index of an entry.
+pub(super) type Position = (u64, u64);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Item {
+    /// The data of a group begins at this position. It replaces all earlier data of the group.
+    Begin(u64, Position),
+    /// The next piece of the state of a group. It has the format of a snapshot.
+    State(u64, Bytes),
+    /// The entries of a group after the first position up to the second one, as a message of Raft.
+    Entries(u64, [Position; 2], Bytes),
+    End(BackupSummary),
+}
+
+/// What a backup of a cluster contains.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupSummary {
+    /// A random number for this backup.
+    pub id: u64,
+    /// The id of the cluster.
+    pub cluster: u64,
+    /// The moment that the backup shows, in milliseconds since 1970.
+    pub unix_millis: u64,
+    /// Whether the cluster has enabled placement.
+    pub has_placement: bool,
+    /// The saved groups, by their ids.
+    pub groups: Vec<GroupBackup>,
+    /// The groups that a partial backup lacks.
+    pub missing: Vec<String>,
+}
+
+/// One group in a [`BackupSummary`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupBackup {
+    /// The id of the group in the saved cluster. The first group has the id 1.
+    pub id: u64,
+    /// The name of a placed group.
+    pub name: Option<String>,
+    /// The kind of a placed group.
+    pub kind: Option<String>,
+    /// The policy of a placed group.
+    pub policy: Option<Policy>,
+    /// The index of the last entry.
+    pub last_entry: u64,
+    /// The size of the state and of the later entries, in bytes.
+    pub size_bytes: u64,
+}
+
+pub(super) struct Writer<W> {
+    out: W,
+    frames: u64,
+    pub(super) size_bytes: u64,
+}
+
+impl<W: Write> Writer<W> {
+    pub(super) fn begin(mut out: W) -> io::Result<Self> {
+        out.write_all(MAGIC)?;
+        let size_bytes = MAGIC.len() as u64;
+        Ok(Self {
+            out,
+            frames: 0,
+            size_bytes,
+        })
+    }
+
+    pub(super) fn write(&mut self, item: &Item) -> io::Result<()> {
+        let content = rmp_serde::to_vec_named(&(self.frames, item)).map_err(io::Error::other)?;
+        let mut frame = BytesMut::new();
+        write_frame(&mut frame, |out| out.extend_from_slice(&content));
+        (self.frames, self.size_bytes) = (self.frames + 1, self.size_bytes + frame.len() as u64);
+        self.out.write_all(&frame)?;
+        match item {
+            Item::End(_) => self.out.flush(),
+            Item::Begin(..) | Item::State(..) | Item::Entries(..) => Ok(()),
+        }
+    }
+}
+
+fn damaged(offset: u64) -> BackupError {
+    BackupError::Damaged(format!("it is damaged after byte {offset}"))
+}
+
+/// Reads the frame at an offset. Returns its number, its item and its size.
+pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<(u64, Item, u64), BackupError> {
+    let mut frame = Vec::new();
+    let mut read = |frame: &mut Vec<u8>, length: u64| match from.take(length).read_to_end(frame)?
+        as u64
+        == length
+    {
+        true => Ok(()),
+        false => Err(BackupError::Damaged(format!(
+            "it is incomplete after byte {offset}"
+        ))),
+    };
+    read(&mut frame, 8)?;
+    let length = u32::from_le_bytes([frame[0], frame[1], frame[2], frame[3]]);
+    if length as usize > MAX_FRAME_BYTES {
+        return Err(damaged(offset));
+    }
+    read(&mut frame, length.into())?;
+    let content = read_frame(&mut Bytes::from(frame).into(), MAX_FRAME_BYTES)
+        .ok()
+        .flatten();
+    let (number, item) = content
+        .and_then(|it| rmp_serde::from_slice(&it).ok())
+        .ok_or_else(|| damaged(offset))?;
+    Ok((number, item, 8 + u64::from(length)))
+}
+
+/// The offsets of the frames of one group.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Parts {
+    pub(super) state: Vec<u64>,
+    pub(super) state_bytes: u64,
+    pub(super) entries: Vec<u64>,
+    last: Position,
+    size_bytes: u64,
+}
+
+/// Reads and checks a whole backup.
+pub(super) fn scan(
+    from: &mut dyn Read,
+) -> Result<(BackupSummary, BTreeMap<u64, Parts>), BackupError> {
+    let mut magic = Vec::new();
+    from.take(MAGIC.len() as u64).read_to_end(&mut magic)?;
+    if magic != MAGIC {
+        let fault = match magic.starts_with(&MAGIC[..MAGIC.len() - 1]) && magic.len() == MAGIC.len()
+        {
+            true => "a later release has written it",
+            false => "it is no backup of a cluster. For the backup of one group, call `restore`",
+        };
+        return Err(BackupError::Damaged(fault.to_owned()));
+    }
+    let (mut groups, mut offset) = (BTreeMap::<u64, Parts>::new(), MAGIC.len() as u64);
+    for expected in 0.. {
+        let (number, item, size) = read_item(from, offset)?;
+        match item {
+            _ if number != expected => break,
+            Item::Begin(group, last) => drop(groups.insert(
+                group,
+                Parts {
+                    last,
+                    ..Parts::default()
+                },
+            )),
+            Item::State(group, piece) => {
+                let parts = groups.get_mut(&group).ok_or_else(|| damaged(offset))?;
+                parts.state.push(offset);
+                parts.state_bytes += piece.len() as u64;
+                parts.size_bytes += piece.len() as u64;
+            }
+            Item::Entries(group, [after, last], entries) => {
+                let parts = groups
+                    .get_mut(&group)
+                    .filter(|it| it.last == after)
+                    .ok_or_else(|| damaged(offset))?;
+                parts.entries.push(offset);
+                (parts.last, parts.size_bytes) = (last, parts.size_bytes + entries.len() as u64);
+            }
+            Item::End(summary) => {
+                let is_there = |it: &GroupBackup| {
+                    groups.get(&it.id).is_some_and(|parts| {
+                        (parts.last.1, parts.size_bytes) == (it.last_entry, it.size_bytes)
+                    })
+                };
+                if summary.groups.iter().all(is_there) && from.read(&mut [0])? == 0 {
+                    return Ok((summary, groups));
+                }
+                break;
+            }
+        }
+        offset += size;
+    }
+    Err(damaged(offset))
+}
+
+impl BackupSummary {
+    /// Reads a whole backup, and checks that it is complete and undamaged. This needs no cluster.
+    ///
+    /// # Errors
+    ///
+    /// If the backup cannot be read, is cut, or is damaged.
+    pub fn check(backup: impl Read) -> Result<Self, BackupError> {
+        scan(&mut io::BufReader::new(backup)).map(|it| it.0)
+    }
+
+    /// Returns the placed group with this name.
+    #[must_use]
+    pub fn group(&self, name: &str) -> Option<&GroupBackup> {
+        self.groups
+            .iter()
+            .find(|it| it.name.as_deref() == Some(name))
+    }
+}
+
+impl fmt::Display for BackupSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The formatter refuses years after 9999.
+        let time = SystemTime::UNIX_EPOCH
+            + Duration::from_millis(self.unix_millis.min(253_000_000_000_000));
+        let (groups, bytes) = (
+            self.groups.len(),
+            self.groups
+                .iter()
+                .fold(0u64, |sum, it| sum.saturating_add(it.size_bytes)),
+        );
+        write!(
+            f,
+            "{groups} groups with {bytes} bytes, at {}",
+            humantime::format_rfc3339_seconds(time)
+        )?;
+        match &self.missing[..] {
+            [] => Ok(()),
+            missing => write!(f, "; MISSING: {}", missing.join(", ")),
+        }
+    }
+}

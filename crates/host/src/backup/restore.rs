@@ -1,0 +1,128 @@
+//! Prepares the directory of the first host of a new cluster, with the groups on all hosts from a backup.
+//!
+//! Only the first group needs its state machine now. Each other one gets a snapshot and a log, as if this host had always been its only
+//! member. The user opens it as usual.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use almadia::{ConfState, Entry, HardState, LogId, NodeId, Payload, Snapshot};
+use bytes::Bytes;
+
+use super::archive::Archive;
+use crate::api::error::OpenError;
+use crate::api::error::backup::BackupError;
+use crate::api::settings::Settings;
+use crate::cluster::{Network, start};
+use crate::machine::state::State;
+use crate::machine::{LogCommand, Machine, Owner, ReplicaBackup, reset_in};
+use crate::membership::{FIRST_GROUP, Members, Plan, Reset};
+use crate::storage::files::AnyFiles;
+use crate::storage::group::write;
+use crate::storage::log::{Batch, GroupId};
+use crate::storage::{HostDirectory, write_first_voters};
+
+/// Begins a new cluster with a backup. Opens the directory if an earlier call with this backup has not restored the placed groups yet.
+pub(crate) fn prepare<M: Machine>(
+    settings: &Settings,
+    files: AnyFiles,
+    (archive, machine): (&Archive, M),
+    network: &mut dyn Network,
+) -> Result<(HostDirectory, M), BackupError> {
+    let mut directory = HostDirectory::open(files, settings)?;
+    if directory.about.restoring == Some(archive.summary.id) {
+        return Ok((directory, machine));
+    }
+    let plan = start::plan_new_cluster(settings, &mut directory, network)?;
+    let mut replica = start::first_replica(machine, plan.cluster, &[]);
+    // A partial backup can lack the first group.
+    if let Ok(content) = archive.content(FIRST_GROUP.0) {
+        replica.restore_backup(content).map_err(OpenError::State)?;
+    }
+    replica.forget_cluster();
+    for group in archive
+        .summary
+        .groups
+        .iter()
+        .filter(|it| it.id > FIRST_GROUP.0 && it.name.is_none())
+    {
+        write_group(archive, GroupId(group.id), &plan, &mut directory)?;
+        replica.list_group(GroupId(group.id));
+    }
+    directory.about.restoring = Some(archive.summary.id);
+    start::begin_cluster(&mut directory, &mut replica, plan)?;
+    Ok((directory, replica.into_machine()))
+}
+
+/// Removes what an entry says about the members of the old cluster.
+fn without_members(entry: &Entry, me: u64) -> Entry {
+    let data = match &entry.payload {
+        Payload::Change(_) => Bytes::new(),
+        // The entries after it have the term of the recovery, so it has to stay.
+        Payload::Data(data) if reset_in(data).is_some() => LogCommand::reset(&Reset {
+            voter: me,
+            ..Reset::default()
+        }),
+        Payload::Data(_) => return entry.clone(),
+    };
+    Entry {
+        payload: Payload::Data(data),
+        ..entry.clone()
+    }
+}
+
+fn write_group(
+    archive: &Archive,
+    id: GroupId,
+    plan: &Plan,
+    directory: &mut HostDirectory,
+) -> Result<(), BackupError> {
+    let (me, parts) = (directory.about.identity.replica.0, archive.parts(id.0)?);
+    let (voters, mut batch) = (ConfState::of_voters(NodeId::new(me)), Batch::default());
+    let hard_state = |last: LogId| HardState {
+        current_term: last.term,
+        voted_for: None,
+        commit_index: last.index,
+    };
+    // An interrupted attempt may have left data.
+    batch.remove(id);
+    write_first_voters(&mut batch, id, &me.to_le_bytes());
+    let (mut content, mut state) = (archive.state(parts), State::default());
+    if parts.state_bytes > 0 {
+        state.read(&mut content).map_err(OpenError::State)?;
+    }
+    if state.last_applied != LogId::ZERO {
+        state.owner = Some(Owner {
+            cluster: plan.cluster.0,
+            group: id.0,
+        });
+        (state.members, state.directed) = (Arc::new(Members::of_group(&voters)), None);
+        let last = state.last_applied;
+        directory.snapshots.write(
+            id,
+            last,
+            &mut io::Cursor::new(state.to_bytes()).chain(content),
+        )?;
+        let snapshot = Snapshot {
+            last_included: last,
+            conf_state: voters,
+            data: Bytes::new(),
+        };
+        write(&mut batch, id, Some(&snapshot), &[], Some(hard_state(last)));
+    }
+    directory.log.write(&batch).map_err(OpenError::Log)?;
+    for piece in archive.pieces(parts.entries.clone()) {
+        let entries = ReplicaBackup::decode_entries(piece?).map_err(OpenError::State)?;
+        let (last, mut batch) = (entries.last_id(), Batch::default());
+        let entries = Vec::from_iter(entries.iter().map(|it| without_members(it, me)));
+        write(
+            &mut batch,
+            id,
+            None,
+            &[entries.into()],
+            last.map(hard_state),
+        );
+        directory.log.write(&batch).map_err(OpenError::Log)?;
+    }
+    Ok(())
+}

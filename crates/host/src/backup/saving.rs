@@ -1,0 +1,451 @@
+//! The procedure that writes the backup of a cluster.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::Write;
+
+use bytes::Bytes;
+
+use super::cut::{Source, sources};
+use super::format::{BackupSummary, GroupBackup, Item, Position, Writer};
+use crate::api::error::backup::BackupError;
+use crate::node::tuning::{
+    BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_PATIENCE_TICKS, BACKUP_RETRY_TICKS, BACKUP_TICKS,
+    MAX_CUTS,
+};
+use crate::placement::Description;
+use crate::recovery::{
+    Copied, Failure, Hosts, Pausing, Positions, Question, Reply, Request, Wanted, is_last_piece,
+};
+
+/// How far a backup or a restore has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupProgress {
+    /// The number of groups that are copied.
+    pub groups_done: usize,
+    /// The number of all groups.
+    pub groups: usize,
+    /// The size of the copied data, in bytes.
+    pub bytes: u64,
+}
+
+/// The groups of the cluster.
+#[derive(Default)]
+pub(crate) struct Listing {
+    /// False if the first group or the catalog has no leader, so that the list may lack groups.
+    pub(crate) is_current: bool,
+    pub(crate) has_placement: bool,
+    /// Only a placed group has a description.
+    pub(crate) groups: BTreeMap<u64, Option<Description>>,
+    /// The groups that take part in a split.
+    pub(crate) splitting: BTreeSet<u64>,
+    pub(crate) unix_millis: u64,
+}
+
+/// What a backup needs from the host on which it runs.
+pub(crate) trait Lister: Hosts {
+    /// Returns `None` if the host has stopped.
+    async fn list(&mut self) -> Option<Listing>;
+}
+
+/// The data of one group in the stream.
+#[derive(Clone, Copy)]
+struct Saved {
+    last: Position,
+    size_bytes: u64,
+}
+
+type Sources = BTreeMap<u64, Source>;
+type Result<T> = std::result::Result<T, BackupError>;
+
+struct Saving<'a, H, W> {
+    hosts: &'a mut H,
+    out: Writer<W>,
+    progress: &'a mut dyn FnMut(BackupProgress),
+    /// The answers to the last request for positions. That of this host has the members.
+    positions: BTreeMap<u64, Positions>,
+    id: u64,
+    saved: BTreeMap<u64, Saved>,
+    groups: usize,
+    /// The size of the stream at which the saved groups next get their new entries.
+    next_catch_up: u64,
+}
+
+fn title(id: u64, about: Option<&Description>) -> String {
+    about.map_or_else(|| format!("group {id}"), |it| format!("{:?}", it.name))
+}
+
+/// Writes a backup. If it `is_partial`, it leaves out the groups that stay unavailable.
+pub(crate) async fn save(
+    hosts: &mut impl Lister,
+    out: impl Write,
+    is_partial: bool,
+    progress: &mut dyn FnMut(BackupProgress),
+) -> Result<BackupSummary> {
+    let mut saving = Saving {
+        hosts,
+        out: Writer::begin(out)?,
+        progress,
+        positions: BTreeMap::new(),
+        id: 0,
+        saved: BTreeMap::new(),
+        groups: 0,
+        next_catch_up: BACKUP_CATCH_UP_BYTES,
+    };
+    let (mut waited, mut cuts) = (0, 0);
+    loop {
+        let listing = saving.list().await?;
+        let sources = saving.survey().await?;
+        let skips = is_partial && waited >= BACKUP_PATIENCE_TICKS;
+        let mut lacking = listing.lacking(&sources);
+        if lacking.is_empty() || is_partial || !saving.saved.is_empty() {
+            saving.catch_up(&sources).await?;
+            saving.copy(&listing, &sources).await?;
+        }
+        if lacking.is_empty() || skips {
+            if let Some(summary) = saving.cut(skips).await? {
+                saving.out.write(&Item::End(summary.clone()))?;
+                return Ok(summary);
+            }
+            cuts += 1;
+            lacking.clear();
+        }
+        // Much work is worth more waiting. A large split takes its time too.
+        let is_worthwhile = !saving.saved.is_empty()
+            || listing.is_current && listing.groups.keys().all(|it| sources.contains_key(it));
+        if cuts > MAX_CUTS {
+            return Err(BackupError::Overloaded);
+        } else if !lacking.is_empty()
+            && !is_partial
+            && waited
+                >= if is_worthwhile {
+                    BACKUP_TICKS
+                } else {
+                    BACKUP_PATIENCE_TICKS
+                }
+        {
+            return Err(BackupError::Unavailable(lacking));
+        }
+        saving.hosts.pause(BACKUP_RETRY_TICKS).await;
+        waited += BACKUP_RETRY_TICKS;
+    }
+}
+
+impl Listing {
+    /// Returns the groups that cannot be saved now.
+    fn lacking(&self, sources: &Sources) -> Vec<String> {
+        let lacking = self
+            .groups
+            .iter()
+            .filter(|(id, _)| !sources.contains_key(id) || self.splitting.contains(id));
+        let list = (!self.is_current).then(|| "the list of groups".to_owned());
+        list.into_iter()
+            .chain(lacking.map(|(&id, about)| title(id, about.as_ref())))
+            .collect()
+    }
+}
+
+impl<H: Lister, W: Write> Saving<'_, H, W> {
+    async fn list(&mut self) -> Result<Listing> {
+        let listing = self.hosts.list().await.ok_or(BackupError::Stopped)?;
+        self.groups = listing.groups.len();
+        Ok(listing)
+    }
+
+    async fn ask(&mut self, to: u64, request: Request) -> Option<Reply> {
+        self.hosts
+            .ask(vec![Question {
+                to,
+                member: None,
+                request,
+            }])
+            .await
+            .pop()?
+            .ok()
+    }
+
+    /// Replaces the positions with those of the hosts that answer.
+    async fn collect(&mut self, hosts: Vec<u64>, pausing: Pausing) -> Result<()> {
+        let question = |&to: &u64| Question {
+            to,
+            member: None,
+            request: Request::Positions(pausing),
+        };
+        let (me, outcomes) = (
+            self.hosts.me(),
+            self.hosts.ask(hosts.iter().map(question).collect()).await,
+        );
+        let names = self
+            .positions
+            .remove(&me)
+            .map(|it| it.members)
+            .unwrap_or_default();
+        self.positions.clear();
+        for (host, outcome) in hosts.into_iter().zip(outcomes) {
+            match outcome {
+                Ok(Reply::Positions(positions)) => drop(self.positions.insert(host, positions)),
+                Err(Failure::OldRelease) => {
+                    return Err(BackupError::NeedsUpgrade(
+                        names.get(&host).cloned().unwrap_or_default(),
+                    ));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        self.positions
+            .contains_key(&me)
+            .then_some(())
+            .ok_or(BackupError::Stopped)
+    }
+
+    /// Asks all running members for the leaders of the groups.
+    async fn survey(&mut self) -> Result<Sources> {
+        let me = self.hosts.me();
+        self.collect(vec![me], Pausing::OnlyMembers).await?;
+        let own = &self.positions[&me];
+        self.id = if self.id == 0 { own.nonce } else { self.id };
+        self.collect(
+            own.members
+                .keys()
+                .copied()
+                .chain([me])
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect(),
+            Pausing::No,
+        )
+        .await?;
+        Ok(sources(&self.positions, false))
+    }
+
+    fn write(&mut self, item: &Item) -> Result<()> {
+        self.out.write(item)?;
+        match *item {
+            Item::Begin(group, last) => drop(self.saved.insert(
+                group,
+                Saved {
+                    last,
+                    size_bytes: 0,
+                },
+            )),
+            Item::State(group, ref data) | Item::Entries(group, _, ref data) => {
+                self.saved
+                    .entry(group)
+                    .and_modify(|it| it.size_bytes += data.len() as u64);
+            }
+            Item::End(_) => {}
+        }
+        if let Item::Entries(group, [_, last], _) = *item {
+            self.saved.entry(group).and_modify(|it| it.last = last);
+        }
+        Ok(())
+    }
+
+    /// Asks a host for the first groups in a queue, and removes those that its answer covers.
+    async fn request(&mut self, host: u64, queue: &mut VecDeque<Wanted>) -> Vec<(Wanted, Copied)> {
+        let wanted = Vec::from_iter(queue.iter().take(BACKUP_BATCH).copied());
+        match self.ask(host, Request::Copies(self.id, wanted)).await {
+            Some(Reply::Copies(copies)) if !copies.is_empty() => queue
+                .drain(..copies.len().min(queue.len()))
+                .zip(copies)
+                .collect(),
+            Some(_) | None => {
+                queue.clear();
+                Vec::new()
+            }
+        }
+    }
+
+    /// Copies the state of each group that has none in the stream.
+    async fn copy(&mut self, listing: &Listing, sources: &Sources) -> Result<()> {
+        let mut queues: BTreeMap<u64, VecDeque<Wanted>> = BTreeMap::new();
+        for (&group, source) in sources
+            .iter()
+            .filter(|it| listing.groups.contains_key(it.0) && !self.saved.contains_key(it.0))
+        {
+            queues.entry(source.host).or_default().push_back(Wanted {
+                group,
+                entries: None,
+            });
+        }
+        for (host, mut queue) in queues {
+            while !queue.is_empty() {
+                for (Wanted { group, .. }, copied) in self.request(host, &mut queue).await {
+                    if let Copied::State(position, piece) = copied {
+                        self.write(&Item::Begin(group, position))?;
+                        self.copy_pieces(host, group, piece).await?;
+                    }
+                }
+                self.keep_up().await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy_pieces(&mut self, host: u64, group: u64, mut piece: Bytes) -> Result<()> {
+        for number in 1.. {
+            let is_last = is_last_piece(&piece);
+            self.write(&Item::State(group, piece))?;
+            if is_last {
+                break;
+            }
+            self.keep_up().await?;
+            let Some(Reply::Data(_, next)) = self
+                .ask(host, Request::State(self.id, group, number))
+                .await
+                .filter(|_| self.saved.contains_key(&group))
+            else {
+                self.saved.remove(&group);
+                break;
+            };
+            piece = next;
+        }
+        Ok(())
+    }
+
+    /// Reports the progress. From time to time, fetches the new entries of the saved groups, before their hosts remove them.
+    async fn keep_up(&mut self) -> Result<()> {
+        let (groups_done, groups) = (self.saved.len().min(self.groups), self.groups);
+        (self.progress)(BackupProgress {
+            groups_done,
+            groups,
+            bytes: self.out.size_bytes,
+        });
+        if self.out.size_bytes >= self.next_catch_up {
+            let sources = self.survey().await?;
+            self.catch_up(&sources).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds entries to the saved groups, up to the positions in `sources`. Forgets a group whose entries no longer exist.
+    async fn catch_up(&mut self, sources: &Sources) -> Result<()> {
+        let mut queues: BTreeMap<u64, VecDeque<Wanted>> = BTreeMap::new();
+        for (&group, source) in sources {
+            // A recovery can replace entries. The host then refuses the position.
+            if let Some(saved) = self.saved.get(&group).filter(|it| it.last < source.commit) {
+                let entries = Some((saved.last, source.commit.1));
+                queues
+                    .entry(source.host)
+                    .or_default()
+                    .push_back(Wanted { group, entries });
+            }
+        }
+        for (host, mut queue) in queues {
+            while !queue.is_empty() {
+                for (Wanted { group, entries }, copied) in self.request(host, &mut queue).await {
+                    match (copied, entries) {
+                        (Copied::Entries(last, data), Some((after, until))) => {
+                            self.write(&Item::Entries(group, [after, last], data))?;
+                            queue.extend((last.1 < until).then_some(Wanted {
+                                group,
+                                entries: Some((last, until)),
+                            }));
+                        }
+                        (Copied::Gone, _) => drop(self.saved.remove(&group)),
+                        (Copied::Entries(..) | Copied::State(..) | Copied::NotNow, _) => {}
+                    }
+                }
+            }
+        }
+        self.next_catch_up = self.out.size_bytes + BACKUP_CATCH_UP_BYTES;
+        Ok(())
+    }
+
+    /// Tries to bring all groups to one moment. With `skips`, leaves out those without a leader.
+    async fn cut(&mut self, skips: bool) -> Result<Option<BackupSummary>> {
+        let sources = self.survey().await?;
+        self.catch_up(&sources).await?;
+        let before = self.list().await?;
+        // A silent host would use up the time for which writes may wait.
+        let (hosts, ticket) = (
+            Vec::from_iter(self.positions.keys().copied()),
+            self.positions[&self.hosts.me()].nonce,
+        );
+        self.collect(hosts, Pausing::Begin(ticket)).await?;
+        self.collect(
+            self.positions.keys().copied().collect(),
+            Pausing::End(ticket),
+        )
+        .await?;
+        let (mut cut, leaders) = (
+            super::cut::sources(&self.positions, true),
+            super::cut::sources(&self.positions, false),
+        );
+        let running: BTreeSet<u64> = self
+            .positions
+            .values()
+            .flat_map(|it| &it.replicas)
+            .map(|it| it.group)
+            .collect();
+        let mut after = self.list().await?;
+
+        // A group that was created meanwhile has all its data in its log, unless it comes from a split.
+        after
+            .groups
+            .retain(|id, _| running.contains(id) || before.groups.contains_key(id));
+        after.groups.extend(before.groups);
+        after.splitting.extend(before.splitting);
+        after.is_current &= before.is_current;
+        cut.retain(|id, _| after.groups.contains_key(id) && !after.splitting.contains(id));
+        let missing = after.lacking(&cut);
+        let is_stuck = |id: &u64| {
+            cut.contains_key(id) || !leaders.contains_key(id) || after.splitting.contains(id)
+        };
+        if !missing.is_empty() && !(skips && after.groups.keys().all(is_stuck)) {
+            return Ok(None);
+        }
+        for &group in Vec::from_iter(cut.keys().filter(|it| !self.saved.contains_key(it))) {
+            self.write(&Item::Begin(group, (0, 0)))?;
+        }
+        let is_there = |saved: &BTreeMap<u64, Saved>| {
+            cut.iter()
+                .all(|(id, it)| saved.get(id).is_some_and(|saved| saved.last == it.commit))
+        };
+        // A leader can commit entries before it has stored them itself.
+        for _ in 0..3 {
+            self.catch_up(&cut).await?;
+            if is_there(&self.saved) {
+                return Ok(Some(self.summary(&after, &cut, missing)));
+            }
+            self.hosts.pause(1).await;
+        }
+        self.saved.retain(|id, it| {
+            it.size_bytes > 0 && cut.get(id).is_none_or(|cut| it.last <= cut.commit)
+        });
+        Ok(None)
+    }
+
+    fn summary(&mut self, listing: &Listing, cut: &Sources, missing: Vec<String>) -> BackupSummary {
+        let group = |(&id, source): (&u64, &Source)| {
+            let about = listing.groups[&id].as_ref();
+            GroupBackup {
+                id,
+                name: about.map(|it| it.name.clone()),
+                kind: about.map(|it| it.kind.clone()),
+                policy: about.map(|it| it.policy.clone()),
+                last_entry: source.commit.1,
+                size_bytes: self.saved[&id].size_bytes,
+            }
+        };
+        let groups = Vec::from_iter(cut.iter().map(group));
+        (self.progress)(BackupProgress {
+            groups_done: groups.len(),
+            groups: groups.len(),
+            bytes: self.out.size_bytes,
+        });
+        BackupSummary {
+            id: self.id,
+            cluster: self
+                .positions
+                .values()
+                .map(|it| it.cluster)
+                .max()
+                .unwrap_or(0),
+            unix_millis: listing.unix_millis,
+            has_placement: listing.has_placement,
+            groups,
+            missing,
+        }
+    }
+}

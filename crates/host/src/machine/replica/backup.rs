@@ -1,0 +1,97 @@
+//! The two formats of the backup of one group.
+//!
+//! The first one is a snapshot. The second one comes from the backup of a cluster, and continues a snapshot with entries. It consists of
+//! [`MAGIC`], the size of the snapshot (8 bytes, possibly 0), the snapshot, and messages of Raft, each after its size (8 bytes).
+
+use std::io::{self, Read};
+
+use almadia::{Body, Entries, Message};
+use almadia_proto::Decode;
+use bytes::Bytes;
+
+use super::Replica;
+use crate::api::error::replica::ReplicaError;
+use crate::machine::Machine;
+use crate::machine::state::State;
+
+const MAGIC: [u8; 8] = *b"almadia+";
+
+/// The second format.
+pub(crate) struct ReplicaBackup;
+
+impl ReplicaBackup {
+    pub(crate) fn header(state_bytes: u64) -> Vec<u8> {
+        [MAGIC, state_bytes.to_le_bytes()].concat()
+    }
+
+    pub(crate) fn entries(message: &[u8]) -> Bytes {
+        [&(message.len() as u64).to_le_bytes(), message]
+            .concat()
+            .into()
+    }
+
+    pub(crate) fn decode_entries(message: Bytes) -> Result<Entries, ReplicaError> {
+        match Message::decode(message).map(|it| it.body) {
+            Ok(Body::AppendEntries(it)) => Ok(it.entries),
+            Ok(_) | Err(_) => Err(ReplicaError::UnknownSnapshot),
+        }
+    }
+}
+
+/// Returns the next 8 bytes, or `None` at the end.
+fn read_word(from: &mut impl Read) -> io::Result<Option<[u8; 8]>> {
+    let mut word = Vec::new();
+    match from.take(8).read_to_end(&mut word)? {
+        0 => Ok(None),
+        _ => word
+            .try_into()
+            .map(Some)
+            .map_err(|_| io::ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+impl<M: Machine> Replica<M> {
+    /// Replaces the state with the data of a backup. The members of the Raft group stay the same, because a backup does not
+    /// contain them.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`restore`](Self::restore).
+    pub fn restore_backup(&mut self, from: impl Read) -> Result<(), ReplicaError> {
+        let replicas = self.state.replicas.clone();
+        let (has_entries, from) = Self::detect_backup(from)?;
+        match has_entries {
+            true => self.load_with_entries(from)?,
+            false => self.load(from, &replicas, None)?,
+        }
+        (self.state.replicas, self.state.directed) = (replicas, None);
+        Ok(())
+    }
+
+    /// Returns whether a backup has the second format, and a reader for all of it.
+    pub(super) fn detect_backup(mut from: impl Read) -> io::Result<(bool, impl Read)> {
+        let magic = read_word(&mut from)?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok((magic == MAGIC, io::Cursor::new(magic).chain(from)))
+    }
+
+    pub(super) fn load_with_entries(&mut self, mut from: impl Read) -> Result<(), ReplicaError> {
+        read_word(&mut from)?;
+        let size = read_word(&mut from)?
+            .map(u64::from_le_bytes)
+            .ok_or(ReplicaError::UnknownSnapshot)?;
+        if size > 0 {
+            // The entries may continue a split, so this keeps the whole state.
+            let (mut state, mut snapshot) = (State::default(), from.by_ref().take(size));
+            state.read(&mut snapshot)?;
+            self.install(state, snapshot)?;
+        }
+        while let Some(size) = read_word(&mut from)? {
+            let mut message = Vec::new();
+            from.by_ref()
+                .take(u64::from_le_bytes(size))
+                .read_to_end(&mut message)?;
+            self.apply(&[ReplicaBackup::decode_entries(message.into())?], drop)?;
+        }
+        Ok(())
+    }
+}
