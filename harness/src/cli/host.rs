@@ -45,6 +45,9 @@ pub(crate) struct Arguments {
     /// Make only runs without placed groups.
     #[arg(long, conflicts_with = "placement")]
     no_placement: bool,
+    /// Let each run lose a majority of its voters, and recover the cluster.
+    #[arg(long)]
+    recovery: bool,
     /// Let each run have 50 hosts and 10,000 groups, and lose a whole zone. It prints its costs.
     #[arg(long, requires = "placement")]
     large: bool,
@@ -57,7 +60,7 @@ pub(crate) struct Arguments {
         value_name = "NAME",
         value_parser = or_all(SCENARIOS.iter().map(|it| it.name)),
         hide_possible_values = true,
-        conflicts_with_all = ["services", "no_services", "placement", "no_placement", "known_faults"]
+        conflicts_with_all = ["services", "no_services", "placement", "no_placement", "known_faults", "recovery"]
     )]
     scenario: Option<String>,
     /// List each pair of a fault and an operation with the number of runs in which they have overlapped.
@@ -77,6 +80,9 @@ impl Arguments {
         }
         if self.placement || self.no_placement {
             selection = selection.placement(self.placement);
+        }
+        if self.recovery {
+            selection = selection.with_recovery();
         }
         let included = KNOWN_FAULTS.iter().filter(|fault| {
             self.known_faults

@@ -6,12 +6,14 @@
 //! |---|---|
 //! | `calls` | Calls are linearizable, and each error has a cause. |
 //! | `recoveries` | A write is missing only if no remaining disk could supply it. No two sets of hosts serve one group. |
+//! | `backups` | The backup of a cluster shows one moment of all groups. |
 //! | `hosts` | A host stops or raises an alarm only with a cause, and its log keeps its limit. |
 //! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
 //! | `health` | A cluster that calls itself healthy is healthy. |
 //! | `endurance` | The cluster works around permanent faults. |
 //! | `healing`, `rest` | Everything heals when the faults end, and the planner comes to rest. |
 
+mod backups;
 mod calls;
 mod endurance;
 mod healing;
@@ -21,9 +23,12 @@ mod recoveries;
 mod replicas;
 mod rest;
 
+use self::backups::Moments;
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia_host::{OpenError, PlacementError, RecoveredGroup, Verification, WriteError};
+use almadia_host::{
+    BackupError, OpenError, PlacementError, RecoveryError, Verification, WriteError,
+};
 use bytes::Bytes;
 
 use self::calls::Calls;
@@ -75,6 +80,11 @@ pub(crate) enum Record {
     Read(Ticket, Point),
     BackedUp(Ticket, Point),
     UnreadableBackup(String),
+    /// The states in a backup of the cluster.
+    Moment(BTreeMap<u64, Point>),
+    /// A backup of the cluster that calls itself complete lacks this group.
+    LeftOut(Ticket),
+    BackupFailed(BackupError),
     /// The backup from this call has become a placed group.
     Copied(Ticket, u64),
     Splitting(Split),
@@ -97,14 +107,17 @@ pub(crate) enum Record {
     GivingUp(usize, String),
     /// The operator is about to empty a directory, because the status allows this.
     Replacing(usize),
-    /// The recovery of the cluster without these machines begins.
-    Recovering(BTreeSet<usize>),
-    /// The error is true if the call has certainly changed nothing.
-    Recovered(usize, Result<Vec<RecoveredGroup>, bool>),
+    /// An attempt to recover the cluster without these machines begins. It concerns these groups, or all.
+    Recovering(BTreeSet<usize>, Option<Vec<u64>>),
+    RecoveryFailed(RecoveryError),
+    /// The recovery on a machine has ended. It has excluded these machines, and has kept these groups.
+    Recovered(usize, BTreeSet<usize>, BTreeSet<u64>),
+    /// No attempt has changed anything.
+    NotRecovered,
     RecoveringGroup(u64),
     RecoveredGroup(u64, Result<(), PlacementError>),
-    /// All hosts are lost, and a new cluster begins with these states.
-    Restoring(BTreeMap<u64, Point>),
+    /// All hosts are lost, and a new cluster begins with these states. Only a placed group has a name.
+    Restoring(Vec<(u64, Option<String>, Point)>),
 }
 
 impl Record {
@@ -117,15 +130,18 @@ impl Record {
 pub(crate) struct Checks {
     pub(crate) calls: Calls,
     recoveries: Recoveries,
+    moments: Moments,
     pub(crate) hosts: Hosts,
     pub(crate) replicas: Replicas,
     health: Health,
-    /// The groups that only hosts of a former cluster have. When these are erased, the new cluster can use the ids again.
-    gone: Vec<u64>,
     pub(crate) totals: Totals,
 }
 
 impl Checks {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "`process_disaster` takes the others"
+    )]
     pub(crate) fn process(&mut self, view: View<'_, '_>, record: Record) {
         let Self {
             calls,
@@ -141,13 +157,14 @@ impl Checks {
             Record::Polled(at) => hosts::check_engine(view, at),
             Record::Applying(at, group) => replicas.check_on(view, at, group),
             Record::JobEnded => self.check_history(view),
-            Record::Wiped => self.forget_gone(view),
-            Record::Called(..) => {}
+            Record::Wiped | Record::Called(..) => {}
             Record::Began(ticket) => {
+                self.moments.begin(ticket);
                 calls.begin(view, ticket, recoveries.is_former(view, ticket.at))
             }
             Record::Wrote(ticket, Ok(result), is_reused) => {
                 recoveries.served(view, ticket, calls.is_former(ticket));
+                self.moments.wrote(ticket);
                 totals.writes += 1;
                 totals.forgotten_keys += u64::from(is_reused && calls::is_applied(&result));
                 calls.wrote(view, ticket, &result);
@@ -181,40 +198,38 @@ impl Checks {
             Record::GivingUp(at, _) if recoveries.is_former(view, at) => {}
             Record::GivingUp(at, reason) => hosts::check_giving_up(view, at, &reason),
             Record::Replacing(at) => health::check_replacement(view, at, replicas),
-            Record::Recovering(lost) => recoveries.begin(view, lost),
-            Record::Recovered(at, result) => {
-                self.begin_new_cluster(view, |it| it.end(view, at, result))
-            }
-            Record::RecoveringGroup(group) => recoveries.begin_group(view, group),
-            Record::RecoveredGroup(group, result) => recoveries::end_group(view, group, &result),
-            Record::Restoring(points) => {
-                self.begin_new_cluster(view, |it| Some(it.restore(view, &points)))
-            }
+            record => self.process_disaster(view, record),
         }
     }
 
-    /// `change` returns the groups that no longer exist, if there is a new cluster.
-    fn begin_new_cluster(
-        &mut self,
-        view: View<'_, '_>,
-        change: impl FnOnce(&mut Recoveries) -> Option<Vec<u64>>,
-    ) {
-        self.check_history(view);
-        let Some(gone) = change(&mut self.recoveries) else {
-            return;
-        };
-        (self.gone, self.hosts.cluster) = (gone, None);
-        self.calls.splits.clear();
-        self.forget_gone(view);
-    }
-
-    fn forget_gone(&mut self, view: View<'_, '_>) {
-        let mut machines = 0..view.cluster.machines.len();
-        if !machines.any(|at| self.recoveries.is_former(view, at)) {
-            for group in self.gone.drain(..) {
-                view.cluster.history.lock().forget(group);
-                self.replicas.forget(group);
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`process` takes the others")]
+    fn process_disaster(&mut self, view: View<'_, '_>, record: Record) {
+        let recoveries = &mut self.recoveries;
+        match record {
+            Record::Moment(states) => self.moments.check(view, &states),
+            Record::LeftOut(ticket) => {
+                backups::check_left_out(view, ticket.group, self.calls.had_data(ticket))
             }
+            Record::BackupFailed(error) => backups::check_failure(&error),
+            Record::Recovering(lost, groups) => recoveries.begin(view, &lost, groups),
+            Record::RecoveryFailed(error) => recoveries::check_failure(view, &error),
+            Record::Recovered(at, lost, kept) => {
+                recoveries.end(view, (at, &lost), &kept);
+                self.calls.splits.clear();
+            }
+            Record::NotRecovered => recoveries.give_up(view),
+            Record::RecoveringGroup(group) => recoveries.begin_group(view, group),
+            Record::RecoveredGroup(group, result) => recoveries::end_group(view, group, &result),
+            Record::Restoring(points) => {
+                self.check_history(view);
+                for group in self.recoveries.restore(view, points) {
+                    view.cluster.history.lock().forget(group);
+                    self.replicas.forget(group);
+                }
+                (self.hosts.cluster, self.moments) = (None, Moments::default());
+                self.calls.splits.clear();
+            }
+            _ => unreachable!("`process` takes the others"),
         }
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct History(Arc<Mutex<Facts>>);
 #[derive(Default)]
 pub(crate) struct Facts {
     groups: BTreeMap<u64, Order>,
+    /// The placed groups in the backup from which the cluster was restored, by their names. They get new ids.
+    pub(crate) saved: BTreeMap<String, Order>,
     /// The first violation. The host catches the panics of state machines, so the checks have to report it.
     pub(crate) violation: Option<String>,
     /// The calls of kinds that the checks have not seen yet.
@@ -77,7 +79,7 @@ pub(crate) struct Floor {
     pub(crate) holder: String,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Recovery {
     floor: Floor,
     stage: Stage,
@@ -104,7 +106,7 @@ pub(crate) struct Before {
 }
 
 /// The commands of one group.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Order {
     branches: Vec<Branch>,
     /// The latest state that the calls that have ended have seen.
@@ -190,6 +192,17 @@ impl Facts {
     /// Forgets a group that no disk has any more. A new cluster can use its id again.
     pub(crate) fn forget(&mut self, id: u64) {
         self.groups.remove(&id);
+    }
+
+    /// Lets a placed group continue the commands of the saved group with its name, if there is one.
+    pub(crate) fn inherit(&mut self, id: u64, name: &str) {
+        if let Some(order) = self
+            .saved
+            .get(name)
+            .filter(|_| self.groups.get(&id).is_none_or(|it| !it.is_recovered()))
+        {
+            self.groups.insert(id, order.clone());
+        }
     }
 
     pub(crate) fn ids(&self) -> Vec<u64> {
@@ -463,6 +476,17 @@ impl Order {
             floor,
             stage: Stage::Running,
         });
+    }
+
+    /// Gives up the floor of the running recovery, because further hosts are lost. Another one has to begin.
+    pub(crate) fn lower_recovery(&mut self) {
+        if let Some(last) = self
+            .recoveries
+            .last_mut()
+            .filter(|it| it.stage == Stage::Running)
+        {
+            (last.floor.count, last.stage) = (0, Stage::Returned);
+        }
     }
 
     /// Records the end of the last recovery. `is_refused` is true if it has certainly changed nothing.

@@ -30,42 +30,6 @@ impl fmt::Display for KnownFault {
 /// The faults of `almadia-host` that are known, and not corrected yet.
 pub const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
-        id: "A1",
-        combination: "the recovery of a cluster with remaining learners",
-        failure: "their writes are lost",
-        turn_off: |plan| plan.drop_task(Task::RecoverWithLearners),
-    },
-    KnownFault {
-        id: "A2",
-        combination: "the recovery of a cluster with placed groups and several remaining hosts",
-        failure: "the replicas of the other hosts are lost",
-        turn_off: |plan| {
-            if plan.is_placed() {
-                plan.drop_task(Task::RecoverWithOthers);
-            }
-        },
-    },
-    KnownFault {
-        id: "A3",
-        combination: "hosts that run with their old directories after a recovery",
-        failure: "they keep serving",
-        turn_off: |plan| plan.drop_task(Task::KeepOldHosts),
-    },
-    KnownFault {
-        id: "A4",
-        combination: "the recovery of a placed group whose replicas fail or pause",
-        failure: "they count as lost",
-        turn_off: |plan| {
-            if plan.is_placed() {
-                let is_fault = |it| matches!(it, Fault::Code(..) | Fault::UnreadableDisk);
-                plan.separate(is_fault, &[Task::RecoverGroup]);
-            }
-            if plan.climate.upgrade == Upgrade::Undeclared {
-                plan.drop_task(Task::RecoverGroup);
-            }
-        },
-    },
-    KnownFault {
         id: "B1",
         combination: "placed groups on a host whose disk or state machine is broken for good",
         failure: "its replicas are not replaced",

@@ -8,18 +8,21 @@
 //!
 //! * `groups` opens, closes, deletes and backs up the groups on all hosts. `placed` manages the placed groups.
 //! * `members` changes the members, and `rollout` installs software.
-//! * `procedures` contains the procedures that stop hosts or empty directories: recovery, restore, and the replacement of directories.
+//! * `procedures` contains the procedures that stop hosts or empty directories, with `recovery` and `backups` for the whole cluster.
 
+mod backups;
 mod groups;
 mod members;
 mod placed;
 mod procedures;
+mod recovery;
 mod rollout;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use almadia_host::{OpenError, Problem, State, Status};
 
+use self::backups::ClusterBackup;
 pub(crate) use self::groups::Group;
 use self::members::Change;
 use self::placed::Placing;
@@ -41,6 +44,7 @@ pub(crate) enum Task {
     DeleteGroup,
     TransferLeader,
     BackUp,
+    BackUpCluster,
     Verify,
     HandOver,
     /// Adds a member whose host never runs.
@@ -73,21 +77,20 @@ pub(crate) enum Task {
     Rollback,
     /// Calls `Placement::recover` when a host reports `Problem::MajorityLost`.
     RecoverGroup,
-    /// Recovers a cluster although learners remain, or although any other host remains.
-    RecoverWithLearners,
-    RecoverWithOthers,
-    /// Lets the hosts of the old cluster run for some time after a recovery.
+
+    /// Lets the excluded hosts run with their old directories for some time after a recovery.
     KeepOldHosts,
 }
 
 impl Task {
     /// Each task with its chance in each step of a storm, in thousandths.
-    pub(crate) const ALL: [(Self, u64); 32] = [
+    pub(crate) const ALL: [(Self, u64); 31] = [
         (Self::CreateGroup, 10),
         (Self::CloseGroup, 10),
         (Self::DeleteGroup, 5),
         (Self::TransferLeader, 6),
         (Self::BackUp, 25),
+        (Self::BackUpCluster, 15),
         (Self::Verify, 50),
         (Self::HandOver, 2),
         (Self::AddGhost, 3),
@@ -112,8 +115,6 @@ impl Task {
         (Self::GiveUpOpenings, 0),
         (Self::Rollback, 0),
         (Self::RecoverGroup, 0),
-        (Self::RecoverWithLearners, 0),
-        (Self::RecoverWithOthers, 0),
         (Self::KeepOldHosts, 0),
     ];
 }
@@ -133,9 +134,11 @@ pub(crate) struct Operator {
     pub(crate) deleted: BTreeSet<u64>,
     /// The last backup of each group on all hosts, and the state in it.
     pub(crate) backups: BTreeMap<u64, (Vec<u8>, Point)>,
+    pub(crate) cluster_backup: Option<ClusterBackup>,
     pub(crate) placed: Placing,
     pub(crate) rollout: Rollout,
     procedure: Option<Procedure>,
+    has_begun_recovery: bool,
     /// Whether closed groups stay closed for their whole time, and failed ones often wait.
     pub(crate) is_patient: bool,
     /// Whether hosts often open their groups late.
@@ -171,8 +174,10 @@ impl Operator {
             groups: BTreeMap::new(),
             deleted: BTreeSet::new(),
             backups: BTreeMap::new(),
+            cluster_backup: None,
             placed: Placing::new(plan),
             procedure: None,
+            has_begun_recovery: false,
             is_patient: false,
             is_distracted: false,
             corrects_programs: false,
@@ -224,13 +229,13 @@ impl Operator {
 
     /// Returns a random member whose host takes part in the cluster.
     pub(crate) fn any_member(&mut self, console: &Console<'_, '_>) -> Option<usize> {
-        let (first, only) = (self.dice.position(console.machines().end), self.only_host());
+        let first = self.dice.position(console.machines().end);
         let takes_part = |&at: &usize| {
             let runs =
                 |it: &&Application| !it.is_leaving && it.first.status().state == State::Running;
             self.members.contains(&at)
                 && self.broken != Some(at)
-                && only.is_none_or(|it| it == at)
+                && !self.is_excluded(console, at)
                 && console.application(at).filter(runs).is_some()
         };
         (first..console.machines().end)
@@ -269,6 +274,7 @@ impl Operator {
             }
             Task::TransferLeader => self.transfer_leader(console, at, group),
             Task::BackUp => self.back_up(console, at, group),
+            Task::BackUpCluster => self.back_up_cluster(console, at),
             Task::Verify if console.settings().is_compared || self.dice.chance(100) => {
                 Self::verify(console, at, group)
             }
@@ -298,8 +304,6 @@ impl Operator {
             | Task::GiveUpOpenings
             | Task::Rollback
             | Task::RecoverGroup
-            | Task::RecoverWithLearners
-            | Task::RecoverWithOthers
             | Task::KeepOldHosts => {}
         }
     }
@@ -320,6 +324,9 @@ impl Operator {
             "pause",
             "request leader",
             "inspect",
+            "recover cluster",
+            "recover group",
+            "back up cluster",
         ];
         kinds.extend(self.changes.iter().map(Change::kind));
         if console.give_up(at, &kinds) {
@@ -378,6 +385,10 @@ impl Operator {
     fn remedy(&mut self, console: &mut Console<'_, '_>, at: usize, problem: &Problem) {
         if let Problem::MajorityLost { group, name, .. } = problem {
             self.recover_group(console, at, *group, name);
+        } else if matches!(problem, Problem::AwaitsRecovery { .. })
+            && !self.is_excluded(console, at)
+        {
+            self.repeat_recovery(console);
         } else if matches!(problem, Problem::Diverged { .. }) && self.corrects_programs {
             console.totals().divergences += 1;
             Self::give_up_directory(console, at, problem.to_string());

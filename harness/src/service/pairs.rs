@@ -20,10 +20,11 @@ const FURTHER: &[Home] = &[Home::AllHosts];
 const PLACED: &[Home] = &[Home::Placed];
 
 /// The kinds of calls and the procedures, each with the groups that it can concern.
-const OPERATIONS: [(&str, &[Home]); 34] = [
+const OPERATIONS: [(&str, &[Home]); 35] = [
     ("write", ANY),
     ("read", ANY),
     ("backup", ANY),
+    ("back up cluster", ANY),
     ("verify", UNPLACED),
     ("transfer", UNPLACED),
     ("open", FURTHER),
@@ -53,7 +54,7 @@ const OPERATIONS: [(&str, &[Home]); 34] = [
     ("rollback", ANY),
     ("replace directories", ANY),
     ("recover cluster", ANY),
-    ("restore cluster", UNPLACED),
+    ("restore cluster", ANY),
     ("restore group", FURTHER),
 ];
 

@@ -27,6 +27,8 @@ pub struct Selection {
     /// Whether all runs have services, or none. The same for placed groups.
     services: Option<bool>,
     placement: Option<bool>,
+    /// Whether each run loses a majority, and is recovered.
+    has_recovery: bool,
     /// The ids of the known faults whose combinations are turned on.
     included: BTreeSet<&'static str>,
 }
@@ -43,6 +45,13 @@ impl Selection {
     #[must_use]
     pub const fn placement(mut self, has_placement: bool) -> Self {
         self.placement = Some(has_placement);
+        self
+    }
+
+    /// Lets each run lose a majority of its voters, so that the operator recovers the cluster.
+    #[must_use]
+    pub const fn with_recovery(mut self) -> Self {
+        self.has_recovery = true;
         self
     }
 
@@ -66,6 +75,7 @@ impl Selection {
         for (flag, value) in [("services", self.services), ("placement", self.placement)] {
             command.extend(value.map(|it| format!(" --{}{flag}", if it { "" } else { "no-" })));
         }
+        command.extend(self.has_recovery.then_some(" --recovery"));
         if !self.included.is_empty() {
             let ids = Vec::from_iter(self.included.iter().copied());
             command += &format!(" --known-faults {}", ids.join(","));
@@ -93,8 +103,8 @@ pub(crate) struct Plan {
     pub(crate) trusts_status: bool,
     /// Whether some calls of the clients have a time limit.
     pub(crate) has_time_limits: bool,
-    /// Decides which of two things is turned off, if only their combination has to be.
-    coin: bool,
+    /// Whether the run has to end with the recovery of the cluster.
+    pub(crate) has_recovery: bool,
 }
 
 impl Plan {
@@ -111,7 +121,7 @@ impl Plan {
             tasks: BTreeSet::new(),
             trusts_status: false,
             has_time_limits: false,
-            coin: dice.chance(500),
+            has_recovery: false,
         }
     }
 
@@ -145,7 +155,16 @@ impl Plan {
             Upgrade::Undeclared,
         ][dice.position(5)];
         let upgrade = if has_services { upgrade } else { Upgrade::None };
-        let mut plan = Self::with(dice, (sorts, upgrade), has_placement);
+        let mut plan = Self::with(dice, (sorts.clone(), upgrade), has_placement);
+        if selection.has_recovery {
+            // One host has to remain.
+            while plan.climate.listed < 2 {
+                plan = Self::with(dice, (sorts.clone(), upgrade), has_placement);
+            }
+            plan.has_recovery = true;
+            plan.tasks.insert(Task::RecoverGroup);
+            plan.tasks.retain(|it| !matches!(it, Task::RemoveTwo));
+        }
         plan.climate.is_compared |= dice.chance(250);
         plan.avoid(selection);
         plan
@@ -269,20 +288,6 @@ impl Plan {
 
     pub(super) fn drop_permanent(&mut self, is_fault: impl Fn(Fault) -> bool) {
         self.permanent.retain(|&it| !is_fault(it));
-    }
-
-    /// Turns off either these faults or these tasks.
-    pub(super) fn separate(&mut self, is_fault: impl Fn(Fault) -> bool, tasks: &[Task]) {
-        if self.coin && tasks.iter().any(|it| self.tasks.contains(it)) {
-            self.drop_faults(is_fault);
-        } else if self
-            .faults
-            .iter()
-            .chain(&self.permanent)
-            .any(|&it| is_fault(it))
-        {
-            self.tasks.retain(|it| !tasks.contains(it));
-        }
     }
 }
 

@@ -15,6 +15,7 @@ pub(super) enum Finder {
 
 const GROUPS: &[&str] = &["--no-services", "--no-placement"];
 const PLACEMENT: &[&str] = &["--no-services", "--placement"];
+const RECOVERY: &[&str] = &["--recovery"];
 const SERVICES: &[&str] = &["--services", "--no-placement"];
 
 /// The id, the effect and the finder of each fault. The id `old-copy` belongs to `planted!(OldCopy)`.
@@ -63,8 +64,14 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("plan-lost", "a host says that it has a plan before it is durable", Runs(GROUPS, 0)),
     ("second-cluster", "a backup starts a second cluster", Scenario("a_backup_starts_no_second_cluster")),
     ("recovery-of-majority", "a cluster is recovered although a majority runs", Scenario("a_living_cluster_is_not_recovered")),
-    ("recovered-log", "a recovered cluster lacks the end of the log", Runs(GROUPS, 0)),
-    ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", Runs(GROUPS, 0)),
+    ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", Runs(RECOVERY, 0)),
+    ("held-campaigns", "a replica that waits for a recovery elects a leader", Runs(RECOVERY, 0)),
+    ("old-era", "a recovered replica accepts messages from before the recovery", Runs(RECOVERY, 0)),
+    ("unfenced", "a host that a recovery has excluded is admitted", Runs(RECOVERY, 0)),
+    ("copies-dropped", "a recovery drops the other copies of a group at once", Runs(RECOVERY, 0)),
+    // A backup shows one moment.
+    ("cut-unpaused", "writes continue while a backup chooses its moment", Runs(PLACEMENT, 0)),
+    ("cut-unsteady", "a backup trusts a leader that was elected during its pause", Runs(PLACEMENT, 0)),
     // A member leaves only when no group needs it.
     ("snapshot-replicas", "a snapshot has the first replicas, and not the present ones", Runs(GROUPS, 0)),
     ("removal-unconfirmed", "a host reports its own removal before the others know it", Test("a_host_reports_its_own_removal_only_after_the_confirmation")),

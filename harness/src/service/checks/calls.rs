@@ -40,6 +40,10 @@ impl Calls {
             .insert(ticket.number, (!is_former).then_some(before));
     }
 
+    pub(super) fn had_data(&self, ticket: Ticket) -> bool {
+        self.begun[&ticket.number].is_some_and(|it| it.seen.count > 0)
+    }
+
     pub(super) fn is_former(&self, ticket: Ticket) -> bool {
         self.begun[&ticket.number].is_none()
     }

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::{EntriesRequest, LogIndex, Payload, Purpose};
 use almadia_host::log::{GroupId, GroupLog, Log, Options};
-use almadia_host::{PlacementError, RecoveredGroup};
+use almadia_host::{PlacementError, RecoveryError};
 
 use super::{Ticket, View};
 use crate::service::cluster::{Machine, SECOND, Time, name};
 use crate::service::code::mark_of;
 use crate::service::history::{Floor, Order, Point};
-use crate::service::operator::CATALOG;
+use crate::service::operator::{CATALOG, has_outside_cause};
 use crate::storage::SimDisk;
 
 /// The time within which a host that was declared lost has to notice a remaining one.
@@ -21,16 +21,17 @@ const CONTACT_TIME: Time = 3 * SECOND;
 
 #[derive(Default)]
 pub(super) struct Recoveries {
-    /// The machines that the running or the last recovery of the cluster has declared lost.
-    lost: BTreeSet<usize>,
-    /// The groups of which a remaining disk had a log.
-    stored: BTreeSet<u64>,
-    /// The directories of former clusters.
+    /// The groups for which an attempt of the running recovery has begun, and the directories that it has listed as lost.
+    groups: BTreeSet<u64>,
+    listed: BTreeSet<u64>,
+    /// The directories that earlier recoveries have excluded.
     former: BTreeSet<u64>,
-    /// The machine with the new cluster.
+    /// A machine that has remained in the last recovery.
     recovered: Option<usize>,
-    /// For each group: a machine of the former cluster and one of the new cluster that have answered a call since the recovery.
+    /// For each group: an excluded machine and another one that have answered a call since the recovery.
     servers: BTreeMap<u64, [Option<usize>; 2]>,
+    /// The time at which the last recovery has ended.
+    fenced_at: Time,
     has_happened: bool,
 }
 
@@ -77,15 +78,15 @@ fn supply(log: &GroupLog<SimDisk>, order: &Order) -> u64 {
     stored.last().map_or(base.count, |it| it.after.count)
 }
 
-/// Lets these groups go back to what the remaining machines have. Returns the groups of which they have a log.
-fn begin(view: View<'_, '_>, groups: &[u64], is_lost: impl Fn(usize) -> bool) -> BTreeSet<u64> {
+/// Lets these groups go back to what the remaining machines have.
+fn begin(view: View<'_, '_>, groups: &[u64], is_lost: impl Fn(usize) -> bool) {
     let machines = view.cluster.machines.iter().enumerate();
     let remaining = machines
         .filter(|(at, it)| !is_lost(*at) && !it.is_damaged && view.operator.members.contains(at));
     let logs: Vec<_> = remaining
         .filter_map(|(at, it)| Some((at, log_of(it)?)))
         .collect();
-    let (mut facts, mut stored) = (view.cluster.history.lock(), BTreeSet::new());
+    let mut facts = view.cluster.history.lock();
     for &group in groups {
         let order = facts.group(group);
         let logs = logs
@@ -95,7 +96,7 @@ fn begin(view: View<'_, '_>, groups: &[u64], is_lost: impl Fn(usize) -> bool) ->
             .filter(|it| it.1.last_index() > LogIndex::ZERO)
             .map(|(at, log)| (supply(&log, order), at))
             .max();
-        stored.extend(best.map(|_| group));
+
         let holder = best
             .map(|it| format!("the disk of {}", name(it.1)))
             .unwrap_or_default();
@@ -104,7 +105,6 @@ fn begin(view: View<'_, '_>, groups: &[u64], is_lost: impl Fn(usize) -> bool) ->
             holder,
         });
     }
-    stored
 }
 
 /// Checks that a group that a host gives up has no data.
@@ -126,52 +126,88 @@ impl Recoveries {
     }
 
     pub(super) fn is_former(&self, view: View<'_, '_>, at: usize) -> bool {
-        self.former.contains(&view.cluster.machines[at].directory)
+        let directory = view.cluster.machines[at].directory;
+        self.former.contains(&directory) || self.listed.contains(&directory)
     }
 
-    pub(super) fn begin(&mut self, view: View<'_, '_>, lost: BTreeSet<usize>) {
-        let groups = view.cluster.history.lock().ids();
-        self.stored = begin(view, &groups, |at| lost.contains(&at));
-        self.lost = lost;
+    /// The first attempt for a group decides what it has to keep. If a later one lists further machines, that can only become less.
+    pub(super) fn begin(
+        &mut self,
+        view: View<'_, '_>,
+        lost: &BTreeSet<usize>,
+        groups: Option<Vec<u64>>,
+    ) {
+        let count = self.listed.len();
+        self.listed
+            .extend(lost.iter().map(|&it| view.cluster.machines[it].directory));
+        let all = view.cluster.history.lock().ids();
+        // The catalog may lack a group that only the lost hosts have.
+        let is_unknown = |id: &u64| *id > CATALOG && view.operator.placed.known.get(id).is_none();
+        let mut groups = groups.map_or(all.clone(), |it| {
+            it.into_iter()
+                .chain(all.into_iter().filter(is_unknown))
+                .collect()
+        });
+        if self.listed.len() > count {
+            let mut facts = view.cluster.history.lock();
+            self.groups
+                .iter()
+                .for_each(|&it| facts.group(it).lower_recovery());
+            groups.extend(std::mem::take(&mut self.groups));
+        }
+        groups.retain(|&it| self.groups.insert(it));
+        begin(view, &groups, |at| self.is_former(view, at));
+        self.has_happened = true;
     }
 
-    /// Returns the groups that no longer exist, if the recovery has succeeded.
+    pub(super) fn give_up(&mut self, view: View<'_, '_>) {
+        let mut facts = view.cluster.history.lock();
+        std::mem::take(&mut self.groups)
+            .into_iter()
+            .for_each(|it| facts.group(it).end_recovery(true));
+        self.listed.clear();
+    }
+
     pub(super) fn end(
         &mut self,
         view: View<'_, '_>,
-        at: usize,
-        result: Result<Vec<RecoveredGroup>, bool>,
-    ) -> Option<Vec<u64>> {
-        let mut facts = view.cluster.history.lock();
-        let groups = facts.ids();
-        groups
-            .iter()
-            .for_each(|&it| facts.group(it).end_recovery(result == Err(true)));
-        let continued = result.ok()?;
-        for (&group, _) in view.operator.groups.iter().filter(|it| !it.1.is_to_delete) {
-            let is_adopted = view.operator.placed.adopting.contains(&group);
-            if !is_adopted
-                && continued
-                    .iter()
-                    .all(|it| it.id != group || it.last_entry == 0)
-            {
+        (at, lost): (usize, &BTreeSet<usize>),
+        kept: &BTreeSet<u64>,
+    ) {
+        // Without a group to recover, the operator gives up the lost hosts only now.
+        let dropped = view
+            .cluster
+            .history
+            .lock()
+            .ids()
+            .into_iter()
+            .filter(|it| !kept.contains(it) && !self.groups.contains(it));
+        let dropped = Vec::from_iter(dropped);
+        begin(view, &dropped, |it| {
+            lost.contains(&it) || self.is_former(view, it)
+        });
+        let (operator, mut facts) = (view.operator, view.cluster.history.lock());
+        for group in std::mem::take(&mut self.groups).into_iter().chain(dropped) {
+            facts.group(group).end_recovery(false);
+            let is_further = operator
+                .groups
+                .get(&group)
+                .is_some_and(|it| !it.is_to_delete)
+                && !operator.placed.adopting.contains(&group);
+            let is_placed = operator
+                .placed
+                .known
+                .get(&group)
+                .is_some_and(|it| !operator.placed.doomed.contains(&it.name));
+            if (is_further || is_placed) && !kept.contains(&group) {
                 check_no_data(group, facts.group(group), "the recovery drops");
             }
         }
-        let others = view
-            .cluster
-            .machines
-            .iter()
-            .enumerate()
-            .filter(|it| it.0 != at);
-        self.former.extend(others.map(|it| it.1.directory));
+        self.listed.clear();
+        self.fenced_at = view.cluster.now;
+        self.former
+            .extend(lost.iter().map(|&it| view.cluster.machines[it].directory));
         (self.recovered, self.servers, self.has_happened) = (Some(at), BTreeMap::new(), true);
-        Some(
-            groups
-                .into_iter()
-                .filter(|it| *it > CATALOG && !self.stored.contains(it))
-                .collect(),
-        )
     }
 
     pub(super) fn begin_group(&mut self, view: View<'_, '_>, group: u64) {
@@ -184,22 +220,26 @@ impl Recoveries {
     pub(super) fn restore(
         &mut self,
         view: View<'_, '_>,
-        points: &BTreeMap<u64, Point>,
+        points: Vec<(u64, Option<String>, Point)>,
     ) -> Vec<u64> {
         let mut facts = view.cluster.history.lock();
-        for (&group, point) in points {
-            facts.group(group).begin_recovery(Floor {
+        let mut gone = BTreeSet::from_iter(facts.ids());
+        for (group, name, point) in points {
+            let order = facts.group(group);
+            order.close_recoveries();
+            order.begin_recovery(Floor {
                 count: point.count,
                 holder: "its backup".to_owned(),
             });
-            facts.group(group).end_recovery(false);
+            order.end_recovery(false);
+            let order = order.clone();
+            match name {
+                Some(name) => drop(facts.saved.insert(name, order)),
+                None => drop(gone.remove(&group)),
+            }
         }
         self.has_happened = true;
-        facts
-            .ids()
-            .into_iter()
-            .filter(|it| !points.contains_key(it))
-            .collect()
+        gone.into_iter().collect()
     }
 
     /// Records that a call was answered. `is_former` is true if it began after the recovery, on a host of the former cluster.
@@ -222,8 +262,12 @@ impl Recoveries {
                 .is_some_and(|it| it.max(view.faults.connected_from()) + CONTACT_TIME < cluster.now)
         };
         // Nothing can stop lost hosts that reach no remaining one.
-        let is_excused =
-            is_former && self.lost.contains(&at) && !(is_reachable(at) && is_reachable(recovered));
+        let is_final = self.former.contains(&cluster.machines[at].directory);
+        let is_excused = is_former
+            && !(is_final
+                && is_reachable(at)
+                && is_reachable(recovered)
+                && self.fenced_at + CONTACT_TIME < cluster.now);
         if is_excused || !is_former && self.is_former(view, at) {
             return;
         }
@@ -231,7 +275,7 @@ impl Recoveries {
         servers[usize::from(!is_former)] = Some(at);
         if let [Some(old), Some(new)] = servers.map(|it| it.map(name)) {
             panic!(
-                "two sets of hosts serve group {group}: {old} answers for the former cluster, and {new} for the recovered one"
+                "two sets of hosts serve group {group}: {old} answers although a recovery has excluded it, and so does {new}"
             );
         }
     }
@@ -245,6 +289,22 @@ pub(super) fn end_group(view: View<'_, '_>, group: u64, result: &Result<(), Plac
     }
     order.end_recovery(!matches!(
         result,
-        Ok(()) | Err(PlacementError::Stopped | PlacementError::NoData(_))
+        Ok(())
+            | Err(PlacementError::Stopped
+                | PlacementError::NoData(_)
+                | PlacementError::Recovery(_))
     ));
+}
+
+/// Checks that a host fails in its part only with a cause.
+pub(super) fn check_failure(view: View<'_, '_>, error: &RecoveryError) {
+    if let RecoveryError::Host(host, reason) = error {
+        let mut machines = view.cluster.machines.iter().enumerate();
+        let was_sick =
+            machines.any(|(at, it)| name(at) == *host && (it.works_from() > 0 || it.is_damaged));
+        assert!(
+            was_sick || has_outside_cause(reason),
+            "a recovery has failed without a cause: {error}"
+        );
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! A [`Console`] hides the cluster, so these parts can see neither disks nor engines nor faults.
 
+use almadia_host::host_engine::Archive;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -47,6 +48,8 @@ pub(crate) enum Errand {
     Recover(BTreeSet<usize>),
     /// `HostBuilder::restore` with this backup.
     Restore(Vec<u8>),
+    /// The first part of `HostBuilder::cluster_restore`.
+    RestoreCluster(Rc<Archive>),
 }
 
 /// The state of a further group in a process.

@@ -1,11 +1,12 @@
 //! The handles of groups, for state machines with and without a disk.
 
+use almadia_host::host_engine::Archive;
 use std::io::{self, Cursor, Read};
 
 use almadia_host::host_engine::Backup;
 use almadia_host::{
-    OpenError, Placed, Placement, PlacementError, ReadError, Replicated, Status, Verification,
-    WriteError,
+    BackupError, BackupSummary, OpenError, Placed, Placement, PlacementError, ReadError,
+    RecoveryError, RecoveryPlan, Replicated, Status, Verification, WriteError,
 };
 use bytes::Bytes;
 
@@ -79,22 +80,47 @@ impl Handle {
     }
 
     forward! {
-        async fn write(command: Vec<u8>) -> Result<Bytes, WriteError>;
-        async fn try_write(command: Vec<u8>) -> Result<Bytes, WriteError>;
-        async fn ready() -> Result<(), ReadError>;
-        async fn verify() -> Result<Verification, WriteError>;
-        async fn backup_content() -> io::Result<Box<dyn Read + Send>>;
-        async fn add_member(name: String) -> Result<(), WriteError>;
-        async fn add_learner(name: String) -> Result<(), WriteError>;
-        async fn promote_member(name: String) -> Result<(), WriteError>;
-        async fn demote_member(name: String) -> Result<(), WriteError>;
-        async fn remove_member(name: String) -> Result<(), WriteError>;
-        async fn replace_member(old: String, new: String) -> Result<(), WriteError>;
-        async fn transfer_leader(to: String) -> Result<(), WriteError>;
-        async fn close_group(id: u64) -> Result<(), WriteError>;
-        async fn delete_group(id: u64) -> Result<(), WriteError>;
-        async fn hand_over() -> ();
-        async fn shutdown() -> ();
+            async fn write(command: Vec<u8>) -> Result<Bytes, WriteError>;
+            async fn try_write(command: Vec<u8>) -> Result<Bytes, WriteError>;
+            async fn ready() -> Result<(), ReadError>;
+            async fn verify() -> Result<Verification, WriteError>;
+            async fn backup_content() -> io::Result<Box<dyn Read + Send>>;
+            async fn add_member(name: String) -> Result<(), WriteError>;
+            async fn add_learner(name: String) -> Result<(), WriteError>;
+            async fn promote_member(name: String) -> Result<(), WriteError>;
+            async fn demote_member(name: String) -> Result<(), WriteError>;
+            async fn remove_member(name: String) -> Result<(), WriteError>;
+            async fn replace_member(old: String, new: String) -> Result<(), WriteError>;
+            async fn transfer_leader(to: String) -> Result<(), WriteError>;
+            async fn close_group(id: u64) -> Result<(), WriteError>;
+            async fn delete_group(id: u64) -> Result<(), WriteError>;
+            async fn hand_over() -> ();
+            async fn shutdown() -> ();
+    async fn plan_recovery(lost: Vec<String>) -> Result<RecoveryPlan, RecoveryError>;
+    async fn apply_recovery(plan: RecoveryPlan) -> Result<RecoveryPlan, RecoveryError>;
+        }
+
+    pub(crate) async fn back_up_cluster(
+        &self,
+        out: &mut Vec<u8>,
+        is_partial: bool,
+    ) -> Result<BackupSummary, BackupError> {
+        let backup = either!(self, it => it.cluster_backup());
+        if is_partial {
+            backup.allow_partial()
+        } else {
+            backup
+        }
+        .write_async(out)
+        .await
+    }
+
+    pub(crate) async fn complete_restore(
+        &self,
+        archive: &Archive,
+        members: &[(String, bool)],
+    ) -> Result<(), BackupError> {
+        either!(self, it => it.complete_restore(archive, members, &mut drop).await)
     }
 
     pub(crate) async fn read(&self) -> Result<Point, ReadError> {

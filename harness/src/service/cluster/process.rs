@@ -158,6 +158,7 @@ impl Cluster<'_> {
     ) -> Observed {
         let workshop = Workshop {
             directory: self.next_number(),
+            volume: self.next_number(),
             program: (self.climate.upgrade, true),
             breakdown: breakdown
                 .map(|at| Arc::clone(&self.machines[at].breakdown))

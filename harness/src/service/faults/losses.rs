@@ -119,6 +119,24 @@ impl Faults {
         }
     }
 
+    /// Damages a snapshot of a placed group. Often, the host then restarts, and so needs the file.
+    pub(crate) fn damage_placed(&mut self, cluster: &mut Cluster<'_>, at: usize) {
+        let mut files = cluster.machines[at].file_names();
+        files.retain(|it| {
+            it.ends_with(".snapshot")
+                && it.starts_with("0010")
+                && !it.starts_with("0010000000000000")
+        });
+        if let Some(file) = files.get(self.dice.position(files.len())) {
+            self.mark(Fault::DamagedSnapshot, cluster.now + 2 * SECOND);
+            cluster.machines[at].is_damaged = true;
+            flip_bit(cluster, &mut self.dice, at, file);
+            if self.dice.chance(700) {
+                cluster.crash(at);
+            }
+        }
+    }
+
     /// Drops the copy of a directory, because the members change. Not all of them would have seen the newer start.
     pub(crate) fn drop_old_copy(&mut self) {
         self.old_copy = None;

@@ -16,6 +16,8 @@ pub(crate) struct Group {
     /// For a derived group, the directories whose hosts have its first state.
     pub(crate) founders: Option<BTreeSet<u64>>,
     pub(crate) is_to_delete: bool,
+    /// Whether a recovery has ended an opening of this group, which had no data.
+    pub(super) begins_again: bool,
 }
 
 impl Group {
@@ -24,6 +26,7 @@ impl Group {
             sort,
             founders: None,
             is_to_delete: false,
+            begins_again: false,
         }
     }
 }
@@ -103,6 +106,14 @@ impl Operator {
                     Presence::Closed(Time::MAX)
                 }
                 Err(OpenError::Stopped) => Presence::Closed(console.now() + SECOND),
+                // A recovery closes the groups that have no data.
+                Err(OpenError::GroupClosed(_)) if operator.has_begun_recovery => {
+                    operator
+                        .groups
+                        .entry(group)
+                        .and_modify(|it| it.begins_again = true);
+                    Presence::Closed(console.now() + SECOND)
+                }
                 Err(error) => {
                     Self::cannot_open(console, at, error);
                     Presence::Closed(console.now() + SECOND / 2)

@@ -144,6 +144,7 @@ impl Operator {
         let is_due =
             self.placed.report_period.is_some() && console.now() >= self.placed.next_report;
         if self.placed.replicas.is_none()
+            || self.procedure() == Some("restore cluster")
             || self.placed.is_enabled && self.placed.to_create == 0 && !is_due
         {
             return;
@@ -532,7 +533,7 @@ impl Operator {
         group: &str,
     ) {
         let may_call = self.has_task(Task::RecoverGroup)
-            && self.may_recover_groups_on(at)
+            && self.may_recover_groups_on(console, at)
             && !console.is_calling("recover group");
         if !may_call || self.dice.chance(500) {
             return;
@@ -552,6 +553,9 @@ impl Operator {
                 match result {
                     Ok(()) => console.totals().groups_recovered += 1,
                     Err(PlacementError::NoData(_)) => {
+                        operator.delete_placed(console, at, id, group)
+                    }
+                    Err(PlacementError::Group(_, reason)) if reason.contains("only damaged") => {
                         operator.delete_placed(console, at, id, group)
                     }
                     // This host has come back with an empty directory.

@@ -2,36 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia_host::{OpenError, RecoveredGroup, State, Status};
+use almadia_host::{State, Status};
 
+use super::backups::Restore;
 use super::groups::Group;
-use super::{CATALOG, Operator, Task, has_outside_cause};
+use super::recovery::Recovery;
+use super::{Operator, Task};
 use crate::service::checks::Record;
 use crate::service::cluster::{Console, Errand, FIRST, Presence, SECOND, Signal, Time, name};
 use crate::service::code::Sort;
 
-/// The time for which the hosts of the old cluster run on, if the operator makes this mistake.
-const OLD_HOSTS_TIME: Time = 10 * SECOND;
-
 pub(super) enum Procedure {
     /// "A majority of the nodes is permanently lost."
-    Recovery(Recovery),
-    /// The host on this machine is recovered. The others get empty directories at this time.
-    Recovered(usize, Time),
+    Recovery(Box<Recovery>),
+    /// A recovery has excluded these machines with these directories. They get empty ones at this time.
+    Recovered(BTreeMap<usize, u64>, Time),
+    RestoreCluster(Box<Restore>),
     /// "You want a new cluster with the data of a backup", on this machine. These further groups still have to be restored.
     Restore(usize, BTreeMap<u64, (Vec<u8>, Sort)>),
     /// "Replace a lost directory", for this number of further hosts. The cluster has looked complete since this time.
     Replacement(usize, Option<Time>),
-}
-
-pub(super) struct Recovery {
-    lost: BTreeSet<usize>,
-    /// The machine on which the operator calls `recover`.
-    at: usize,
-    /// The time of the next attempt, even if a host still has a leader. `None` during an attempt.
-    due: Option<Time>,
-    /// Whether no host is really lost. The operator then believes the first refusal.
-    is_needless: bool,
 }
 
 impl Operator {
@@ -39,80 +29,19 @@ impl Operator {
     pub(crate) const fn procedure(&self) -> Option<&'static str> {
         match self.procedure {
             Some(Procedure::Recovery(_) | Procedure::Recovered(..)) => Some("recover cluster"),
-            Some(Procedure::Restore(..)) => Some("restore cluster"),
+            Some(Procedure::Restore(..) | Procedure::RestoreCluster(_)) => Some("restore cluster"),
             Some(Procedure::Replacement(..)) => Some("replace directories"),
             None => None,
         }
     }
 
-    /// Returns the only host of a new cluster, while those of the old one may still run.
-    pub(super) const fn only_host(&self) -> Option<usize> {
-        match self.procedure {
-            Some(Procedure::Recovered(at, _)) => Some(at),
-            Some(Procedure::Recovery(_) | Procedure::Restore(..) | Procedure::Replacement(..))
-            | None => None,
-        }
+    /// Returns whether a recovery has excluded the host on a machine, or is about to.
+    pub(super) fn is_excluded(&self, console: &Console<'_, '_>, at: usize) -> bool {
+        matches!(&self.procedure, Some(Procedure::Recovered(directories, _)) if directories.get(&at) == Some(&console.directory(at)))
     }
 
-    pub(super) fn may_recover_groups_on(&self, at: usize) -> bool {
-        !matches!(self.procedure, Some(Procedure::Recovery(_)))
-            && self.only_host().is_none_or(|it| it == at)
-    }
-
-    /// Returns whether the tasks of the run allow a recovery without these machines.
-    pub(crate) fn may_recover(&self, lost: &BTreeSet<usize>) -> bool {
-        let remaining = self.members.difference(lost).count();
-        (1..=if self.has_task(Task::RecoverWithOthers) { usize::MAX } else { 1 }).contains(&remaining)
-            && (self.learners.is_subset(lost) || self.has_task(Task::RecoverWithLearners))
-            && (!self.placed.is_enabled || self.has_task(Task::RecoverGroup))
-            // The new cluster would get the version of its first host.
-            && !self.rollout.is_undecided()
-    }
-
-    /// Begins the recovery of a cluster that has lost these machines.
-    pub(crate) fn recover(&mut self, console: &Console<'_, '_>, lost: BTreeSet<usize>) {
-        let remaining = self.members.difference(&lost);
-        let at = remaining.min_by_key(|it| (self.learners.contains(it), self.dice.below(100)));
-        let at = *at.expect("a host remains");
-        let due = Some(console.now() + 5 * SECOND);
-        self.procedure = Some(Procedure::Recovery(Recovery {
-            lost,
-            at,
-            due,
-            is_needless: false,
-        }));
-    }
-
-    /// Takes the hosts for lost that do not answer at the moment, or recovers a group that works.
-    pub(super) fn recover_without_need(&mut self, console: &mut Console<'_, '_>, at: usize) {
-        if let Some((&id, known)) = self
-            .placed
-            .known
-            .first_key_value()
-            .filter(|_| self.dice.chance(600))
-        {
-            return self.recover_group(console, at, id, &known.name.clone());
-        }
-        let replicas = console
-            .handle(at, FIRST)
-            .map(|it| it.status().replicas)
-            .unwrap_or_default();
-        let is_silent = |&it: &usize| {
-            it != at
-                && replicas
-                    .values()
-                    .any(|replica| replica.name == name(it) && !replica.is_reachable)
-        };
-        let lost = self.members.iter().copied().filter(is_silent).collect();
-        if self.may_recover(&lost) && !self.is_busy() && !self.learners.contains(&at) {
-            let due = Some(console.now());
-            self.procedure = Some(Procedure::Recovery(Recovery {
-                lost,
-                at,
-                due,
-                is_needless: true,
-            }));
-        }
+    pub(super) fn may_recover_groups_on(&self, console: &Console<'_, '_>, at: usize) -> bool {
+        !matches!(self.procedure, Some(Procedure::Recovery(_))) && !self.is_excluded(console, at)
     }
 
     /// Often pauses the planner first, as for other maintenance.
@@ -138,7 +67,10 @@ impl Operator {
         self.backups
             .retain(|id, _| *id == FIRST || groups.contains_key(id));
         console.record(Record::Restoring(
-            self.backups.iter().map(|(id, it)| (*id, it.1)).collect(),
+            self.backups
+                .iter()
+                .map(|(id, it)| (*id, None, it.1))
+                .collect(),
         ));
         let further = groups
             .iter()
@@ -146,34 +78,19 @@ impl Operator {
         self.procedure = Some(Procedure::Restore(at, further.collect()));
         (self.members, self.learners, self.deleted) =
             ([at].into(), BTreeSet::new(), BTreeSet::new());
+        self.cluster_backup = None;
         self.placed.begin_again();
     }
 
     pub(super) fn continue_procedure(&mut self, console: &mut Console<'_, '_>) {
+        self.notice_new_voters(console);
         match &mut self.procedure {
-            Some(Procedure::Recovery(Recovery { lost, at, due, .. })) => {
-                let has_noticed = |&it: &usize| {
-                    it == *at || console.handle(it, FIRST).is_some_and(|it| !it.has_leader())
-                };
-                if due
-                    .take_if(|due| {
-                        *due <= console.now() || self.members.difference(lost).all(has_noticed)
-                    })
-                    .is_some()
-                {
-                    console.note(format_args!(
-                        "{} recovers the cluster without {:?}",
-                        name(*at),
-                        Vec::from_iter(lost.iter().map(|&it| name(it)))
-                    ));
-                    console.switch_off(*at);
-                    console.synchronize_clocks();
-                    console.signal(Signal::Errand(*at, Errand::Recover(lost.clone())));
-                }
+            Some(Procedure::Recovery(_)) => self.continue_recovery(console),
+            Some(Procedure::Recovered(directories, until)) if console.now() >= *until => {
+                let directories = std::mem::take(directories);
+                self.empty_old_hosts(console, &directories);
             }
-            &mut Some(Procedure::Recovered(at, until)) if console.now() >= until => {
-                self.empty_old_hosts(console, at)
-            }
+            Some(Procedure::RestoreCluster(_)) => self.continue_cluster_restore(console),
             &mut Some(Procedure::Restore(at, _)) => self.continue_restore(console, at),
             &mut Some(Procedure::Replacement(left, since)) => {
                 self.continue_replacement(console, left, since)
@@ -222,95 +139,6 @@ impl Operator {
         });
         statuses.is_some_and(|it| it.iter().all(|it| is_healthy(&it.2)))
             && (!self.placed.is_enabled || self.placed.trusts_status || is_complete)
-    }
-
-    /// Processes the result of `HostBuilder::recover`.
-    pub(crate) fn recovery_returned(
-        &mut self,
-        console: &mut Console<'_, '_>,
-        result: Result<Vec<RecoveredGroup>, OpenError>,
-    ) {
-        let Some(Procedure::Recovery(recovery)) = &mut self.procedure else {
-            return;
-        };
-        let at = recovery.at;
-        let error = match result {
-            Ok(groups) => return self.recovered(console, at, &groups),
-            Err(error) => error,
-        };
-        console.note(format_args!("the recovery fails: {error}"));
-        recovery.due = Some(console.now() + SECOND);
-        if has_outside_cause(&error.to_string()) {
-            return;
-        }
-        if let OpenError::LaterLog(other) = &error {
-            console.put_into_service(at);
-            recovery.at = console
-                .machines()
-                .find(|&it| name(it) == *other)
-                .unwrap_or(at);
-        } else if !matches!(error, OpenError::StillRuns(_) | OpenError::DoesNotAnswer(_)) {
-            Self::cannot_open(console, at, error);
-        }
-        if recovery.is_needless {
-            console.put_into_service(at);
-            self.procedure = None;
-        }
-    }
-
-    fn recovered(&mut self, console: &mut Console<'_, '_>, at: usize, groups: &[RecoveredGroup]) {
-        let has_data = |id: u64| groups.iter().any(|it| it.id == id && it.last_entry > 0);
-        console.totals().recovered += 1;
-        self.groups.retain(|&id, _| has_data(id));
-        // Only the lost hosts knew these deletions.
-        let undeleted = self.deleted.iter().filter(|&&id| has_data(id));
-        self.groups.extend(undeleted.map(|&id| {
-            (
-                id,
-                Group {
-                    is_to_delete: true,
-                    ..Group::new(Sort::Memory)
-                },
-            )
-        }));
-        self.deleted.retain(|&id| !has_data(id));
-        self.backups.clear();
-        let placed = &mut self.placed;
-        // The catalog may lack the last changes. The operator repeats no deletion, and no longer uses groups without local data.
-        placed
-            .known
-            .retain(|&id, _| has_data(id) && has_data(CATALOG));
-        placed.report = None;
-        placed.expire_report(console.now());
-        placed.deleted.clear();
-        placed.is_enabled &= has_data(CATALOG);
-        placed.lost = self
-            .members
-            .iter()
-            .filter(|&&it| it != at)
-            .map(|&it| name(it))
-            .collect();
-        console.put_into_service(at);
-        if self.has_task(Task::KeepOldHosts) {
-            console.note("the hosts of the old cluster run on");
-            self.members
-                .iter()
-                .for_each(|&it| console.put_into_service(it));
-            self.procedure = Some(Procedure::Recovered(at, console.now() + OLD_HOSTS_TIME));
-        } else {
-            self.empty_old_hosts(console, at);
-        }
-    }
-
-    /// Lets the other members join the recovered host with empty directories.
-    fn empty_old_hosts(&mut self, console: &mut Console<'_, '_>, at: usize) {
-        for other in console.machines().filter(|&it| it != at) {
-            console.erase(other);
-            if self.members.contains(&other) {
-                console.put_into_service(other);
-            }
-        }
-        self.procedure = None;
     }
 
     /// Restores the first group, and then one further group after the other. Afterwards, adds a second member.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use almadia_host::log::Files;
-use almadia_host::{PlacementError, Policy, Problem, WriteError};
+use almadia_host::{PlacementError, Policy, WriteError};
 
 use super::steps::NEXT_COMMAND_PANICS;
 use crate::service::checks::{Record, running_replicas};
@@ -319,20 +319,9 @@ pub(super) fn a_cluster_is_recovered(world: &mut World<'_>) {
     world
         .faults
         .lose_machines(&mut world.cluster, Fault::LostMajority, 1..3);
-    world.operate(|operator, console| operator.recover(console, [1, 2].into()));
-    world.wait_until(
-        "a group without a majority is not reported",
-        60 * SECOND,
-        |world| {
-            let mut problems = world
-                .cluster
-                .handle(0, FIRST)
-                .into_iter()
-                .flat_map(|it| it.status().problems);
-            world.view().is_whole() && problems.any(|it| matches!(it, Problem::MajorityLost { .. }))
-        },
-    );
-    world.pass(SECOND);
+    world.operate(|operator, console| operator.recover(console, [1, 2].into(), true));
+    world.heal();
+    // The manual of earlier releases asks for this call.
     assert_eq!(recover_placed(world, 0, id, &[]), Ok(()));
     use_group(world, 1, id);
 }

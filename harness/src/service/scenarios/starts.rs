@@ -1,5 +1,6 @@
 //! The scenarios about the start of a host, and about wrong settings and directories.
 
+use almadia_host::RecoveryError;
 use std::collections::BTreeMap;
 use std::convert::identity;
 use std::time::Duration;
@@ -197,7 +198,7 @@ pub(super) fn a_recovery_needs_the_logs_of_all_remaining_hosts(world: &mut World
     world.cluster.machines[1].fail_reads(FOREVER);
     let error = error_of_recovery(world, &["c", "d"]);
     assert!(
-        matches!(error, Some(OpenError::DoesNotAnswer(_))),
+        matches!(error, Some(OpenError::Recovery(RecoveryError::Host(..)))),
         "a recovery loses entries: {error:?}"
     );
 }

@@ -14,9 +14,12 @@ use crate::service::operator::{Operator, Task};
 
 /// Draws a disaster, or none. Returns whether one has happened.
 pub(super) fn cause_one(world: &mut World<'_>) -> bool {
+    if world.plan.has_recovery {
+        return lose_majority(world);
+    }
     let disasters = [
         (Fault::LostMajority, 9),
-        (Fault::LostCluster, 2),
+        (Fault::LostCluster, 4),
         (Fault::LostReplicas, 6),
         (Fault::Divergence, 2),
         (Fault::StuckTimer, 2),
@@ -51,12 +54,7 @@ pub(super) fn endure(world: &mut World<'_>, fault: Fault) {
         return;
     };
     let may_replace = world.checks.replicas.can_bear_loss(world.view());
-    (0..10).for_each(|_| {
-        let task = [Task::Move, Task::Split, Task::SetPolicy][world.dice.position(3)];
-        if world.operator.has_task(task) && world.dice.chance(100) {
-            world.operate(|operator, console| operator.begin(console, task));
-        }
-    });
+    begin_moves(world, 100);
     load(world, SECOND / 5);
     world.faults.break_for_good(&mut world.cluster, hit);
     storm(world, 2 * SECOND);
@@ -102,6 +100,16 @@ pub(super) fn endure(world: &mut World<'_>, fault: Fault) {
     world.heal();
 }
 
+/// Begins some moves and splits. `chance` is that of each of ten attempts, in thousandths.
+fn begin_moves(world: &mut World<'_>, chance: u64) {
+    for _ in 0..10 {
+        let task = [Task::Move, Task::Split, Task::SetPolicy][world.dice.position(3)];
+        if world.operator.has_task(task) && world.dice.chance(chance) {
+            world.operate(|operator, console| operator.begin(console, task));
+        }
+    }
+}
+
 /// Lets the logs of the hosts differ, because one of them hears nothing for a moment.
 fn let_logs_differ(world: &mut World<'_>, behind: usize, writer: usize) {
     let until = world.now() + SECOND / 2;
@@ -138,7 +146,7 @@ fn survive(world: &mut World<'_>) {
 }
 
 /// Loses at least half of the voters under load, and some learners.
-fn lose_majority(world: &mut World<'_>) -> bool {
+pub(super) fn lose_majority(world: &mut World<'_>) -> bool {
     let (operator, dice) = (&world.operator, &mut world.dice);
     let mut draw = || {
         let lost: BTreeSet<usize> = operator
@@ -155,6 +163,7 @@ fn lose_majority(world: &mut World<'_>) -> bool {
     };
     let remaining: Vec<usize> = world.operator.members.difference(&lost).copied().collect();
     let behind = remaining[world.dice.position(remaining.len())];
+    begin_moves(world, 200);
     let_logs_differ(world, behind, *lost.first().expect("a voter is lost"));
     world.faults.lose_machines(
         &mut world.cluster,
@@ -162,21 +171,39 @@ fn lose_majority(world: &mut World<'_>) -> bool {
         lost.iter().copied(),
     );
     world.cluster.network.reset_all(behind);
-    world.operate(|operator, console| operator.recover(console, lost));
+    if remaining.len() > 1
+        && world.faults.is_enabled(Fault::DamagedSnapshot)
+        && world.dice.chance(250)
+    {
+        let at = remaining[world.dice.position(remaining.len())];
+        world.faults.damage_placed(&mut world.cluster, at);
+    }
+    let is_offline = world.dice.chance(250);
+    world.operate(|operator, console| operator.recover(console, lost, is_offline));
     survive(world);
     true
 }
 
 /// Loses all hosts. The operator starts a new cluster with the last backups.
 fn lose_cluster(world: &mut World<'_>) -> bool {
-    if !world.operator.backups.contains_key(&FIRST) {
+    let has_whole = world.operator.cluster_backup.is_some();
+    if !has_whole && !world.operator.backups.contains_key(&FIRST) {
         return false;
     }
     let all = 0..world.cluster.machines.len();
     world
         .faults
         .lose_machines(&mut world.cluster, Fault::LostCluster, all);
-    world.operate(Operator::restore);
+    world.operate(if has_whole {
+        Operator::restore_cluster
+    } else {
+        Operator::restore
+    });
+    if has_whole && world.dice.chance(500) {
+        world.pass(SECOND / 2);
+        storm(world, 2 * SECOND);
+        world.faults.end_all(&mut world.cluster);
+    }
     world.wait_until("the backups are not restored", 60 * SECOND, |it| {
         it.operator.procedure().is_none()
     });

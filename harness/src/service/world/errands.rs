@@ -21,6 +21,14 @@ impl Environment for Tool<'_, '_> {
 
     fn run(&mut self, process: &mut dyn Process) -> Result<(), OpenError> {
         let Self(world, machine) = self;
+        if world.cluster.crashes_in_jobs && world.dice.chance(30) {
+            world
+                .cluster
+                .note(format_args!("the program on {} crashes", name(*machine)));
+            return Err(OpenError::Threads(std::io::Error::other(
+                "a simulated crash",
+            )));
+        }
         let id = ProcessId {
             machine: *machine,
             run: world.cluster.next_number(),
@@ -82,15 +90,21 @@ pub(super) fn run(world: &mut World<'_>, at: usize, errand: Errand) {
         Errand::Recover(lost) => {
             let names = lost.iter().copied().map(name).collect();
             world.clients.forget_keys();
-            world.check(|checks, view| checks.process(view, Record::Recovering(lost)));
+            world.check(|checks, view| checks.process(view, Record::Recovering(lost, None)));
             let result = recover(world, at, names);
-            let record = result
-                .as_ref()
-                .cloned()
-                .map_err(|it| !has_outside_cause(&it.to_string()));
-            world.check(|checks, view| checks.process(view, Record::Recovered(at, record)));
             world.operate(|operator, console| operator.recovery_returned(console, result));
         }
+        Errand::RestoreCluster(archive) => loop {
+            let (settings, files, machine) = world.cluster.equipment(at);
+            match wrapped!(machine, it => host_engine::restore_cluster(settings, files, (&archive, it), &mut Tool(world, at)))
+            {
+                Ok(started) => break world.cluster.launch(at, started),
+                Err(error) => assert!(
+                    has_outside_cause(&error.to_string()),
+                    "a backup cannot be restored: {error}"
+                ),
+            }
+        },
         // The disk of a simulated state machine is sometimes full.
         Errand::Restore(backup) => {
             while let Err(error) = restore(world, at, backup.clone()) {

@@ -163,7 +163,11 @@ pub(super) fn can_bear_loss(world: &World<'_>) -> bool {
 
 fn give_tasks(world: &mut World<'_>) {
     for (task, chance) in Task::ALL {
-        if !world.operator.has_task(task) || !world.dice.chance(chance) {
+        // The hosts of a new cluster have no groups to work on yet.
+        if !world.operator.has_task(task)
+            || !world.dice.chance(chance)
+            || world.operator.procedure() == Some("restore cluster")
+        {
             continue;
         }
         let is_whole = || world.whole_since.is_some() && world.view().is_whole();
@@ -284,6 +288,14 @@ fn complete_rollout(world: &mut World<'_>) {
                 storm(world, SECOND);
             }
             world.heal();
+            if world.faults.is_enabled(Fault::LostMajority)
+                && world.operator.rollout.goal().is_none()
+                && world.dice.chance(150)
+            {
+                // The disaster comes in the middle of the upgrade.
+                world.operator.rollout = Rollout::Forward;
+                disasters::lose_majority(world);
+            }
         }
     } else if !needs_new {
         return;

@@ -1,0 +1,85 @@
+//! The checks of the backups of a whole cluster.
+
+use std::collections::BTreeMap;
+
+use almadia_host::BackupError;
+
+use super::{Ticket, View};
+use crate::service::history::Point;
+
+/// Knows which writes had returned before which other ones began. Calls get rising numbers when they begin.
+#[derive(Default)]
+pub(super) struct Moments {
+    last_begun: u64,
+    /// Each write that has returned, with the number of the last call that had begun by then.
+    returned: Vec<(Ticket, u64)>,
+}
+
+impl Moments {
+    pub(super) fn begin(&mut self, ticket: Ticket) {
+        self.last_begun = self.last_begun.max(ticket.number);
+    }
+
+    pub(super) fn wrote(&mut self, ticket: Ticket) {
+        self.returned.push((ticket, self.last_begun));
+    }
+
+    /// Checks that a backup with these states contains each write that had returned before one of its writes began.
+    pub(super) fn check(&self, view: View<'_, '_>, states: &BTreeMap<u64, Point>) {
+        let mut facts = view.cluster.history.lock();
+        if states.keys().any(|&it| facts.group(it).is_recovered()) {
+            return;
+        }
+        let mut latest = (0, 0);
+        for (&group, point) in states {
+            let included = facts
+                .group(group)
+                .steps()
+                .1
+                .iter()
+                .filter(|it| it.after.count <= point.count);
+            latest = included.map(|it| (it.number, group)).fold(latest, Ord::max);
+        }
+        for (Ticket { number, group, .. }, _) in self.returned.iter().filter(|it| it.1 < latest.0) {
+            let after = facts.group(*group).after(*number);
+            assert!(
+                after
+                    .zip(states.get(group))
+                    .is_none_or(|(it, saved)| it.count <= saved.count),
+                "a backup shows no single moment: it has write {} of group {}, but lacks the earlier write {number} of group {group}",
+                latest.0,
+                latest.1
+            );
+        }
+    }
+}
+
+/// `had_data` is true if a call had seen a command of the group before the backup began.
+pub(super) fn check_left_out(view: View<'_, '_>, group: u64, had_data: bool) {
+    let operator = view.operator;
+    let is_placed = operator
+        .placed
+        .known
+        .get(&group)
+        .is_some_and(|it| !operator.placed.doomed.contains(&it.name));
+    let is_further = operator
+        .groups
+        .get(&group)
+        .is_some_and(|it| !it.is_to_delete);
+    let mut facts = view.cluster.history.lock();
+    let order = facts.group(group);
+    // A group on all hosts exists only when a host has opened it.
+    let has_data = is_placed || is_further && had_data;
+    assert!(
+        !has_data || order.is_recovered(),
+        "a complete backup lacks group {group}"
+    );
+}
+
+pub(super) fn check_failure(error: &BackupError) {
+    let is_possible = matches!(
+        error,
+        BackupError::Unavailable(_) | BackupError::Overloaded | BackupError::Stopped
+    );
+    assert!(is_possible, "a backup has failed without a cause: {error}");
+}

@@ -1,0 +1,397 @@
+//! The recovery of a cluster that has lost a majority: with a plan on a running host, or with `HostBuilder::recover` on a stopped one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use almadia_host::{OpenError, RecoveredGroup, RecoveryError, RecoveryOutcome, RecoveryPlan};
+
+use super::groups::Group;
+use super::procedures::Procedure;
+use super::{CATALOG, Operator, Rollout, Task, has_outside_cause};
+use crate::service::checks::Record;
+use crate::service::cluster::{Console, Errand, FIRST, SECOND, Signal, Time, name};
+use crate::service::code::Sort;
+
+/// The time for which excluded hosts run with their old directories, if the operator makes this mistake.
+const OLD_HOSTS_TIME: Time = 10 * SECOND;
+
+pub(super) struct Recovery {
+    /// The machines that the operator lists as lost, and all that it has ever listed.
+    lost: BTreeSet<usize>,
+    excluded: BTreeSet<usize>,
+    /// The stopped machine on which the operator calls `HostBuilder::recover`.
+    stopped: Option<usize>,
+    /// The time of the next attempt. `None` while a stopped host recovers.
+    due: Option<Time>,
+    /// The directory of each member at the beginning.
+    directories: BTreeMap<usize, u64>,
+    /// Whether an attempt may have changed something.
+    has_begun: bool,
+    /// The last plan that was carried out.
+    result: Option<(usize, RecoveryPlan)>,
+}
+
+fn machine(console: &Console<'_, '_>, host: &str) -> Option<usize> {
+    console.machines().find(|&it| name(it) == host)
+}
+
+impl Operator {
+    /// Returns whether the tasks of the run allow a recovery without these machines.
+    pub(crate) fn may_recover(&self, lost: &BTreeSet<usize>) -> bool {
+        !self.members.is_subset(lost)
+            // Groups without a copy have to be deleted.
+            && (!self.placed.is_enabled || self.has_task(Task::RecoverGroup))
+            && !self.rollout.is_undecided()
+    }
+
+    /// Begins the recovery of a cluster that has lost these machines.
+    pub(crate) fn recover(
+        &mut self,
+        console: &Console<'_, '_>,
+        lost: BTreeSet<usize>,
+        is_offline: bool,
+    ) {
+        let remaining = Vec::from_iter(self.members.difference(&lost).copied());
+        self.has_begun_recovery = true;
+        self.procedure = Some(Procedure::Recovery(Box::new(Recovery {
+            stopped: Some(remaining[self.dice.position(remaining.len())]).filter(|_| is_offline),
+            due: Some(console.now() + self.dice.below(3 * SECOND)),
+            directories: self
+                .members
+                .iter()
+                .map(|&it| (it, console.directory(it)))
+                .collect(),
+            excluded: BTreeSet::new(),
+            has_begun: false,
+            result: None,
+            lost,
+        })));
+    }
+
+    /// Takes the hosts for lost that do not answer at the moment, or recovers a group that works.
+    pub(super) fn recover_without_need(&mut self, console: &mut Console<'_, '_>, at: usize) {
+        if let Some((&id, known)) = self
+            .placed
+            .known
+            .first_key_value()
+            .filter(|_| self.dice.chance(600))
+        {
+            return self.recover_group(console, at, id, &known.name.clone());
+        }
+        let replicas = console
+            .handle(at, FIRST)
+            .map(|it| it.status().replicas)
+            .unwrap_or_default();
+        let is_silent = |&it: &usize| {
+            it != at
+                && replicas
+                    .values()
+                    .any(|replica| replica.name == name(it) && !replica.is_reachable)
+        };
+        let lost = self.members.iter().copied().filter(is_silent).collect();
+        if self.may_recover(&lost) && !self.is_busy() && self.has_release(console) {
+            let is_offline = self.dice.chance(300);
+            self.recover(console, lost, is_offline);
+        }
+    }
+
+    /// Follows the remedy of `Problem::AwaitsRecovery`.
+    pub(super) fn repeat_recovery(&mut self, console: &Console<'_, '_>) {
+        if !self.is_busy() && !console.is_calling("recover group") && self.dice.chance(100) {
+            self.recover(console, BTreeSet::new(), false);
+        }
+    }
+
+    /// A learner becomes a voter if the first group continues with its copy.
+    pub(super) fn notice_new_voters(&mut self, console: &Console<'_, '_>) {
+        if !self.has_begun_recovery || self.learners.is_empty() || !self.changes.is_empty() {
+            return;
+        }
+        let statuses = self
+            .members
+            .iter()
+            .filter_map(|&at| Some(console.handle(at, FIRST)?.status()));
+        if let Some(status) = statuses
+            .max_by_key(|it| (it.term, it.last_applied))
+            .filter(|it| it.is_leader)
+        {
+            self.learners.retain(|&it| {
+                status.learners.contains(&name(it)) || !status.members.contains_key(&name(it))
+            });
+        }
+    }
+
+    const fn recovery(&mut self) -> Option<&mut Recovery> {
+        match &mut self.procedure {
+            Some(Procedure::Recovery(recovery)) => Some(recovery),
+            Some(_) | None => None,
+        }
+    }
+
+    pub(super) fn continue_recovery(&mut self, console: &mut Console<'_, '_>) {
+        let (is_twice, position) = (
+            self.dice.chance(150),
+            self.dice.position(console.machines().end),
+        );
+        let members = self.members.clone();
+        let Some(recovery) = self
+            .recovery()
+            .filter(|it| it.due.is_some_and(|it| it <= console.now()))
+        else {
+            return;
+        };
+        if console.is_calling("recover cluster") && (!is_twice || recovery.result.is_some()) {
+            return;
+        }
+        if let Some((at, plan)) = recovery.result.take() {
+            return self.planned_recovery_ended(console, at, &plan);
+        }
+        let remaining = Vec::from_iter(members.difference(&recovery.lost).copied());
+        let (at, lost) = (
+            recovery
+                .stopped
+                .unwrap_or(remaining[position % remaining.len()]),
+            recovery.lost.clone(),
+        );
+        let names = Vec::from_iter(lost.iter().copied().map(name));
+        if console.settings().has_old_release && !console.has_new_software(at) {
+            self.rollout = Rollout::Forward;
+        } else if recovery.stopped.is_some() {
+            console.note(format_args!(
+                "{} recovers the cluster without {names:?}",
+                name(at)
+            ));
+            (recovery.due, recovery.excluded) = (None, &recovery.excluded | &lost);
+            console.switch_off(at);
+            console.synchronize_clocks();
+            console.signal(Signal::Errand(at, Errand::Recover(lost)));
+        } else if let Some(host) = console.handle(at, FIRST).cloned() {
+            console.note(format_args!(
+                "{} plans a recovery without {names:?}",
+                name(at)
+            ));
+            console.call(at, ("recover cluster", 0), async move {
+                let plan = host.plan_recovery(names).await;
+                Signal::then(move |operator, console| operator.planned(console, at, lost, plan))
+            });
+        }
+    }
+
+    fn planned(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        lost: BTreeSet<usize>,
+        plan: Result<RecoveryPlan, RecoveryError>,
+    ) {
+        let (Some(recovery), Some(host)) = (self.recovery(), console.handle(at, FIRST).cloned())
+        else {
+            return;
+        };
+        let plan = match plan {
+            Ok(plan) => plan,
+            Err(error) => return self.recovery_failed(console, &error),
+        };
+        console.note(format_args!("{} has the plan: {plan}", name(at)));
+        if !plan.is_needed() {
+            recovery.result.get_or_insert((at, plan));
+            return;
+        }
+        let lost = &lost
+            | &plan
+                .lost
+                .iter()
+                .filter_map(|it| machine(console, it))
+                .collect();
+        (recovery.has_begun, recovery.excluded) = (true, &recovery.excluded | &lost);
+        let affected = plan
+            .groups
+            .iter()
+            .filter(|it| it.outcome != RecoveryOutcome::Unaffected);
+        console.record(Record::Recovering(
+            lost,
+            Some(affected.map(|it| it.id).collect()),
+        ));
+        console.synchronize_clocks();
+        console.call(at, ("recover cluster", 0), async move {
+            let result = host.apply_recovery(plan).await;
+            Signal::then(move |operator, console| match result {
+                Ok(done) => {
+                    console.note(format_args!("{} has applied the plan: {done}", name(at)));
+                    operator
+                        .recovery()
+                        .into_iter()
+                        .for_each(|it| it.result = Some((at, done.clone())));
+                }
+                Err(error) => operator.recovery_failed(console, &error),
+            })
+        });
+    }
+
+    /// Follows the advice in an error.
+    fn recovery_failed(&mut self, console: &mut Console<'_, '_>, error: &RecoveryError) {
+        console.note(format_args!("the recovery fails: {error}"));
+        console.record(Record::RecoveryFailed(error.clone()));
+        if matches!(error, RecoveryError::NeedsUpgrade(_)) {
+            self.rollout = Rollout::Forward;
+        }
+        let Some(recovery) = self.recovery() else {
+            return;
+        };
+        recovery.due = Some(console.now() + SECOND / 2);
+        if let RecoveryError::StillAnswers(host) | RecoveryError::UnknownMember(host) = error {
+            recovery.lost.retain(|&it| name(it) != *host);
+        } else if let RecoveryError::DoesNotAnswer(host) = error {
+            let was_emptied =
+                |at: &usize| recovery.directories.get(at) != Some(&console.directory(*at));
+            let emptied = machine(console, host).filter(was_emptied);
+            recovery.lost.extend(emptied);
+        }
+    }
+
+    /// Processes the result of `HostBuilder::recover`.
+    pub(crate) fn recovery_returned(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        result: Result<Vec<RecoveredGroup>, OpenError>,
+    ) {
+        let Some((at, recovery)) = self.recovery().and_then(|it| Some((it.stopped?, it))) else {
+            return;
+        };
+        let error = match result {
+            Ok(groups) => {
+                let others = console.machines().filter(|&it| it != at).collect();
+                let kept = groups
+                    .iter()
+                    .filter(|it| it.last_entry > 0)
+                    .map(|it| it.id)
+                    .collect();
+                console.put_into_service(at);
+                return self.recovered(console, at, others, &kept);
+            }
+            Err(error) => error,
+        };
+        recovery.due = Some(console.now() + SECOND);
+        let is_listed = |host: &String| recovery.lost.iter().any(|&it| name(it) == *host);
+        match error {
+            OpenError::StillRuns(host) if is_listed(&host) => {
+                self.recovery_failed(console, &RecoveryError::StillAnswers(host))
+            }
+            OpenError::StillRuns(_) | OpenError::LaterLog(_) | OpenError::Outdated(_) => {
+                console.note(format_args!("the recovery fails: {error}"));
+                console.put_into_service(at);
+                recovery.stopped = None;
+            }
+            OpenError::DoesNotAnswer(host) => {
+                recovery.has_begun = true;
+                self.recovery_failed(console, &RecoveryError::DoesNotAnswer(host));
+            }
+            OpenError::UnknownMember(host) => {
+                self.recovery_failed(console, &RecoveryError::UnknownMember(host))
+            }
+            OpenError::Recovery(error) => {
+                recovery.has_begun = true;
+                self.recovery_failed(console, &error);
+            }
+            error => {
+                recovery.has_begun = true;
+                console.note(format_args!("the recovery fails: {error}"));
+                if !has_outside_cause(&error.to_string()) {
+                    recovery.stopped = None;
+                    console.put_into_service(at);
+                    Self::cannot_open(console, at, error);
+                }
+            }
+        }
+    }
+
+    fn planned_recovery_ended(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        plan: &RecoveryPlan,
+    ) {
+        let Some(Procedure::Recovery(recovery)) = self.procedure.take() else {
+            return;
+        };
+        let has_copy = plan
+            .groups
+            .iter()
+            .filter(|it| it.outcome != RecoveryOutcome::NoCopy);
+        let mut lost = recovery.excluded;
+        lost.extend(recovery.lost);
+        lost.retain(|&it| !plan.remaining.contains(&name(it)));
+        match recovery.has_begun || lost.iter().any(|&it| console.starts_at(it).is_none()) {
+            true => self.recovered(console, at, lost, &has_copy.map(|it| it.id).collect()),
+            false => console.record(Record::NotRecovered),
+        }
+    }
+
+    /// `lost` are the machines that can no longer use their directories, and `kept` the groups that have data.
+    fn recovered(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        lost: BTreeSet<usize>,
+        kept: &BTreeSet<u64>,
+    ) {
+        console.totals().recovered += 1;
+        console.record(Record::Recovered(at, lost.clone(), kept.clone()));
+        let has_data = |id: u64| kept.contains(&id);
+        self.groups
+            .retain(|&id, it| has_data(id) || it.begins_again);
+        // Only the lost hosts knew these deletions.
+        let undeleted = self.deleted.iter().filter(|&&id| has_data(id));
+        self.groups.extend(undeleted.map(|&id| {
+            (
+                id,
+                Group {
+                    is_to_delete: true,
+                    ..Group::new(Sort::Memory)
+                },
+            )
+        }));
+        self.deleted.retain(|&id| !has_data(id));
+        self.forget_backups();
+        let placed = &mut self.placed;
+        // The catalog may lack the last changes. The operator repeats no deletion, and no longer uses groups without data.
+        placed
+            .known
+            .retain(|&id, _| has_data(id) && has_data(CATALOG));
+        placed.report = None;
+        placed.expire_report(console.now());
+        placed.deleted.clear();
+        placed.is_enabled &= has_data(CATALOG);
+        placed.lost = lost
+            .intersection(&self.members)
+            .copied()
+            .map(name)
+            .collect();
+        let mut until = console.now();
+        if self.has_task(Task::KeepOldHosts) {
+            console.note("the excluded hosts run on");
+            lost.intersection(&self.members)
+                .for_each(|&it| console.put_into_service(it));
+            until += OLD_HOSTS_TIME;
+        }
+        let directories = lost.into_iter().map(|it| (it, console.directory(it)));
+        // The next step waits, because the checks first have to see these directories.
+        self.procedure = Some(Procedure::Recovered(directories.collect(), until));
+    }
+
+    /// Lets the excluded members join with empty directories, unless their hosts have already asked for them.
+    pub(super) fn empty_old_hosts(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        directories: &BTreeMap<usize, u64>,
+    ) {
+        for (&other, &directory) in directories {
+            if console.directory(other) == directory {
+                console.erase(other);
+            }
+            if self.members.contains(&other) {
+                console.put_into_service(other);
+            }
+        }
+        self.procedure = None;
+    }
+}
