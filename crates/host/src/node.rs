@@ -48,6 +48,7 @@ use crate::cluster::{Bootstrap, HandOver, MemberChanges, Neighbors, Reporter};
 use crate::group::{Compaction, Groups, LifeCycle};
 use crate::machine::AnyReplica;
 use crate::membership::{ClusterId, Plan};
+use crate::recovery::Agent;
 use crate::storage::{HostDirectory, LogJob, Random, Storage};
 use crate::transport::Transport;
 
@@ -283,5 +284,3 @@ impl Drop for Engine {
         self.life_cycle.release_all();
     }
 }
-
-use crate::recovery::Agent;

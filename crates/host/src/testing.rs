@@ -203,7 +203,9 @@ impl Parts {
                     .find_voters(id, start, &self.groups, &self.storage)
             }
             Written::Removal(id) => self.life_cycle.remove_files(id, None),
-            Written::Compaction(..) | Written::Incarnation(_) => self.written.push(written),
+            Written::Compaction(..) | Written::Incarnation(_) | Written::Recovery(_) => {
+                self.written.push(written)
+            }
             Written::Identity | Written::Nothing => {}
         }
     }

@@ -36,28 +36,30 @@ use almadia::{LogId, Message, NodeId};
 use bytes::Bytes;
 
 use self::admission::Inbound;
-pub(crate) use self::asking::NoReply;
+use self::asking::Exchange;
 use self::comparing::{Compared, Comparing};
 use self::connections::{Connections, Notice};
 use self::lane::{Kind, Lane};
-pub(crate) use self::net::{ConnectionId, Link, NetEffect, NetEvent};
 use self::receiving::{Appended, Receiving};
 use self::sending::{Offer, Piece, Sending};
-pub(crate) use self::sending::{SendError, Transferred};
-pub(crate) use self::survey::Survey;
 use self::wire::Purpose;
-pub(crate) use self::wire::{Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts};
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
 use crate::api::status::SnapshotTransfer;
 use crate::jobs::TypedJob;
 use crate::membership::{
-    ClusterId, FIRST_GROUP, Features, Greeting, Identity, Member, Members, ReplicaId, ReplicaKey,
-    Start, Starts, known_host,
+    ClusterId, FIRST_GROUP, Features, Fence, Greeting, Identity, Member, Members, ReplicaId,
+    ReplicaKey, Start, Starts, known_host,
 };
 use crate::node::tuning::{PROBLEM_TIME, RELOAD_INTERVAL, TRANSFER_BACKOFF};
 use crate::storage::HostDirectory;
 use crate::storage::log::GroupId;
+
+pub(crate) use self::asking::NoReply;
+pub(crate) use self::net::{ConnectionId, Link, NetEffect, NetEvent};
+pub(crate) use self::sending::{SendError, Transferred};
+pub(crate) use self::survey::Survey;
+pub(crate) use self::wire::{Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts};
 
 /// Something that the engine has to process.
 pub(crate) enum Report {
@@ -526,7 +528,3 @@ impl Transport {
         self.sending.describe().chain(self.receiving.describe())
     }
 }
-
-use self::asking::Exchange;
-
-use crate::membership::Fence;

@@ -1,10 +1,11 @@
 //! The files of backups. That of one group has the format of a snapshot file.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
 
 use super::error::OpenError;
+use crate::backup::format::MAGIC;
 use crate::machine::Backup;
 use crate::runtime::directory::sync_name;
 use crate::storage::snapshots::{Checked, write_checked};
@@ -59,7 +60,3 @@ pub(super) fn reader(path: &Path) -> Backup {
         Ok(Box::new(Checked::new(file, content)))
     })
 }
-
-use std::io::BufRead;
-
-use crate::backup::format::MAGIC;

@@ -4,14 +4,17 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot::Sender;
+use tokio::sync::oneshot::{self, Sender};
 
 use super::Host;
 use super::timeout::within;
 use super::waiting::race;
+use crate::machine::Backup;
 use crate::node::event::Request;
 use crate::node::tuning::ELECTION_TICKS;
-use crate::placement::{Order, Orderer, Outlook, PlacementError, PlacementRequest, Record};
+use crate::placement::{
+    Description, Order, Orderer, Outlook, PlacementError, PlacementRequest, Record,
+};
 
 pub(super) type Outcome<T> = Result<T, PlacementError>;
 
@@ -148,9 +151,3 @@ impl Client {
         }
     }
 }
-
-use crate::placement::Description;
-
-use crate::machine::Backup;
-
-use tokio::sync::oneshot;

@@ -21,8 +21,8 @@ pub const MAX_WRITE_BYTES: usize = 16 << 20;
 pub(crate) const MAX_KEY_BYTES: usize = 1024;
 
 /// The error message of a host that stops because its directory is an old copy.
-pub(crate) const OUTDATED: &str = "this directory is an old copy, and lacks data that the other hosts rely on. Start the \
-    host with an empty directory";
+pub(crate) const OUTDATED: &str = "this directory is an old copy, or a recovery has excluded it. Start the \
+    host with an empty directory, and keep the old one";
 
 /// Why a host cannot start, or why it cannot open a group.
 #[derive(Debug, Error)]
@@ -62,7 +62,7 @@ pub enum OpenError {
     /// The host was first started without a list of hosts, so it formed a cluster with only itself. Now its settings list other
     /// hosts. With this directory, it cannot form a cluster with them.
     #[error(
-        "directory {} belongs to a cluster with only this host. To form a cluster with others, use an empty directory",
+        "directory {} belongs to a cluster with only this host. To form a cluster with others, use an empty directory, and keep the old one",
         .0.display()
     )]
     Alone(PathBuf),
@@ -91,13 +91,11 @@ pub enum OpenError {
     UnknownMember(String),
     /// The log of the host with this name is more up to date than the log of this host. This host cannot copy the missing
     /// entries, because the other host has already removed some of them. Call [`HostBuilder::recover`](crate::HostBuilder::recover) on the other host instead.
-    #[error(
-        "host {0} has a later log. Recover that host instead, and start this host with an empty directory"
-    )]
+    #[error("host {0} has a later log. Recover that host instead, and let this host run meanwhile")]
     LaterLog(String),
     /// This replica has no valid identity. Either its directory names no cluster, or the replica is not a member of its cluster.
     #[error(
-        "the directory does not belong to a cluster, or is damaged. Check its path. If the path is correct, start this host with an empty directory"
+        "the directory does not belong to a cluster, or is damaged. Check its path. If the path is correct, start this host with an empty directory, and keep the old one"
     )]
     Identity,
     /// The id of the group is 0. The host uses this id for its own data.
@@ -133,7 +131,7 @@ pub enum OpenError {
     Threads(#[source] io::Error),
     /// The directory contains this snapshot, but no log. The host would begin without its data.
     #[error(
-        "the directory contains {0}, but its `.log` files are missing. Put them back, or start the host with an empty directory"
+        "the directory contains {0}, but its `.log` files are missing. Put them back, or start the host with an empty directory, and keep the old one"
     )]
     NoLog(String),
     /// [`HostBuilder::restore`](crate::HostBuilder::restore) would start a second cluster, because the listed host at this

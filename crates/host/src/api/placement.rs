@@ -16,7 +16,11 @@ use super::status::Status;
 use super::status::published::{GroupStatus, Published};
 use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, host_of};
-use crate::placement::{Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport, PlacementRequest, Policy};
+use crate::placement::{
+    Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
+    PlacementRequest, Policy,
+};
+use crate::recovery::recover_group;
 
 /// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
 ///
@@ -442,5 +446,3 @@ impl Placement {
             .collect()
     }
 }
-
-use crate::recovery::recover_group;

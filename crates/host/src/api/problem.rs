@@ -232,7 +232,7 @@ impl Problem {
         match self {
             Self::DiskFull | Self::DiskNearlyFull => "Free some space on the disk",
             Self::MajorityLost { .. } => {
-                "Start its hosts. If they are lost, call `Placement::recover`, or delete the group and restore a backup"
+                "Start its hosts. If they are lost forever, call `plan_recovery` on any remaining host"
             }
             Self::AwaitsRecovery { .. } => {
                 "If the recovery was interrupted, repeat it on any remaining host. Otherwise, check the host from which the group continues"
@@ -270,7 +270,7 @@ impl Problem {
                 "Install the program that the other hosts use, and start this host again"
             }
             Self::Diverged { .. } => {
-                "Make `apply` depend only on the state and the command. Then start this host with an empty directory"
+                "Make `apply` depend only on the state and the command. Then start this host with an empty directory, and keep the old one"
             }
             Self::MemberDiffers { .. } => {
                 "Check the status of that member. Make `apply` depend only on the state and the command"
@@ -279,7 +279,7 @@ impl Problem {
             Self::Clock => "Synchronize the clocks of all hosts",
             Self::Refused { .. } => "Correct the settings of one of the two hosts",
             Self::OtherCluster { .. } => {
-                "Correct the list, or start the hosts of the wrong cluster with empty directories"
+                "Correct the list, or start the hosts of the wrong cluster with empty directories, and keep the old ones"
             }
         }
     }

@@ -1,13 +1,24 @@
 //! The calls for a disaster: the recovery of a cluster, and its start from a backup.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
 
 use super::backup;
 use super::builder::HostBuilder;
+use super::client::Client;
 use super::error::OpenError;
+use super::error::recovery::RecoveryError;
 use super::replicated::Replicated;
+use super::timeout::within;
 use crate::machine::Machine;
+use crate::node::event::Request;
 use crate::node::launch;
+use crate::placement::{Amendment, Order};
+use crate::recovery::offline::{self, RecoveredGroup};
+use crate::recovery::plan::RecoveryPlan;
+use crate::recovery::{self, Failure, Hosts, Outcome, Question, RecoveryCall};
 
 impl HostBuilder {
     /// Starts a new cluster that has only this host and the data of a [backup](Replicated::backup). The directory must be new.
@@ -141,39 +152,3 @@ impl Hosts for Client {
         self.order(Order::Amend(amendment)).await.is_ok()
     }
 }
-
-use std::collections::BTreeSet;
-
-use std::pin::pin;
-
-use std::sync::Arc;
-
-use super::client::Client;
-
-use super::timeout::within;
-
-use super::error::recovery::RecoveryError;
-
-use crate::node::event::Request;
-
-use crate::placement::Amendment;
-
-use crate::placement::Order;
-
-use crate::recovery;
-
-use crate::recovery::Failure;
-
-use crate::recovery::Hosts;
-
-use crate::recovery::Outcome;
-
-use crate::recovery::Question;
-
-use crate::recovery::RecoveryCall;
-
-use crate::recovery::offline;
-
-use crate::recovery::offline::RecoveredGroup;
-
-use crate::recovery::plan::RecoveryPlan;

@@ -157,8 +157,8 @@ pub enum State {
     /// The host was removed from its cluster, or another replica has taken its place. To use the host again, start it with an
     /// empty directory. If [`pending_changes`](Status::pending_changes) lists closed groups, these may still need the directory.
     Removed,
-    /// The directory of the host is an old copy, and lacks data on which the other hosts rely. To use the host again, start it
-    /// with an empty directory.
+    /// The directory of the host is an old copy, and lacks data on which the other hosts rely. Or a recovery has excluded the host.
+    /// To use the host again, start it with an empty directory. Keep the old one, which can contain writes that the others lack.
     Outdated,
     /// The host has stopped, for this reason. Writes and reads return an error.
     Failed(String),
@@ -175,7 +175,7 @@ impl fmt::Display for State {
             Self::Waiting(reason) => write!(f, "waiting: {reason}"),
             Self::Running => f.write_str("running"),
             Self::Removed => f.write_str(
-                "removed from its cluster. To use this host again, start it with an empty directory",
+                "removed from its cluster. To use this host again, start it with an empty directory, and keep the old one",
             ),
             Self::Outdated => write!(f, "stopped: {OUTDATED}"),
             Self::Failed(reason) => write!(f, "stopped: {reason}"),

@@ -392,7 +392,8 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         let is_stuck = |id: &u64| {
             cut.contains_key(id) || !leaders.contains_key(id) || after.splitting.contains(id)
         };
-        if !missing.is_empty() && !(skips && after.groups.keys().all(is_stuck)) {
+        let is_enough = missing.is_empty() || skips && after.groups.keys().all(is_stuck);
+        if !is_enough {
             return Ok(None);
         }
         for &group in Vec::from_iter(cut.keys().filter(|it| !self.saved.contains_key(it))) {

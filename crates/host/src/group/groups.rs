@@ -21,11 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use almadia::NodeId;
+use almadia::{AppendEntries, LogId, NodeId, Term};
 
 use self::applying::Collected;
-
-pub(crate) use self::messages::GroupOutput;
 use self::timetable::Timetable;
 use super::raft::Group;
 use super::running::{Activity, Line, RunningGroup};
@@ -34,10 +32,12 @@ use crate::jobs::Jobs;
 use crate::machine::{Items, MachineReport, Summary};
 use crate::membership::{CallTarget, FIRST_GROUP, Features, ReplicaKey, Wanted};
 use crate::service::CheckResult;
-use crate::storage::Storage;
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
+use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
 use crate::transport::Transport;
+
+pub(crate) use self::messages::GroupOutput;
 
 const OTHER_HISTORY: &str = "its state machine contains commands that the recovered group lacks. Keep its data, and let the host begin \
 without it";
@@ -327,15 +327,3 @@ fn current(
     group.catch_up(now);
     Some(group)
 }
-
-use almadia::AppendEntries;
-
-use almadia::LogId;
-
-use almadia::Term;
-
-use crate::storage::Written;
-
-use crate::storage::read_on_disk;
-
-use crate::storage::write_on_disk;

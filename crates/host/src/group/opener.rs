@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use almadia::{Config, LogId, NodeId};
+use almadia::{Config, LogId, NodeId, Term};
 use parking_lot::Mutex;
 
 use super::raft::Group;
@@ -16,6 +16,7 @@ use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, S
 use crate::membership::{FIRST_GROUP, ReplicaKey};
 use crate::node::tuning::ELECTION_TICKS;
 use crate::service::Checks;
+use crate::storage::read_hold;
 
 pub(crate) type OpenResult = Result<(Box<RunningGroup>, Summary), OpenError>;
 
@@ -103,7 +104,3 @@ fn is_to_lead(opening: &Opening) -> bool {
     let position = opening.log.id().0.wrapping_sub(FIRST_GROUP.0) as usize % voters.len().max(1);
     voters.get(position).map(|it| it.get()) == Some(opening.origin.replica)
 }
-
-use crate::storage::read_hold;
-
-use almadia::Term;

@@ -29,7 +29,7 @@ use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
 use super::writes::Writes;
-use crate::machine::{Applied, Origin, is_write};
+use crate::machine::{Applied, Origin, is_write, reset_in};
 use crate::membership::{Liveness, Member, Members, Roles};
 use crate::node::tuning::REQUESTED_TICKS;
 use crate::storage::GroupStorage;
@@ -563,5 +563,3 @@ pub(crate) fn write_bytes(message: &Message) -> u64 {
     };
     append.entries.iter().map(bytes).sum()
 }
-
-use crate::machine::reset_in;

@@ -12,9 +12,7 @@ use almadia::{LogId, LogIndex, NoLeader, NodeId, RoleKind, Term};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-pub(crate) use self::activity::{Activity, Line, Rest};
 use self::retention::Retention;
-pub(crate) use self::services::Pause;
 use self::services::{Duty, Verifying};
 use super::raft::Group;
 use crate::api::error::{ReadError, WriteError};
@@ -24,10 +22,15 @@ use crate::api::status::published::GroupStatus;
 use crate::jobs::reply;
 use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer};
 use crate::membership::ReplicaKey;
-use crate::node::tuning::{APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, MAX_SAVE_FAILURES};
+use crate::node::tuning::{
+    APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, HELD_TICKS, MAX_SAVE_FAILURES,
+};
 use crate::service::Checks;
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
+
+pub(crate) use self::activity::{Activity, Line, Rest};
+pub(crate) use self::services::Pause;
 
 /// An operation of the state machine that has failed, and will be tried again.
 pub(crate) struct Failure {
@@ -459,5 +462,3 @@ impl RunningGroup {
         problems.into_iter()
     }
 }
-
-use crate::node::tuning::HELD_TICKS;

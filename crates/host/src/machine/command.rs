@@ -5,7 +5,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::results::{Origin, RequestId};
-use crate::membership::{ClusterChange, Directive, NamesChange, is_route};
+use crate::membership::{ClusterChange, Directive, NamesChange, Reset, is_route};
 use crate::storage::log::GroupId;
 
 /// The kind of a command that the state machine applies.
@@ -265,8 +265,6 @@ impl Decoded {
         })
     }
 }
-
-use crate::membership::Reset;
 
 #[cfg(test)]
 mod tests {

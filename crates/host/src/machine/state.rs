@@ -20,8 +20,8 @@ use super::group_list::{GroupList, NO_IDS};
 use super::results::Requests;
 use crate::api::error::replica::ReplicaError;
 use crate::membership::{
-    CATALOG, ClusterChange, Directed, Members, NamesChange, RESERVED, Roles, Split, host_of,
-    is_route,
+    CATALOG, Census, ClusterChange, Directed, Member, Members, NamesChange, RESERVED, ReplicaId,
+    Reset, Roles, Split, host_of, is_route,
 };
 use crate::storage::log::GroupId;
 
@@ -334,11 +334,3 @@ fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
     };
     Ok((members, groups, extras))
 }
-
-use crate::membership::Census;
-
-use crate::membership::Member;
-
-use crate::membership::ReplicaId;
-
-use crate::membership::Reset;

@@ -7,6 +7,7 @@ use super::event::{Destination, Request};
 use crate::api::error::WriteError;
 use crate::jobs::reply;
 use crate::membership::{FIRST_GROUP, Features};
+use crate::storage::Written;
 
 impl Engine {
     pub(super) fn call(&mut self, request: Request) {
@@ -72,15 +73,17 @@ impl Engine {
                 self.with_agent(|agent, host| agent.call(*call, host));
                 self.take_reports();
             }
-            Request::Restored(caller) => {
-                self.storage.about.restoring = None;
-                self.storage.store_about(Written::Nothing);
-                reply(caller, ());
-            }
+            Request::Restored(caller) => self.end_restore(caller),
             Request::HandOver(caller) => self.leave(Some(caller)),
             Request::Stop(true) => self.leave(None),
             Request::Stop(false) => self.stop(),
         }
+    }
+
+    fn end_restore(&mut self, caller: Sender<()>) {
+        self.storage.about.restoring = None;
+        self.storage.store_about(Written::Nothing);
+        reply(caller, ());
     }
 
     /// Passes the leadership of all groups to other hosts. Without a caller, the host stops afterwards.
@@ -90,5 +93,3 @@ impl Engine {
             .send_keepalives(&self.groups, &self.storage, &mut self.transport);
     }
 }
-
-use crate::storage::Written;

@@ -12,6 +12,7 @@ use crate::jobs::{Queue, TypedJob, Worker};
 use crate::machine::{Caller, Reader, Waiter};
 use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
 use crate::placement::{CoordinatorDone, Outgoing, PlacementRequest};
+use crate::recovery::{AgentDone, RecoveryCall};
 use crate::storage::LogReport;
 use crate::storage::log::GroupId;
 use crate::transport::{NetEffect, NetEvent, TransportResult};
@@ -150,7 +151,3 @@ pub(crate) enum Request {
     /// End the engine. If the flag is true, hand over first.
     Stop(bool),
 }
-
-use crate::recovery::AgentDone;
-
-use crate::recovery::RecoveryCall;

@@ -5,7 +5,7 @@ use almadia::NodeId;
 use super::Engine;
 use crate::api::status::State;
 use crate::cluster::admission;
-use crate::storage::{Written, write_outdated};
+use crate::storage::{Written, write_fence, write_outdated};
 use crate::transport::{Frame, Report, Sign};
 
 impl Engine {
@@ -125,5 +125,3 @@ impl Engine {
         self.groups.doubt(host, is_lost);
     }
 }
-
-use crate::storage::write_fence;

@@ -6,7 +6,10 @@ use std::time::Instant;
 use super::Engine;
 use super::event::{Effect, Event, Process};
 use crate::api::error::OpenError;
+use crate::api::error::backup::BackupError;
 use crate::api::settings::Settings;
+use crate::backup::archive::Archive;
+use crate::backup::restore::prepare;
 use crate::cluster::{Conversation, Network, has_changes, start};
 use crate::machine::{Backup, Machine, SharedReplica};
 use crate::membership::{FIRST_GROUP, Plan, ReplicaId};
@@ -139,9 +142,3 @@ impl Process for &mut dyn Conversation {
         Conversation::is_finished(*self)
     }
 }
-
-use crate::backup::archive::Archive;
-
-use crate::backup::restore::prepare;
-
-use crate::api::error::backup::BackupError;

@@ -12,7 +12,10 @@ use crate::cluster::OwnRequest;
 use crate::jobs::reply;
 use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
-use crate::placement::{CatalogCopy, Coordinator, Kinds, Local, Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, surveys};
+use crate::placement::{
+    CatalogCopy, Coordinator, Kinds, Local, Outbox, PlacedReplica, PlacementError,
+    PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, surveys,
+};
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
 use crate::transport::Frame;

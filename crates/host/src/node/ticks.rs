@@ -10,6 +10,7 @@ use crate::cluster::Bootstrap;
 use crate::group::RunningGroup;
 use crate::jobs::reply;
 use crate::membership::FIRST_GROUP;
+use crate::recovery::Agent;
 use crate::storage::log::GroupId;
 
 impl Engine {
@@ -134,5 +135,3 @@ impl Engine {
         }
     }
 }
-
-use crate::recovery::Agent;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::MoveReason;
 use super::catalog::Catalog;
-use super::record::{Record, hosts_of};
+use super::record::{Continuation, Record, hosts_of};
 use crate::membership::RESERVED;
 
 /// A recovered catalog skips this number of ids, and of epochs of each group, because the lost hosts may have issued them.
@@ -72,5 +72,3 @@ impl Catalog {
         Some(())
     }
 }
-
-use super::record::Continuation;

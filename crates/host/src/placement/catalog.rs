@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::amendment::Amendment;
 use super::record::{Description, Record, Seed, hosts_of};
 use super::{MoveReason, Policy};
 use crate::membership::{RESERVED, host_of};
@@ -321,5 +322,3 @@ impl Catalog {
         Some(result)
     }
 }
-
-use super::amendment::Amendment;

@@ -2,6 +2,8 @@
 
 use thiserror::Error;
 
+use crate::api::error::recovery::RecoveryError;
+
 /// The maximum size of the name of a group, in bytes.
 pub(super) const MAX_NAME_BYTES: usize = 255;
 /// The maximum size of each command of a split, in bytes. The catalog stores them on all hosts.
@@ -98,5 +100,3 @@ pub enum PlacementError {
     #[error(transparent)]
     Recovery(RecoveryError),
 }
-
-use crate::api::error::recovery::RecoveryError;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::amendment::Amendment;
 use super::catalog::{Change, GroupChange};
 use super::choice::Choice;
 use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
@@ -218,5 +219,3 @@ impl ClusterView {
         Ok(GroupChange::Retarget(hosts, MoveReason::Operator))
     }
 }
-
-use super::amendment::Amendment;

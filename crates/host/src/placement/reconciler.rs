@@ -35,7 +35,8 @@ use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::machine::Backup;
 use crate::membership::{CATALOG, ClusterChange, RESERVED};
 use crate::node::tuning::{ELECTION_TICKS, MAX_REOPEN_TICKS};
-use crate::storage::log::GroupId;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::{Batch, GroupId, GroupLog};
 use crate::storage::{PLACED, Storage, Written, write_to_recover};
 
 /// The parts that the reconciler directs.
@@ -59,6 +60,14 @@ pub(crate) fn read_mark(log: &GroupLog<AnyFiles>) -> Option<Mark> {
 
 pub(crate) fn write_mark(batch: &mut Batch, id: GroupId, mark: &Mark) {
     batch.put(id, PLACED, &encode(mark));
+}
+
+impl Local<'_> {
+    fn awaits_recovery(&self, id: GroupId, record: &Record) -> bool {
+        let log = self.storage.log(id);
+        let last_term = log.term(log.last_index()).map_or(0, |it| it.0);
+        record.awaits(self.storage.hold(id), last_term)
+    }
 }
 
 impl Mark {
@@ -251,8 +260,7 @@ impl Reconciler {
                 }
             }
             // A recovery may choose this replica.
-            (Stage::Closed, None) if record.is_some_and(|it| it.awaits(local.storage.hold(id))) => {
-            }
+            (Stage::Closed, None) if record.is_some_and(|it| local.awaits_recovery(id, it)) => {}
             (Stage::Closed, None) => match recovered {
                 Some((new, record)) => {
                     if !self.mark(id, new, record, local) {
@@ -389,9 +397,3 @@ impl Reconciler {
         }
     }
 }
-
-use crate::storage::log::Batch;
-
-use crate::storage::log::GroupLog;
-
-use crate::storage::files::AnyFiles;

@@ -5,7 +5,8 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use super::{MoveReason, Policy};
-use crate::membership::{ROUTE, Target, host_of, replica_id};
+use crate::membership::{ROUTE, Target, host_of, incarnation_of, replica_id};
+use crate::storage::Hold;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Description {
@@ -210,9 +211,10 @@ impl Record {
         self.recovery.map_or(0, |it| it.term)
     }
 
-    /// Returns whether the recovery with this hold has not reached the catalog yet.
-    pub(super) fn awaits(&self, hold: Option<Hold>) -> bool {
-        !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term())
+    /// Returns whether the recovery with this hold has not reached the catalog yet. `last_term` is that of the replica's last entry: the
+    /// catalog knows no recovery from before an adoption.
+    pub(super) fn awaits(&self, hold: Option<Hold>, last_term: u64) -> bool {
+        !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term().max(last_term))
     }
 
     /// Returns the id for a replica that a recovery creates on a host.
@@ -261,8 +263,6 @@ impl Record {
     }
 }
 
-use crate::membership::incarnation_of;
-
 /// The replicas of a group after its recovery.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Continuation {
@@ -278,5 +278,3 @@ pub(crate) struct Continuation {
     /// The hosts that keep the data of a state machine, and so can never get the group again.
     pub(crate) barred: Vec<u64>,
 }
-
-use crate::storage::Hold;

@@ -17,13 +17,14 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
 use self::changing::Changing;
+use self::pausing::Pauses;
 use super::copies::Fetch;
 use super::inventory::Disk;
 use super::protocol::{
-    Failure, Outcome, Question, Reply, Request, Step, decode_outcome, encode, failed,
+    Failure, Outcome, Question, Reply, Request, Step, Wanted, decode_outcome, encode, failed,
 };
 use crate::api::status::State;
-use crate::group::{Groups, LifeCycle};
+use crate::group::{Compaction, Groups, LifeCycle};
 use crate::jobs::{Jobs, TypedJob, reply};
 use crate::membership::{CATALOG, FIRST_GROUP, Liveness, Members, ReplicaId};
 use crate::node::tuning::REQUEST_TICKS;
@@ -60,6 +61,8 @@ enum Finding {
     Prepared(Vec<(Step, Result<Batch, Failure>)>),
 }
 
+type SharedFetch = Arc<Mutex<Option<Fetch>>>;
+
 enum Asker {
     Other(Link),
     Own(Sender<Outcome>),
@@ -76,7 +79,7 @@ pub(crate) struct Agent {
     /// Each pause, with the tick at which it ends.
     pauses: Vec<(u64, Sender<()>)>,
     /// The state that each caller is fetching, by its ticket, and the tick at which it is given up.
-    fetches: BTreeMap<u64, (Arc<Mutex<Option<Fetch>>>, u64)>,
+    fetches: BTreeMap<u64, (SharedFetch, u64)>,
     write_pauses: Pauses,
     pub(crate) jobs: Jobs<AgentDone>,
 }
@@ -198,7 +201,7 @@ impl Agent {
         }));
     }
 
-    fn fetch(&mut self, ticket: u64, groups: &Groups) -> Arc<Mutex<Option<Fetch>>> {
+    fn fetch(&mut self, ticket: u64, groups: &Groups) -> SharedFetch {
         let (fetch, until) = self.fetches.entry(ticket).or_default();
         *until = groups.now() + 10 * REQUEST_TICKS;
         Arc::clone(fetch)
@@ -281,9 +284,3 @@ impl Agent {
         );
     }
 }
-
-use self::pausing::Pauses;
-
-use super::protocol::Wanted;
-
-use crate::group::Compaction;

@@ -3,12 +3,12 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use almadia::{AppendEntries, Entries, LogId, LogIndex, Snapshot};
-use almadia_proto::Encode;
+use almadia::{AppendEntries, Entries, EntriesRequest, LogId, LogIndex, Purpose, Snapshot};
+use almadia_proto::{Decode, Encode};
 use bytes::Bytes;
 
 use super::inventory::{Disk, last_snapshot};
-use super::protocol::{Failure, Outcome, Reply, encode_entries, failed};
+use super::protocol::{Copied, Failure, Outcome, Reply, Wanted, encode_entries, failed};
 use crate::machine::{AnyReplica, Replica, StateMachine, replay};
 use crate::membership::CATALOG;
 use crate::placement::machine::CatalogMachine;
@@ -181,13 +181,3 @@ impl Disk {
         Ok(data(bytes))
     }
 }
-
-use almadia::EntriesRequest;
-
-use almadia::Purpose;
-
-use almadia_proto::Decode;
-
-use super::protocol::Wanted;
-
-use super::protocol::Copied;

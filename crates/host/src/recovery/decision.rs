@@ -257,7 +257,7 @@ pub(super) fn decide(
     {
         let fate = match judge(id, case, is_forced) {
             Fate::NoCopy(_) if id == CATALOG.0 => empty_catalog(case, gatherer),
-            fate => fate,
+            fate @ (Fate::Unaffected | Fate::Continues(_) | Fate::NoCopy(_)) => fate,
         };
         is_forced = !matches!(fate, Fate::Unaffected);
         fates.insert(id, fate);

@@ -14,10 +14,10 @@ use almadia_proto::Decode;
 use bytes::{Buf, Bytes};
 
 use self::stopped::Stopped;
-use super::copies::PIECE_BYTES;
+use super::copies::{PIECE_BYTES, is_last_piece};
 use super::decision::{Fate, case_of};
 use super::plan::RecoveryOutcome;
-use super::procedure::Recovery;
+use super::procedure::{Recovery, Steps};
 use super::protocol::{Action, Hosts, Request, Stored};
 use super::survey::{Lost, Survey};
 use crate::api::error::OpenError;
@@ -30,7 +30,7 @@ use crate::placement::{Mark, write_mark};
 use crate::storage::files::AnyFiles;
 use crate::storage::group::write;
 use crate::storage::log::{Batch, GroupId};
-use crate::storage::{Hold, write_acted, write_first_voters, write_hold};
+use crate::storage::{Hold, write_acted, write_diverged, write_first_voters, write_hold};
 
 /// The log position at which a group continues after [`HostBuilder::recover`](crate::HostBuilder::recover).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +107,7 @@ fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredG
     }
     let mut recovery = complete(Recovery::of_cluster(survey, Some(me)))?;
     recovery.check_sources()?;
+    complete(recovery.try_donors())?;
     complete(recovery.fence())?;
     complete(recovery.prepare())?;
     let sources = recovery.sources();
@@ -367,9 +368,3 @@ impl<F: FnMut() -> io::Result<Bytes>> Read for Pieces<F> {
         (&mut self.piece).reader().read(buffer)
     }
 }
-
-use crate::storage::write_diverged;
-
-use super::procedure::Steps;
-
-use super::copies::is_last_piece;

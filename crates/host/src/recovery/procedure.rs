@@ -13,6 +13,7 @@ use crate::machine::LogCommand;
 use crate::membership::{
     CATALOG, Census, FIRST_GROUP, Fence, RESERVED, ReplicaId, Reset, Target, next_era,
 };
+use crate::node::tuning::ELECTION_TICKS;
 use crate::placement::machine::{encode, restore_catalog};
 use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Policy};
 
@@ -52,6 +53,7 @@ pub(crate) async fn apply(hosts: &mut impl Hosts, plan: &RecoveryPlan) -> Result
     let mut recovery = Recovery::of_cluster(survey, None).await?;
     if recovery.has_work() {
         plan.check(&recovery.plan())?;
+        recovery.try_donors().await?;
         recovery.fence().await?;
         recovery.prepare().await?;
         recovery.finish().await?;
@@ -191,7 +193,11 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             let (term, hosts) = holds
                 .entry(group)
                 .or_insert_with(|| (next_era(case.era()), BTreeSet::new()));
-            for copy in &case.copies {
+            for copy in case
+                .copies
+                .iter()
+                .filter(|it| self.survey.takes_part(it.host))
+            {
                 if hosts.insert(copy.host) || copy.era != *term {
                     let (term, action) = (*term, Action::Hold);
                     steps.entry(copy.host).or_default().push(Step {
@@ -206,16 +212,34 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         steps
     }
 
+    /// Returns each group whose survivor lacks entries, with the hosts of the donor and of the survivor, and the index before these entries.
+    fn behind(&self) -> Vec<(u64, u64, u64, u64)> {
+        let behind = self
+            .choices()
+            .filter(|it| it.1.survivor.host != it.1.donor.host);
+        Vec::from_iter(
+            behind.map(|(id, it)| (id, it.donor.host, it.survivor.host, it.first_missing())),
+        )
+    }
+
+    /// Fails before anything has changed, if a host cannot read entries that another one needs.
+    pub(super) async fn try_donors(&mut self) -> Result<()> {
+        let one_each = BTreeMap::from_iter(
+            self.behind()
+                .into_iter()
+                .map(|(group, donor, _, after)| (donor, Request::Entries(group, after))),
+        );
+        self.survey
+            .ask_all(one_each.into_iter().collect())
+            .await
+            .map(drop)
+    }
+
     /// Holds all replicas of the affected groups, and gives each survivor the latest log.
     pub(super) async fn prepare(&mut self) -> Result<()> {
         for _ in 0..MAX_ROUNDS {
             let holds = self.missing_holds();
-            let behind = self
-                .choices()
-                .filter(|it| it.1.survivor.host != it.1.donor.host);
-            let behind = Vec::from_iter(
-                behind.map(|(id, it)| (id, it.donor.host, it.survivor.host, it.first_missing())),
-            );
+            let behind = self.behind();
             if !holds.is_empty() {
                 tracing::info!(
                     groups = self.holds.len(),
@@ -302,7 +326,11 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     ) -> Result<()> {
         let (cases, mut others, mut resets) = (self.cases(), Steps::new(), Steps::new());
         for (&id, fate) in self.fates.iter().rev().filter(|it| is_due(*it.0)) {
-            for copy in &cases[&id].copies {
+            for copy in cases[&id]
+                .copies
+                .iter()
+                .filter(|it| self.survey.takes_part(it.host))
+            {
                 let action = match fate {
                     Fate::Continues(choice) if !copy.is_readable() => Action::SetAside {
                         keeps_data: copy.has_disk && copy.is_later_than(&choice.donor.reach),
@@ -479,5 +507,3 @@ impl Case<'_> {
         }
     }
 }
-
-use crate::node::tuning::ELECTION_TICKS;

@@ -276,11 +276,10 @@ pub(super) fn encode_entries(entries: AppendEntries) -> Bytes {
 }
 
 pub(super) fn decode_entries(bytes: Bytes) -> Result<AppendEntries, Failure> {
-    match Message::decode(bytes).map_err(failed)?.body {
-        Body::AppendEntries(entries) => Ok(entries),
-        other => Err(failed(format_args!(
-            "it has received {:?} in place of entries",
-            other.kind()
-        ))),
-    }
+    let Body::AppendEntries(entries) = Message::decode(bytes).map_err(failed)?.body else {
+        return Err(failed(
+            "it has received another message in place of entries",
+        ));
+    };
+    Ok(entries)
 }

@@ -23,12 +23,14 @@ pub(crate) async fn recover_group(
         return Ok(());
     };
     let refuse = |reason| PlacementError::Group(record.about.name.clone(), reason);
-    if record.parent().is_some() {
-        return Err(refuse("is being split off. Recover its parent first"));
-    }
     let (members, mut survey) = (catalog.members().clone(), Survey::new(hosts, Some(id)));
     survey.require(vec![survey.hosts.me()]).await?;
     let is_listed = |host: &u64| members.get(host).is_some_and(|it| lost.contains(it));
+    let remains = |&it: &u64| members.contains_key(&host_of(it)) && !is_listed(&host_of(it));
+    // Without any host, the parent has no data either, and can be deleted only after this group.
+    if record.parent().is_some() && record.replicas.iter().any(remains) {
+        return Err(refuse("is being split off. Recover its parent first"));
+    }
     let is_old = survey
         .inventories
         .values()
@@ -47,12 +49,12 @@ pub(crate) async fn recover_group(
     }
     check_hosts(&survey, &failures, &members, is_listed)?;
     // A host whose replica has failed can be listed, to give this replica up.
-    survey.inventories.retain(|host, _| !is_listed(host));
+    survey.give_up(is_listed);
     let mut recovery = Recovery::of_group(survey, catalog).await?;
     match recovery.fates.get(&id) {
         Some(Fate::Continues(_)) if is_old => return Err(PlacementError::NeedsUpgrade),
         Some(Fate::Continues(_)) => {}
-        Some(Fate::NoCopy(damaged)) if damaged.is_empty() => {
+        Some(Fate::NoCopy(damaged)) if damaged.iter().all(is_listed) => {
             return Err(PlacementError::NoData(record.about.name));
         }
         Some(Fate::NoCopy(_)) => {

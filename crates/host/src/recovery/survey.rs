@@ -7,6 +7,7 @@ use super::protocol::{Failure, Hosts, Outcome, Question, Reply, Request};
 use crate::api::error::recovery::RecoveryError;
 use crate::api::settings::Settings;
 use crate::membership::{FIRST_GROUP, Member, host_of};
+use crate::node::tuning::ELECTION_TICKS;
 
 pub(super) type Result<T> = std::result::Result<T, RecoveryError>;
 
@@ -27,6 +28,8 @@ pub(super) struct Survey<'h, H> {
     pub(super) lost: BTreeSet<u64>,
     /// Those of them that the operator has listed.
     pub(super) listed: BTreeSet<u64>,
+    /// The hosts that answer, but whose replicas the operator has given up. The recovery reads their logs, and changes nothing there.
+    given_up: BTreeSet<u64>,
     /// The only group of this recovery, if it concerns just one.
     only: Option<u64>,
 }
@@ -45,6 +48,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
             names: BTreeMap::new(),
             lost: BTreeSet::new(),
             listed: BTreeSet::new(),
+            given_up: BTreeSet::new(),
             only,
         }
     }
@@ -128,8 +132,24 @@ impl<'h, H: Hosts> Survey<'h, H> {
     }
 
     pub(super) async fn refresh(&mut self) -> Result<()> {
-        self.require(self.inventories.keys().copied().collect())
+        let hosts = self.inventories.keys().copied();
+        self.require(hosts.filter(|it| self.takes_part(*it)).collect())
             .await
+    }
+
+    /// Uses only the logs of these hosts.
+    pub(super) fn give_up(&mut self, is_given_up: impl Fn(&u64) -> bool) {
+        for (&host, inventory) in self.inventories.iter_mut().filter(|it| is_given_up(it.0)) {
+            inventory
+                .replicas
+                .iter_mut()
+                .for_each(|it| it.has_state = false);
+            self.given_up.insert(host);
+        }
+    }
+
+    pub(super) fn takes_part(&self, host: u64) -> bool {
+        !self.given_up.contains(&host)
     }
 
     /// Returns the hosts that an earlier recovery has declared lost.
@@ -245,5 +265,3 @@ impl<'h, H: Hosts> Survey<'h, H> {
         Ok(())
     }
 }
-
-use crate::node::tuning::ELECTION_TICKS;

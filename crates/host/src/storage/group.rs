@@ -13,8 +13,10 @@ use almadia::{
 use almadia_proto::{Decode, Encode};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
+use super::reach::Reach;
 
 /// The key under which the log stores the last snapshot of a group. In addition to the entries, the log can store a few such
 /// values for each group.
@@ -314,9 +316,3 @@ pub(crate) fn write_blank<F: Files>(batch: &mut Batch, log: &GroupLog<F>, term: 
     };
     batch.set_hard_state(log.id(), hard_state);
 }
-
-use serde::Serialize;
-
-use serde::Deserialize;
-
-use super::reach::Reach;

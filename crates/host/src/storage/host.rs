@@ -12,7 +12,7 @@ use super::log::{Batch, GroupId, GroupLog, Log, LogError};
 use super::snapshots::Snapshots;
 use crate::api::error::OpenError;
 use crate::api::settings::Settings;
-use crate::membership::{Features, Identity, ReplicaId, Start, Starts};
+use crate::membership::{Features, Fence, Identity, ReplicaId, Start, Starts};
 
 /// The group id under which the log contains the data that the host stores about itself. No Raft group has this id.
 const HOST: GroupId = GroupId(0);
@@ -182,5 +182,3 @@ pub(crate) fn write_acted(batch: &mut Batch, index: u64) {
 pub(crate) fn read_acted(log: &GroupLog<AnyFiles>) -> Option<u64> {
     serde_json::from_slice(&log.other(HOST).value(ACTED)?).ok()
 }
-
-use crate::membership::Fence;

@@ -115,7 +115,7 @@ pub enum LogError {
     },
     /// Data in the file has changed after it was durable.
     #[error(
-        "log file {file} is damaged at byte {offset}. Start the host with an empty directory. It then receives all data from the other hosts"
+        "log file {file} is damaged at byte {offset}. Start the host with an empty directory, and keep the old one. The host then receives all data from the others"
     )]
     Damaged {
         /// The name of the file.
@@ -135,7 +135,7 @@ pub enum LogError {
     },
     /// Entries are missing, because a log file was removed.
     #[error(
-        "the log lacks entry {index} of group {group}, because a file is missing. Start the host with an empty directory"
+        "the log lacks entry {index} of group {group}, because a file is missing. Start the host with an empty directory, and keep the old one"
     )]
     Incomplete {
         /// The group.
@@ -145,7 +145,7 @@ pub enum LogError {
     },
     /// A file of the log was removed.
     #[error(
-        "log file {file} is missing. Put it back, or start the host with an empty directory. It then receives all data from the other hosts"
+        "log file {file} is missing. Put it back, or start the host with an empty directory, and keep the old one. The host then receives all data from the others"
     )]
     Missing {
         /// The name of the file.

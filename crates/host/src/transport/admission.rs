@@ -7,6 +7,7 @@ use std::time::Duration;
 use almadia::{Body, LogIndex, NodeId};
 use bytes::Bytes;
 
+use super::asking::Exchange;
 use super::connections::Connections;
 use super::lane::Lane;
 use super::net::Link;
@@ -214,5 +215,3 @@ fn distrust_commit(frame: &mut Frame) {
         }
     }
 }
-
-use super::asking::Exchange;

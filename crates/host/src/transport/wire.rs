@@ -14,7 +14,9 @@ use almadia_proto::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::membership::{ClusterId, Features, Greeting, Member, ReplicaId, Start, host_node};
+use crate::membership::{
+    ClusterId, Features, Fence, Greeting, Member, ReplicaId, Start, host_node,
+};
 use crate::storage::log::GroupId;
 
 /// The version of the message format. Two hosts can exchange messages only if they have the same version.
@@ -370,8 +372,6 @@ pub(crate) fn in_parts<T>(
         (!part.is_empty()).then_some(part)
     })
 }
-
-use crate::membership::Fence;
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,7 @@ pub enum ReplicaError {
     UnknownCommand(LogId),
     /// Entries are missing between these two entries.
     #[error(
-        "the entries between {0:?} and {1:?} are missing. Start this host with an empty directory"
+        "the entries between {0:?} and {1:?} are missing. Start this host with an empty directory, and keep the old one"
     )]
     Gap(LogId, LogId),
     /// The snapshot has a format that this release does not know.
@@ -35,7 +35,7 @@ pub enum ReplicaError {
     /// data.
     #[error(
         "the state machine ends with entry {0:?}, which does not match the log. Start with an empty directory and an empty \
-         state machine"
+         state machine, and keep the old ones"
     )]
     OtherDirectory(LogId),
     /// The state machine has returned a wrong number of results. The values are the number of commands and the number of results.
@@ -44,7 +44,7 @@ pub enum ReplicaError {
     /// The data of the state machine, or a snapshot, belongs to another cluster or to another group.
     #[error(
         "the data belongs to group {group} of cluster {cluster}. Use the data of this host, or start with an empty directory and \
-         an empty state machine"
+         an empty state machine, and keep the old ones"
     )]
     OtherOwner {
         /// The id of the cluster that the data names.
@@ -68,12 +68,12 @@ pub enum ReplicaError {
     /// The replica has [diverged](crate::Problem::Diverged) between these two indexes.
     #[error(
         "this replica has diverged from the others between the indexes {0} and {1}. Correct the program, and start the host with an \
-         empty directory"
+         empty directory. Keep the old one"
     )]
     Diverged(u64, u64),
     /// The file `groups` in the directory is missing or damaged, or cannot be read.
     #[error(
-        "the file `groups` beside the log cannot be read: {0}. Put it back, or start with an empty directory and an empty state machine"
+        "the file `groups` beside the log cannot be read: {0}. Put it back, or start with an empty directory and an empty state machine, and keep the old ones"
     )]
     GroupFile(#[source] io::Error),
 }

@@ -6,7 +6,7 @@ use almadia::{LogId, LogIndex, NodeId, Purpose, Snapshot, Storage, StorageError}
 
 use super::Group;
 use crate::storage::log::{Batch, Files};
-use crate::storage::{write_durable, write_snapshot};
+use crate::storage::{write_durable, write_on_disk, write_snapshot};
 
 impl<F: Files> Group<F> {
     /// Adds a new snapshot of the state machine to `batch`, and removes entries from the log that the snapshot contains. Returns
@@ -137,5 +137,3 @@ impl<F: Files> Group<F> {
         !earlier.is_empty()
     }
 }
-
-use crate::storage::write_on_disk;

@@ -3,7 +3,7 @@
 //! The recovery *holds* each remaining replica: it raises its term to that of the recovery. Such a replica ignores all earlier terms,
 //! and starts no election until it has the members from the [`Reset`]. The recovery then acts as the leader of this term.
 
-use almadia::{AppendEntries, Body, ChangeError, Halted, LogId, Message, NodeId, Term};
+use almadia::{AppendEntries, Body, ChangeError, Halted, LogId, LogIndex, Message, NodeId, Term};
 
 use super::Group;
 use crate::membership::{ROUTE, Reset, era_of, host_of, replica_id};
@@ -90,5 +90,3 @@ impl<F: Files> Group<F> {
         Ok(())
     }
 }
-
-use almadia::LogIndex;

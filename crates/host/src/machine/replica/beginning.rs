@@ -10,6 +10,7 @@ use crate::api::error::replica::ReplicaError;
 use crate::machine::Machine;
 use crate::machine::group_list::GroupList;
 use crate::membership::{Members, Plan};
+use crate::storage::log::GroupId;
 
 impl<M: Machine> Replica<M> {
     /// Prepares the data from a backup for a new cluster. Removes the members and the list of groups of the old cluster. Keeps
@@ -102,5 +103,3 @@ impl<M: Machine> Replica<M> {
         self.state.last_applied = LogId::new(term.0.max(1), index.0 + 1);
     }
 }
-
-use crate::storage::log::GroupId;

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use almadia::LogId;
+use almadia::{LogId, Term};
 
 use super::{AgentDone, Finding, Surroundings};
 use crate::jobs::{Jobs, TypedJob};
@@ -204,5 +204,3 @@ impl Changing {
         host.storage.report(Written::Recovery(number));
     }
 }
-
-use almadia::Term;

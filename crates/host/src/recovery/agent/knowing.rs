@@ -4,7 +4,7 @@ use almadia::NodeId;
 
 use super::Surroundings;
 use crate::group::RunningGroup;
-use crate::membership::{FIRST_GROUP, Features};
+use crate::membership::{FIRST_GROUP, Features, ReplicaId};
 use crate::recovery::inventory::{Knowledge, Open};
 use crate::recovery::protocol::Inventory;
 use crate::recovery::survey::own_member;
@@ -95,5 +95,3 @@ impl Surroundings<'_> {
         knowledge
     }
 }
-
-use crate::membership::ReplicaId;
