@@ -4,6 +4,7 @@
 
 mod status;
 
+use almadia_host::RecoveryPlan;
 use almadia_store_front::api::{RemoveNode, RpcError, Split, Transfer, params};
 use almadia_store_front::keys::{ServiceError, invalid};
 use base64::Engine as _;
@@ -28,6 +29,7 @@ pub(crate) const METHODS: &[&str] = &[
     "cluster.backup_part",
     "cluster.end_backup",
     "cluster.verify",
+    "cluster.plan_recovery",
     "cluster.recover",
     "cluster.pause",
     "cluster.resume",
@@ -70,10 +72,18 @@ struct Verify {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+struct PlanRecovery {
+    lost: Vec<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Recover {
     lost: Vec<u64>,
     #[serde(default)]
     empty: bool,
+    /// The result of `cluster.plan_recovery`. The recovery then fails if it would lose more than this plan says.
+    plan: Option<RecoveryPlan>,
 }
 
 fn node(id: u64) -> Result<u64, RpcError> {
@@ -132,9 +142,17 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
             let replicas = digests.map(|(node, it)| json!({ "node": node, "checksum": it.as_ref().ok(), "error": it.err() }));
             Ok(json!({ "replicas": replicas.collect::<Value>() }))
         }
-        "cluster.recover" | "cluster.pause" | "cluster.resume" => {
-            call_placed(database, method, text).await
+        "cluster.plan_recovery" => {
+            let plan = database
+                .plan_recovery(&params::<PlanRecovery>(text)?.lost)
+                .await?;
+            Ok(json!({ "text": plan.as_ref().map(ToString::to_string), "plan": plan }))
         }
+        "cluster.recover" => {
+            let Recover { lost, empty, plan } = params(text)?;
+            Ok(json!(database.recover(&lost, plan, empty).await?))
+        }
+        "cluster.pause" | "cluster.resume" => set_paused(database, method == "cluster.pause").await,
         _ => {
             let BackupPart { backup, .. } = params(text)?;
             database.end_backup(backup);
@@ -143,35 +161,14 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
     }
 }
 
-async fn call_placed(database: &Database, method: &str, text: &str) -> Result<Value, RpcError> {
+async fn set_paused(database: &Database, is_paused: bool) -> Result<Value, RpcError> {
     if !database.has_placement() {
         return Err(invalid("this method needs placement; `--replicas` turns it on").into());
     }
-    let result = match method {
-        "cluster.recover" => {
-            let Recover { lost, empty } = params(text)?;
-            match database.stop_damaged().await {
-                Ok(()) => database
-                    .recover_regions(&lost, empty)
-                    .await
-                    .map(|it| json!(it)),
-                Err(error) => Err(error),
-            }
-        }
-        "cluster.pause" => database
-            .placing
-            .host
-            .pause()
-            .await
-            .map(|()| json!({}))
-            .map_err(Into::into),
-        _ => database
-            .placing
-            .host
-            .resume()
-            .await
-            .map(|()| json!({}))
-            .map_err(Into::into),
+    let result = match is_paused {
+        true => database.placing.host.pause().await,
+        false => database.placing.host.resume().await,
     };
-    Ok(result.map_err(|it| ServiceError::Unavailable(explain(&it)))?)
+    result.map_err(|it| ServiceError::Unavailable(explain(&it.into())))?;
+    Ok(json!({}))
 }

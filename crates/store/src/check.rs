@@ -173,14 +173,19 @@ async fn check(data: &Path, size: u64, plan: &Plan, report: &mut Report) -> Resu
     for (kind, count) in &faults.counts {
         *report.faults.entry(format!("{kind:?}")).or_default() += count;
     }
-    // Only this fault can lose writes.
-    faults.lose_majority().await?;
-    let lost = lost_writes(&records, &nodes).await?;
+    let without_replica = faults.lose_majority().await?;
+    let (excused, lost): (Vec<_>, Vec<_>) = lost_writes(&records, &nodes)
+        .await?
+        .into_iter()
+        .partition(|key| without_replica.iter().any(|it| it.contains(key.as_bytes())));
+    if !lost.is_empty() {
+        return Err(CheckError::Lost(lost));
+    }
     println!(
-        "{}: {} acknowledged writes were lost {:?}",
+        "{}: {} acknowledged writes were only on the lost nodes {:?}",
         faults.last,
-        lost.len(),
-        &lost[..lost.len().min(10)]
+        excused.len(),
+        &excused[..excused.len().min(10)]
     );
     *report.faults.entry("LostMajority".to_owned()).or_default() += 1;
     faults.stop().await

@@ -130,7 +130,7 @@ enum Command {
     Pause,
     /// End a pause.
     Resume,
-    /// With placement: let regions continue that have mostly lost or damaged replicas. Writes that only these replicas had are lost.
+    /// Let regions continue that have mostly lost or damaged replicas. Shows the plan first. Writes that only these replicas had are lost.
     Recover {
         /// The ids of the nodes that are lost forever, separated by commas.
         #[arg(long, value_delimiter = ',')]
@@ -150,7 +150,13 @@ enum Command {
     /// Write all keys and values into a file, or to the standard output.
     Export(Transfer),
     /// Set all keys that a file contains. Files that a spreadsheet program has saved are also accepted.
-    Import(Transfer),
+    Import {
+        #[command(flatten)]
+        transfer: Transfer,
+        /// Set only keys that have no value. Use this for the output of `salvage`, which can be older than the cluster's data.
+        #[arg(long)]
+        keep_existing: bool,
+    },
 }
 
 #[derive(Subcommand, Debug)]
@@ -240,7 +246,10 @@ impl Cli {
             Command::Export(transfer) => {
                 until(stop, &transfer.file.clone(), files::export(nodes, transfer)).await
             }
-            Command::Import(transfer) => files::import(nodes, transfer).await,
+            Command::Import {
+                transfer,
+                keep_existing,
+            } => files::import(nodes, transfer, keep_existing).await,
         }
     }
 }

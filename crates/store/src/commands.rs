@@ -30,7 +30,7 @@ enum Command {
     Cluster(Cluster),
     /// Start a new cluster with the data of a backup. Afterwards, start this node with `serve`.
     Restore(Restore),
-    /// Start a new cluster with the data of the remaining nodes, after a majority of the nodes was lost forever.
+    /// Bring the data of the remaining nodes to this stopped node, after a majority was lost forever. If a node runs, prefer `cli recover`.
     Recover(Recover),
     /// Print the keys in the files of placed regions as JSON Lines, for `cli import` after a recovery.
     Salvage(cli::Salvage),

@@ -186,16 +186,11 @@ fn read(directory: &Path, file: &Path, bytes: &[u8]) -> Result<Identity, Failure
 }
 
 /// Moves the files of a node into a separate folder, so that the node begins again without data. Returns the name of the folder.
-/// Removes the folder of an earlier call. After a crash during this call, [`NodeDirectory::open`] calls it again.
+/// The folders of earlier calls stay, because they can contain the last copy of some keys. After a crash during this call,
+/// [`NodeDirectory::open`] calls it again.
 pub(crate) fn set_aside(data: &Path) -> io::Result<String> {
     let incomplete = data.join(INCOMPLETE);
     if !incomplete.is_dir() {
-        for file in fs::read_dir(data)? {
-            let file = file?;
-            if file.file_name().to_string_lossy().starts_with(KEPT) {
-                fs::remove_dir_all(file.path())?;
-            }
-        }
         fs::create_dir(&incomplete)?;
         sync_name(&incomplete)?;
     }
@@ -214,7 +209,11 @@ pub(crate) fn set_aside(data: &Path) -> io::Result<String> {
         }
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let kept = format!("{KEPT}{}", now.unwrap_or_default().as_secs());
+    let mut number = now.unwrap_or_default().as_secs();
+    while data.join(format!("{KEPT}{number}")).exists() {
+        number += 1;
+    }
+    let kept = format!("{KEPT}{number}");
     fs::rename(&incomplete, data.join(&kept))?;
     sync_name(&incomplete)?;
     Ok(kept)
@@ -312,8 +311,7 @@ mod tests {
             assert!(!data.join(name).exists(), "{name}");
         }
         assert!(!data.join(INCOMPLETE).exists());
-        // The next call removes the older files.
-        set_aside(data).unwrap();
-        assert!(!data.join("replaced-1").exists());
+        assert_ne!(data.join(set_aside(data).unwrap()), kept);
+        assert!(data.join("replaced-1").exists() && kept.join("host").exists());
     }
 }

@@ -12,16 +12,18 @@ use almadia_host::{FirstMember, OnDisk};
 
 use crate::Failure;
 use crate::cli::open_backup;
-use crate::directory::NodeDirectory;
+use crate::directory::{NodeDirectory, set_aside};
 use crate::options::Options;
 use crate::region::{RegionId, gaps};
 use crate::server::DATA;
-use crate::state::{FOLDER, RegionMachine, State};
+use crate::state::{RegionMachine, State};
 use crate::upgrade::convert;
 
 /// The upper limit of the random ids that [`restore`] gives to the new cluster and its first replica. JSON clients can represent
 /// every integer below this limit exactly.
 const MAX_ID: u64 = 1 << 53;
+/// The file that marks the data in a directory as an incomplete copy of a backup.
+const RESTORING: &str = "restoring";
 
 /// Creates the directory of a node with the data of a backup. The node then forms a cluster with only itself, which other nodes
 /// can join.
@@ -33,6 +35,12 @@ pub(crate) fn restore(options: &Options, backup: &Path) -> Result<(), Failure> {
         return Err(format!("{path} already contains data; use a new directory").into());
     }
     let address = options.own_address()?;
+    let mark = directory.path(RESTORING);
+    if !mark.exists() && DATA.iter().any(|name| directory.path(name).exists()) {
+        // The node may only have lost its identity.
+        eprintln!("the old files are now in {}", set_aside(&options.data)?);
+    }
+    fs::write(&mark, "")?;
     // These files come from a failed attempt.
     for path in DATA.map(|name| directory.path(name)) {
         match path.is_dir() {
@@ -63,6 +71,7 @@ pub(crate) fn restore(options: &Options, backup: &Path) -> Result<(), Failure> {
     )?;
     // The directory of the host is complete now.
     drop(host);
+    fs::remove_file(mark)?;
     directory.store_identity(&options.cluster, options.id)?;
     Ok(())
 }
@@ -70,7 +79,7 @@ pub(crate) fn restore(options: &Options, backup: &Path) -> Result<(), Failure> {
 /// Turns this node into a new cluster, after a majority of the nodes was lost forever. `lost` contains the ids of all nodes that
 /// will stay off. If `is_confirmed` is false, asks the operator whether that is certain.
 /// Fails if the cluster can continue without a recovery, or if a node does not answer, but is not in `lost` either. Also fails if
-/// another node has a later log, but has already removed entries that this node lacks. In this case, recover the other node.
+/// another node has data that this node cannot take over. In this case, recover the other node.
 pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Result<(), Failure> {
     let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
     let (path, identity) = (options.data.display(), directory.identity.clone());
@@ -87,13 +96,11 @@ pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Re
     let state = State::open(&directory.path("state.redb"))?;
     if state.replicas()?.is_some() {
         eprintln!(
-            "warning: only the replicas on this node continue; keep the folders `{FOLDER}` of the other nodes for `salvage`, and run \
-             `cli recover` after the start to see which keys are missing"
+            "this node needs space for all regions of the remaining nodes; `cli recover` works without that, and without a restart"
         );
     } else if !gaps(&state.regions()?).is_empty() {
         eprintln!(
-            "warning: this node has not received all regions, and the keys of the others will be lost; if another node is left, \
-             recover that node instead"
+            "warning: this node has not received all regions; if another node is left, use `cli recover` or recover that node instead"
         );
     }
     if !is_confirmed {
@@ -116,8 +123,8 @@ pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Re
         );
     }
     println!(
-        "Writes that only the lost nodes had are lost. Start this node. Then start the other nodes with empty directories, so \
-         that they join this node."
+        "Writes that only the lost nodes had are lost. Start this node. The other remaining nodes move their files aside, and \
+         join it. Start new nodes with `--join`."
     );
     Ok(())
 }
@@ -177,6 +184,21 @@ mod tests {
         let host = options.host(&directory, None).unwrap();
         drop(host.found(7, 1, &[member(1), member(2)], first).unwrap());
         directory.store_identity("almadia", 1).unwrap();
+    }
+
+    #[test]
+    fn a_restore_keeps_the_files_of_a_node_without_its_identity() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path().to_str().unwrap();
+        let Node { options } =
+            Node::parse_from(["", "--id", "1", "--data", data, "--peers", "1=127.0.0.1:1"]);
+        fs::write(options.data.join("state.redb"), "the only copy").unwrap();
+        for _ in 0..2 {
+            restore(&options, &options.data.join("no backup")).unwrap_err();
+        }
+        let folders = fs::read_dir(data).unwrap();
+        let kept = folders.filter_map(|it| fs::read(it.unwrap().path().join("state.redb")).ok());
+        assert_eq!(Vec::from_iter(kept), [b"the only copy"]);
     }
 
     #[test]

@@ -65,7 +65,9 @@ pub(crate) async fn serve(
         None => {
             if DATA.iter().any(|name| directory.path(name).exists()) {
                 let path = options.data.display();
-                let text = format!("{path} contains only a part of a backup; run `restore` again");
+                let text = format!(
+                    "{path} contains only a part of a backup, or lacks `identity.json`; run `restore` again, or put this file back"
+                );
                 return Err(text.into());
             }
             if !options.join && options.own_peer().is_none() {

@@ -165,6 +165,58 @@ async fn a_lost_majority_is_recovered() {
 }
 
 #[tokio::test]
+async fn a_lost_majority_is_recovered_without_a_restart() {
+    let directory = TempDir::new().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let mut client = cluster.client(2, PATIENCE);
+    client
+        .call("cluster.split", json!({ "key": "k" }))
+        .await
+        .unwrap();
+    put(&mut client, "z", "1").await;
+    (0..2).for_each(|at| cluster.kill(at));
+    let recover = |lost: &str, rest: &[&str]| {
+        let arguments = [
+            "cli",
+            "--node",
+            &cluster.nodes[2].client,
+            "recover",
+            "--lost",
+            lost,
+        ];
+        let output = Command::new(PROGRAM)
+            .args(arguments)
+            .args(rest)
+            .output()
+            .unwrap();
+        (
+            output.status.success(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
+    };
+    for (lost, reason) in [
+        ("1", "node 2 does not answer"),
+        ("1,2,7", "node 7 is no other member"),
+        ("1,2", "2 to recover"),
+    ] {
+        let (is_done, text) = recover(lost, &[]);
+        assert!(!is_done && text.contains(reason), "{text}");
+    }
+    let (is_done, text) = recover("1,2", &["--yes"]);
+    assert!(is_done, "{text}");
+    assert_eq!(get(&mut client, "z").await, "1");
+    put(&mut client, "a", "2").await;
+    // The first node has lost its disk, and the second one returns with its old data.
+    std::fs::remove_dir_all(cluster.dir(0)).unwrap();
+    (0..2).for_each(|at| cluster.start(at).unwrap());
+    wait_for_members(&mut client, &["1", "2", "3"]).await;
+    for at in 0..2 {
+        assert_eq!(get(&mut cluster.client(at, PATIENCE), "a").await, "2");
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
 async fn members_are_replaced_by_nodes_that_know_no_other() {
     let directory = TempDir::new().unwrap();
     let mut cluster = three_nodes(directory.path()).await;

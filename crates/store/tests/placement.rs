@@ -237,7 +237,7 @@ async fn lost_regions_are_recovered_from_replicas_and_from_files() {
     fill(&cluster, "a").await;
     at_rest(&cluster, 2).await;
     assert!(cli(&cluster, &["pause"]).0);
-    let data = content(&cluster, 0).await;
+    let mut data = content(&cluster, 0).await;
     cluster.kill(2);
     until(
         &mut cluster.client(0, PATIENCE),
@@ -267,7 +267,14 @@ async fn lost_regions_are_recovered_from_replicas_and_from_files() {
         call(&cluster, 0, "cluster.recover", json!({ "lost": [] })).await["lost"],
         json!([])
     );
-    assert!(cli(&cluster, &["recover"]).1.contains("`--empty`"));
+    let advice = cli(&cluster, &["recover"]).1;
+    assert!(advice.contains("`--empty`"), "{advice}");
+    let ranges = advice.lines().filter_map(|it| {
+        it.split_once("almadia-store salvage --")?
+            .1
+            .strip_suffix(" FOLDERS")
+    });
+    let ranges = Vec::from_iter(ranges.map(|it| format!("--{it}")));
     call(
         &cluster,
         0,
@@ -275,22 +282,44 @@ async fn lost_regions_are_recovered_from_replicas_and_from_files() {
         json!({ "lost": [], "empty": true }),
     )
     .await;
-    assert!(content(&cluster, 0).await.len() < data.len());
-    let salvage = |at| {
+    let kept = content(&cluster, 0).await;
+    assert!(kept.len() < data.len());
+    let salvage = |at, range: &str| {
+        let folder = cluster.dir(at).join("regions");
         Command::new(PROGRAM)
             .arg("salvage")
-            .arg(cluster.dir(at).join("regions"))
+            .args(range.split(' '))
+            .arg(folder)
             .output()
             .unwrap()
     };
-    assert!(!salvage(0).status.success(), "this node runs");
+    assert!(!salvage(0, "--start=").status.success(), "this node runs");
+    // Neither a later deletion nor a later write is undone.
+    let deleted = kept.keys().next().unwrap();
+    let changed = data
+        .keys()
+        .find(|it| !kept.contains_key(*it))
+        .unwrap()
+        .clone();
+    call(&cluster, 0, "delete", json!({ "key": deleted })).await;
+    call(
+        &cluster,
+        0,
+        "put",
+        json!({ "key": changed, "value": "new" }),
+    )
+    .await;
+    data.remove(deleted);
+    data.insert(changed, "new".to_owned());
     let file = directory
         .path()
         .join("salvaged.jsonl")
         .display()
         .to_string();
-    std::fs::write(&file, salvage(1).stdout).unwrap();
-    assert!(cli(&cluster, &["import", &file]).0);
+    for range in ranges {
+        std::fs::write(&file, salvage(1, &range).stdout).unwrap();
+        assert!(cli(&cluster, &["import", "--keep-existing", &file]).0);
+    }
     assert_eq!(content(&cluster, 0).await, data);
 }
 

@@ -112,8 +112,12 @@ async fn write_all(nodes: &mut Nodes, format: Format, out: &mut dyn Write) -> Re
     Ok(())
 }
 
-/// Sets all keys that a file contains to the values in this file.
-pub(super) async fn import(nodes: Nodes, transfer: Transfer) -> Result<(), Failure> {
+/// Sets all keys that a file contains to the values in this file. With `keeps_existing`, skips the keys that have a value.
+pub(super) async fn import(
+    nodes: Nodes,
+    transfer: Transfer,
+    keeps_existing: bool,
+) -> Result<(), Failure> {
     let format = transfer.format()?;
     let input: Box<dyn Read + Send> = match transfer.is_standard() {
         true => Box::new(io::stdin()),
@@ -129,8 +133,8 @@ pub(super) async fn import(nodes: Nodes, transfer: Transfer) -> Result<(), Failu
         let (mut nodes, progress) = (nodes.again(PATIENCE), Arc::clone(&progress));
         writers.spawn(async move {
             while let Some(row) = rows.recv().await {
-                put(&mut nodes, &row).await?;
-                progress.lock().add(1);
+                let is_set = put(&mut nodes, &row, keeps_existing).await?;
+                progress.lock().add(usize::from(is_set));
             }
             Ok(())
         });
@@ -152,13 +156,19 @@ pub(super) async fn import(nodes: Nodes, transfer: Transfer) -> Result<(), Failu
     ended.into_iter().collect()
 }
 
-async fn put(nodes: &mut Nodes, row: &Row) -> Result<(), Failure> {
+/// Returns whether the key was set.
+async fn put(nodes: &mut Nodes, row: &Row, keeps_existing: bool) -> Result<bool, Failure> {
     let params = json!({
         "key": BASE64.encode(&row.key),
         "value": BASE64.encode(&row.value),
         "encoding": "base64",
     });
-    let written = nodes.call("put", &params).await.and_then(|it| is_done(&it));
-    written.map_err(|error| format!("line {}: {error}", row.line))?;
-    Ok(())
+    let result = nodes
+        .call(if keeps_existing { "cas" } else { "put" }, &params)
+        .await;
+    let is_set = result.and_then(|it| match keeps_existing && it["done"] == false {
+        true => Ok(false),
+        false => is_done(&it).map(|()| true),
+    });
+    Ok(is_set.map_err(|error| format!("line {}: {error}", row.line))?)
 }

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use base64::Engine as _;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::table::{printable, size};
-use super::{LONG, NoNode, Nodes, STATUS_PATIENCE, list, print};
+use super::{BASE64, LONG, NoNode, Nodes, STATUS_PATIENCE, decode, list, print};
 use crate::Failure;
 
 /// The time between two looks at the progress.
@@ -39,7 +40,7 @@ async fn faults_of(nodes: &mut Nodes, region: u64) -> Result<Vec<String>, Failur
             .map(|it| format!("node {}", it.join(" and ")))
             .collect();
         faults.push(format!(
-            "the data differs: {}; start the wrong node with an empty directory",
+            "the data differs: {}; stop the wrong node, move its directory aside, and start it again",
             sides.join(" against ")
         ));
     }
@@ -108,21 +109,60 @@ pub(super) async fn verify(mut nodes: Nodes) -> Result<(), Failure> {
     }
 }
 
+/// Returns the options with which `salvage` reads exactly this range, whose keys are in base64. A shell changes none of their characters.
+fn salvage_options(range: &Value) -> Result<String, Failure> {
+    let keys = [("start", &range[0]), ("end", &range[1])];
+    let keys = keys.into_iter().filter(|it| !it.1.is_null());
+    let keys: Vec<_> = keys
+        .map(|(name, key)| Ok((name, decode(key)?)))
+        .collect::<Result<_, Failure>>()?;
+    let is_plain = keys
+        .iter()
+        .flat_map(|it| &it.1)
+        .all(|it| it.is_ascii_alphanumeric() || b"_-./:".contains(it));
+    let options = keys.iter().map(|(name, key)| match is_plain {
+        true => format!("--{name}={}", String::from_utf8_lossy(key)),
+        false => format!("--{name}={}", BASE64.encode(key)),
+    });
+    Ok(Vec::from_iter(options.chain((!is_plain).then(|| "--base64".to_owned()))).join(" "))
+}
+
+/// Shows what a recovery would do, and returns the plan. A node of an older release makes none.
+async fn show_plan(nodes: &mut Nodes, lost: &[u64]) -> Result<Value, Failure> {
+    let mut result = match nodes
+        .call("cluster.plan_recovery", &json!({ "lost": lost }))
+        .await
+    {
+        Err(error) if error.to_string().contains("cluster.plan_recovery") => {
+            return Ok(Value::Null);
+        }
+        result => result?,
+    };
+    let text = result["text"]
+        .as_str()
+        .unwrap_or("Only regions whose other nodes run can be recovered now.");
+    text.lines()
+        .for_each(|line| eprintln!("{}", printable(line)));
+    Ok(result.get_mut("plan").map(Value::take).unwrap_or_default())
+}
+
 pub(super) async fn recover(
     mut nodes: Nodes,
     lost: &[u64],
     may_empty: bool,
     is_confirmed: bool,
 ) -> Result<(), Failure> {
-    if !is_confirmed && !lost.is_empty() {
-        crate::offline::confirm(lost)?;
+    let mut params = json!({ "lost": lost, "empty": may_empty });
+    if !lost.is_empty() {
+        let plan = show_plan(&mut nodes, lost).await?;
+        if !plan.is_null() {
+            params["plan"] = plan;
+        }
+        if !is_confirmed {
+            crate::offline::confirm(lost)?;
+        }
     }
-    let result = nodes
-        .call(
-            "cluster.recover",
-            &json!({ "lost": lost, "empty": may_empty }),
-        )
-        .await?;
+    let result = nodes.call("cluster.recover", &params).await?;
     let ranges = list(&result, "lost")?;
     let end = |key: &Value| {
         if key.is_null() {
@@ -148,6 +188,12 @@ pub(super) async fn recover(
         result["recovered"], result["without_replica"]
     );
     print(&lines.chain([summary]).collect::<Vec<_>>())?;
+    for range in list(&result, "lost_base64").unwrap_or_default() {
+        eprintln!(
+            "to read lost keys from old files: almadia-store salvage {} FOLDERS",
+            salvage_options(range)?
+        );
+    }
     if may_empty || ranges.is_empty() && result["without_replica"] == 0 {
         return Ok(());
     }
@@ -223,5 +269,27 @@ pub(super) async fn with_progress(
         {
             return result;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_options_of_salvage_are_safe_in_a_shell() {
+        let options = |start: &str, end: Option<&str>| {
+            salvage_options(&json!([
+                BASE64.encode(start),
+                end.map(|it| BASE64.encode(it))
+            ]))
+            .unwrap()
+        };
+        assert_eq!(options("", Some("k-1")), "--start= --end=k-1");
+        assert_eq!(
+            options("a", Some("$(b)")),
+            "--start=YQ== --end=JChiKQ== --base64"
+        );
+        assert_eq!(options("z", None), "--start=z");
     }
 }

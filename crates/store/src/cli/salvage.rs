@@ -6,8 +6,10 @@ use std::fmt::Display;
 use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
 use clap::Args;
 
+use super::BASE64;
 use super::formats::{Format, Writer};
 use crate::Failure;
 use crate::region::{KeyRange, RegionId};
@@ -22,12 +24,15 @@ pub(crate) struct Salvage {
     /// of the last ten seconds.
     #[arg(required = true)]
     folders: Vec<PathBuf>,
-    /// The first key to print.
-    #[arg(long, default_value = "")]
-    start: String,
+    /// The first key to print. `cli recover` names the ranges that are lost. Other keys can have newer values in the cluster.
+    #[arg(long)]
+    start: Option<String>,
     /// The first key that is not printed any more.
     #[arg(long)]
     end: Option<String>,
+    /// The keys in `--start` and `--end` are in base64.
+    #[arg(long)]
+    base64: bool,
 }
 
 struct Replica {
@@ -128,6 +133,29 @@ fn show(range: &KeyRange, source: impl Display) {
 }
 
 impl Salvage {
+    fn range(&self) -> Result<KeyRange, Failure> {
+        if self.start.is_none() && self.end.is_none() {
+            eprintln!(
+                "warning: this prints all keys, also those that the cluster has changed or deleted since; for an import, use the `--start` and `--end` that `cli recover` shows"
+            );
+        }
+        let key = |text: &String| match self.base64 {
+            true => BASE64
+                .decode(text)
+                .map_err(|error| format!("{text:?} is not in base64: {error}")),
+            false => Ok(text.clone().into_bytes()),
+        };
+        Ok(KeyRange {
+            start: self
+                .start
+                .as_ref()
+                .map(key)
+                .transpose()?
+                .unwrap_or_default(),
+            end: self.end.as_ref().map(key).transpose()?,
+        })
+    }
+
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut replicas = Vec::new();
         for folder in &self.folders {
@@ -136,10 +164,7 @@ impl Salvage {
             );
         }
         replicas.sort_by_key(|it| Reverse(it.changes));
-        let wanted = KeyRange {
-            start: self.start.into_bytes(),
-            end: self.end.map(String::into_bytes),
-        };
+        let wanted = self.range()?;
         let edges = replicas
             .iter()
             .flat_map(|it| it.range.end.iter().chain([&it.range.start]))

@@ -1,15 +1,20 @@
-//! How placed regions continue after they have lost a majority of their replicas.
+//! How regions continue after they have lost a majority of their replicas.
+//!
+//! The host recovers the groups. This module tells it which replicas are damaged, and makes the ranges of the regions fit together again.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use almadia_host::{GroupReport, PlacementError};
+use almadia_host::{GroupReport, PlacementError, RecoveryError, RecoveryOutcome, RecoveryPlan};
+use almadia_store_front::keys::{ServiceError, invalid};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::Database;
-use super::placed::describe;
+use super::placed::{describe, explain};
 use super::requests::PATIENCE;
 use super::routes::PlacedGroup;
 use crate::Failure;
@@ -23,14 +28,117 @@ pub(crate) struct Recovered {
     without_replica: usize,
     /// The keys that no replica has. Each range consists of its first key and its end.
     lost: Vec<(String, Option<String>)>,
+    /// The same ranges, exact also for keys that are no texts.
+    lost_base64: Vec<(String, Option<String>)>,
 }
 
 /// The time in which the nodes name their damaged replicas.
 const ANSWERS: Duration = Duration::from_secs(1);
 
+/// Describes an error for an operator, who knows hosts as nodes.
+fn refusal(error: RecoveryError) -> ServiceError {
+    let text = match &error {
+        RecoveryError::UnknownMember(node) => {
+            format!("node {node} is no other member; correct `--lost`")
+        }
+        RecoveryError::StillAnswers(node) => {
+            format!("node {node} still answers; remove it from `--lost`, or switch it off")
+        }
+        RecoveryError::DoesNotAnswer(node) => {
+            format!("node {node} does not answer; start it, or add it to `--lost` if it is lost")
+        }
+        RecoveryError::Stopped | RecoveryError::TimedOut => {
+            return ServiceError::Unavailable(error.to_string());
+        }
+        _ => error.to_string(),
+    };
+    invalid(&text)
+}
+
 impl Database {
+    /// Returns what a recovery of the whole cluster would do. Returns `None` if single regions are recovered instead, because no node
+    /// is lost, or because a further node is down while the cluster still has its majority.
+    pub(crate) async fn plan_recovery(
+        &self,
+        lost: &[u64],
+    ) -> Result<Option<RecoveryPlan>, ServiceError> {
+        let is_placed = self.has_placement();
+        if lost.is_empty() {
+            return is_placed
+                .then_some(None)
+                .ok_or_else(|| invalid("name the lost nodes with `--lost`"));
+        }
+        let lacks_region = |plan: &RecoveryPlan| {
+            plan.groups
+                .iter()
+                .any(|it| it.name.is_none() && it.outcome == RecoveryOutcome::NoCopy)
+        };
+        match self
+            .first
+            .plan_recovery(lost.iter().map(u64::to_string))
+            .await
+        {
+            Ok(plan) if plan.is_needed() && lacks_region(&plan) => Err(invalid(
+                "no remaining node has received all regions; stop one of them, and run `almadia-store recover` there",
+            )),
+            Ok(plan) => Ok(Some(plan)),
+            Err(RecoveryError::DoesNotAnswer(_))
+                if is_placed && self.first.status().leader.is_some() =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(refusal(error)),
+        }
+    }
+
+    /// Lets all regions continue without the nodes in `lost`, and without damaged replicas. The call can be repeated after an error.
+    pub(crate) async fn recover(
+        &self,
+        lost: &[u64],
+        shown: Option<RecoveryPlan>,
+        may_empty: bool,
+    ) -> Result<Recovered, ServiceError> {
+        let plan = self.plan_recovery(lost).await?;
+        let is_placed = self.has_placement();
+        let mut recovered = 0;
+        if let Some(plan) = shown.or(plan) {
+            let regions = plan
+                .groups
+                .iter()
+                .filter(|it| it.name.is_some() || !is_placed);
+            recovered = regions
+                .filter(|it| matches!(it.outcome, RecoveryOutcome::Continues { .. }))
+                .count();
+            self.first.apply_recovery(plan).await.map_err(refusal)?;
+        }
+        let mut result = Recovered::default();
+        if is_placed {
+            // The regions that were just recovered need a moment to report their leaders.
+            let deadline = Instant::now()
+                + if recovered > 0 {
+                    2 * PATIENCE
+                } else {
+                    Duration::ZERO
+                };
+            result = loop {
+                let attempt = async {
+                    self.stop_damaged().await?;
+                    self.recover_regions(lost, may_empty).await
+                };
+                match attempt.await.map_err(|it| explain(&it)) {
+                    Ok(result) => break result,
+                    Err(_) if Instant::now() < deadline => {}
+                    Err(reason) => return Err(ServiceError::Unavailable(reason)),
+                }
+                sleep(ANSWERS).await;
+            };
+        }
+        result.recovered += recovered;
+        Ok(result)
+    }
+
     /// Stops all damaged replicas. They still vote, so a region with too many of them could be neither repaired nor recovered.
-    pub(crate) async fn stop_damaged(&self) -> Result<(), Failure> {
+    async fn stop_damaged(&self) -> Result<(), Failure> {
         self.placing.stopped.lock().clear();
         self.tell(Message::StopDamaged).await;
         let deadline = Instant::now() + 2 * PATIENCE;
@@ -89,10 +197,10 @@ impl Database {
         }
     }
 
-    /// Lets all placed regions continue without the nodes in `lost`. The call can be repeated after an error.
+    /// Recovers each placed region that has no leader, and compares the ranges of all regions.
     ///
     /// Keys without a replica stay unavailable. With `may_empty`, they begin again without data.
-    pub(crate) async fn recover_regions(
+    pub(super) async fn recover_regions(
         &self,
         lost: &[u64],
         may_empty: bool,
@@ -149,6 +257,10 @@ impl Database {
                     "no replica has these keys; see `cli recover --help`"
                 );
                 result.lost.push((start, end));
+                result.lost_base64.push((
+                    BASE64.encode(&range.start),
+                    range.end.as_ref().map(|it| BASE64.encode(it)),
+                ));
                 if may_empty {
                     self.begin_empty(range).await?;
                 }

@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use serde_json::json;
+use rand::RngExt as _;
+use rand::seq::SliceRandom as _;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{Faults, Kind, RETURN, ZONES};
 use crate::check::{CheckError, disks, read_all};
+use crate::region::KeyRange;
 
 impl Faults {
     /// Replaces a member by the spare node. The old member becomes the spare node, with an empty directory.
@@ -76,51 +79,79 @@ impl Faults {
         Ok(())
     }
 
-    /// Destroys the data of all nodes except one, and recovers the cluster with the data of the remaining node. The other old
-    /// members then join the cluster again with empty directories. Clients must not write while this method runs.
-    pub(in crate::check) async fn lose_majority(&mut self) -> Result<(), CheckError> {
-        self.last = "a majority was lost, and the cluster was recovered".to_owned();
-        let (members, left) = (self.positions(), self.any_member());
-        for at in 0..self.processes.nodes.len() {
+    /// Destroys the data of a majority of the nodes, and recovers the cluster with the data of the others. The lost members then join
+    /// the cluster again with empty directories. All replicas must be equal, and clients must not write while this method runs.
+    ///
+    /// Returns the ranges of keys that no remaining node had.
+    pub(in crate::check) async fn lose_majority(&mut self) -> Result<Vec<KeyRange>, CheckError> {
+        self.wait_for_members(None).await?;
+        let mut lost = self.positions();
+        lost.shuffle(&mut self.dice);
+        let left = lost.split_off(lost.len() / 2 + 1);
+        let left = if left.is_empty() {
+            lost.split_off(lost.len() - 1)
+        } else {
+            left
+        };
+        let ids = |positions: &[usize]| {
+            Vec::from_iter(positions.iter().map(|at| self.processes.nodes[*at].id))
+        };
+        let (lost_ids, left_ids) = (ids(&lost), ids(&left));
+        let without_replica = ranges_without(&self.status().await, &left_ids);
+        let is_offline = self.dice.random();
+        let command = if is_offline { "recover" } else { "cli recover" };
+        self.last = format!("a majority was lost, and `{command}` recovered the cluster");
+        lost.push(self.spare);
+        for &at in &lost {
             self.processes.kill(at);
+            disks::clear(&self.processes.dir(at))?;
         }
-        let lost: Vec<String> = members
-            .iter()
-            .filter(|at| **at != left)
-            .map(|at| self.processes.nodes[*at].id.to_string())
-            .collect();
-        let recover = ["recover", "--yes", "--lost", &lost.join(",")];
-        let output = self.processes.command(left, &recover).output()?;
+        let mut params = json!({ "lost": lost_ids, "empty": true });
+        if is_offline {
+            self.recover_offline(&left, &lost_ids)?;
+            lost.extend(&left[1..]);
+            params["lost"] = json!([]);
+        }
+        let deadline = Instant::now() + RETURN;
+        while (self.has_placement || !is_offline)
+            && !self.ask("cluster.recover", params.clone()).await
+        {
+            if Instant::now() > deadline {
+                return Err(CheckError::Unwell("`cluster.recover` fails".to_owned()));
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+        self.processes.wait_for(left[0]..left[0] + 1).await?;
+        self.tell_address_of(left[0]);
+        // The old members are still wanted in the new cluster.
+        for at in lost {
+            self.processes.nodes[at].join = true;
+            self.processes.start(at)?;
+        }
+        self.wait_for_members(None).await?;
+        Ok(without_replica)
+    }
+
+    /// Runs `recover` on the first of the remaining nodes, starts it, and empties the directories of the others.
+    fn recover_offline(&mut self, left: &[usize], lost: &[u64]) -> Result<(), CheckError> {
+        self.processes.kill(left[0]);
+        let lost = Vec::from_iter(lost.iter().map(u64::to_string)).join(",");
+        let output = self
+            .processes
+            .command(left[0], &["recover", "--yes", "--lost", &lost])
+            .output()?;
         if !output.status.success() {
             let reason = String::from_utf8_lossy(&output.stderr).trim().to_owned();
             return Err(CheckError::Unwell(format!(
                 "the recovery has failed: {reason}"
             )));
         }
-        for at in 0..self.processes.nodes.len() {
-            if at != left {
-                disks::clear(&self.processes.dir(at))?;
-            }
-            self.processes.nodes[at].join = at != left;
+        for &at in &left[1..] {
+            self.processes.kill(at);
+            disks::clear(&self.processes.dir(at))?;
         }
-        self.processes.start(left)?;
-        let deadline = Instant::now() + RETURN;
-        while self.has_placement
-            && Instant::now() < deadline
-            && !self
-                .ask("cluster.recover", json!({ "lost": [], "empty": true }))
-                .await
-        {
-            sleep(Duration::from_millis(200)).await;
-        }
-        self.processes.wait_for(left..left + 1).await?;
-        self.tell_address_of(left);
-        // The old members are still wanted in the new cluster.
-        for at in members.into_iter().filter(|at| *at != left) {
-            self.processes.start(at)?;
-        }
-        self.processes.start(self.spare)?;
-        self.wait_for_members(None).await
+        self.processes.nodes[left[0]].join = false;
+        Ok(self.processes.start(left[0])?)
     }
 
     /// Adds the address of this node to the list of addresses that every node receives when it starts. At the beginning of the
@@ -135,4 +166,19 @@ impl Faults {
             node.peers.dedup();
         }
     }
+}
+
+/// Returns the ranges of the regions that have no replica on these nodes.
+fn ranges_without(status: &Value, nodes: &[u64]) -> Vec<KeyRange> {
+    let is_there = |region: &&Value| {
+        let mut voters = region["voters"].as_array().into_iter().flatten();
+        voters.any(|it| it.as_u64().is_some_and(|it| nodes.contains(&it)))
+    };
+    let key = |text: &Value| Some(text.as_str()?.as_bytes().to_vec());
+    let regions = status["regions"].as_array().into_iter().flatten();
+    let range = |it: &Value| KeyRange {
+        start: key(&it["start"]).unwrap_or_default(),
+        end: key(&it["end"]),
+    };
+    regions.filter(|it| !is_there(it)).map(range).collect()
 }
