@@ -2,6 +2,7 @@
 
 mod calls;
 mod directory;
+mod disasters;
 mod groups;
 mod life_cycle;
 mod limits;
