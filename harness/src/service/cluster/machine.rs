@@ -111,11 +111,14 @@ impl Climate {
         }
     }
 
+    /// Returns whether the hosts begin with any earlier release of the library.
+    pub(crate) fn lacks_features(&self) -> bool {
+        self.old_features != Features::ALL
+    }
+
     /// Returns whether the hosts begin with software that differs from the new one.
     pub(crate) fn has_old_software(&self) -> bool {
-        self.old_features != Features::ALL
-            || self.upgrade != Upgrade::None
-            || self.without_kinds.is_some()
+        self.lacks_features() || self.upgrade != Upgrade::None || self.without_kinds.is_some()
     }
 
     pub(crate) fn zone(&self, at: usize) -> String {

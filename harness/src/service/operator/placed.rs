@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use almadia_host::{Placement, PlacementError, PlacementReport, Policy};
 
-use super::{Operator, Task};
+use super::{Operator, Rollout, Task};
 use crate::service::checks::{Record, Split, Ticket};
 use crate::service::cluster::{
     Console, Either, FIRST, PlacedHandle, SECOND, Signal, Time, backup_reader, name,
@@ -536,6 +536,12 @@ impl Operator {
             && self.may_recover_groups_on(console, at)
             && !console.is_calling("recover group");
         if !may_call || self.dice.chance(500) {
+            return;
+        }
+        if !self.has_current_release(console) {
+            if !self.placed.lost.is_empty() {
+                self.rollout = Rollout::Forward;
+            }
             return;
         }
         let (group, lost) = (group.to_owned(), self.placed.lost.clone());

@@ -88,7 +88,7 @@ impl Operator {
                     .any(|replica| replica.name == name(it) && !replica.is_reachable)
         };
         let lost = self.members.iter().copied().filter(is_silent).collect();
-        if self.may_recover(&lost) && !self.is_busy() && self.has_release(console) {
+        if self.may_recover(&lost) && !self.is_busy() && self.has_current_release(console) {
             let is_offline = self.dice.chance(300);
             self.recover(console, lost, is_offline);
         }
@@ -153,7 +153,7 @@ impl Operator {
             recovery.lost.clone(),
         );
         let names = Vec::from_iter(lost.iter().copied().map(name));
-        if console.settings().has_old_release && !console.has_new_software(at) {
+        if console.settings().lacks_features() && !console.has_new_software(at) {
             self.rollout = Rollout::Forward;
         } else if recovery.stopped.is_some() {
             console.note(format_args!(

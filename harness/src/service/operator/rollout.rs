@@ -104,11 +104,16 @@ impl Rollout {
 impl Operator {
     /// Returns whether all hosts run the current release of the library, and will not go back.
     pub(crate) fn has_release(&self, console: &Console<'_, '_>) -> bool {
-        let is_upgraded = || {
-            console
-                .machines()
-                .all(|at| console.has_new_software(at) || console.starts_at(at).is_none())
-        };
-        !console.settings().has_old_release || self.rollout == Rollout::Forward && is_upgraded()
+        !console.settings().has_old_release || self.is_upgraded(console)
+    }
+
+    /// Returns whether all hosts have the release that recoveries and backups of the cluster need, and will keep it.
+    pub(super) fn has_current_release(&self, console: &Console<'_, '_>) -> bool {
+        !console.settings().lacks_features() || self.is_upgraded(console)
+    }
+
+    fn is_upgraded(&self, console: &Console<'_, '_>) -> bool {
+        let is_new = |at| console.has_new_software(at) || console.starts_at(at).is_none();
+        self.rollout == Rollout::Forward && console.machines().all(is_new)
     }
 }
