@@ -237,7 +237,7 @@ async fn lost_regions_are_recovered_from_replicas_and_from_files() {
     fill(&cluster, "a").await;
     at_rest(&cluster, 2).await;
     assert!(cli(&cluster, &["pause"]).0);
-    let mut data = content(&cluster, 0).await;
+    let data = content(&cluster, 0).await;
     cluster.kill(2);
     until(
         &mut cluster.client(0, PATIENCE),
@@ -267,7 +267,16 @@ async fn lost_regions_are_recovered_from_replicas_and_from_files() {
         call(&cluster, 0, "cluster.recover", json!({ "lost": [] })).await["lost"],
         json!([])
     );
-    let advice = cli(&cluster, &["recover"]).1;
+    salvage_lost_keys(&cluster, directory.path(), data).await;
+}
+
+/// Follows the manual, with the files of the second node.
+async fn salvage_lost_keys(
+    cluster: &Processes,
+    directory: &Path,
+    mut data: BTreeMap<String, String>,
+) {
+    let advice = cli(cluster, &["recover"]).1;
     assert!(advice.contains("`--empty`"), "{advice}");
     let ranges = advice.lines().filter_map(|it| {
         it.split_once("almadia-store salvage --")?
@@ -276,13 +285,13 @@ async fn lost_regions_are_recovered_from_replicas_and_from_files() {
     });
     let ranges = Vec::from_iter(ranges.map(|it| format!("--{it}")));
     call(
-        &cluster,
+        cluster,
         0,
         "cluster.recover",
         json!({ "lost": [], "empty": true }),
     )
     .await;
-    let kept = content(&cluster, 0).await;
+    let kept = content(cluster, 0).await;
     assert!(kept.len() < data.len());
     let salvage = |at, range: &str| {
         let folder = cluster.dir(at).join("regions");
@@ -301,26 +310,16 @@ async fn lost_regions_are_recovered_from_replicas_and_from_files() {
         .find(|it| !kept.contains_key(*it))
         .unwrap()
         .clone();
-    call(&cluster, 0, "delete", json!({ "key": deleted })).await;
-    call(
-        &cluster,
-        0,
-        "put",
-        json!({ "key": changed, "value": "new" }),
-    )
-    .await;
+    call(cluster, 0, "delete", json!({ "key": deleted })).await;
+    call(cluster, 0, "put", json!({ "key": changed, "value": "new" })).await;
     data.remove(deleted);
     data.insert(changed, "new".to_owned());
-    let file = directory
-        .path()
-        .join("salvaged.jsonl")
-        .display()
-        .to_string();
+    let file = directory.join("salvaged.jsonl").display().to_string();
     for range in ranges {
         std::fs::write(&file, salvage(1, &range).stdout).unwrap();
-        assert!(cli(&cluster, &["import", "--keep-existing", &file]).0);
+        assert!(cli(cluster, &["import", "--keep-existing", &file]).0);
     }
-    assert_eq!(content(&cluster, 0).await, data);
+    assert_eq!(content(cluster, 0).await, data);
 }
 
 async fn refuses_as_removed(cluster: &Processes, at: usize) {

@@ -281,11 +281,6 @@ impl Plan {
         self.tasks.remove(&task);
     }
 
-    pub(super) fn drop_faults(&mut self, is_fault: impl Fn(Fault) -> bool) {
-        self.faults.retain(|&it| !is_fault(it));
-        self.drop_permanent(is_fault);
-    }
-
     pub(super) fn drop_permanent(&mut self, is_fault: impl Fn(Fault) -> bool) {
         self.permanent.retain(|&it| !is_fault(it));
     }

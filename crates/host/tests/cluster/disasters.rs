@@ -88,10 +88,7 @@ fn a_lost_majority() {
     soon("the end of a lost host", || {
         match cluster.hosts[0].try_ask(&Request::Status) {
             Ok(status) => (status["state"]["kind"] == "outdated").then_some(()),
-            Err(error) => Some(assert!(
-                error.contains("a recovery has excluded it"),
-                "{error}"
-            )),
+            Err(error) => error.contains("a recovery has excluded it").then_some(()),
         }
     });
     for at in lost {

@@ -36,6 +36,7 @@ pub(crate) struct Recovered {
 const ANSWERS: Duration = Duration::from_secs(1);
 
 /// Describes an error for an operator, who knows hosts as nodes.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other texts fit")]
 fn refusal(error: RecoveryError) -> ServiceError {
     let text = match &error {
         RecoveryError::UnknownMember(node) => {

@@ -142,7 +142,7 @@ impl Recoveries {
             .extend(lost.iter().map(|&it| view.cluster.machines[it].directory));
         let all = view.cluster.history.lock().ids();
         // The catalog may lack a group that only the lost hosts have.
-        let is_unknown = |id: &u64| *id > CATALOG && view.operator.placed.known.get(id).is_none();
+        let is_unknown = |id: &u64| *id > CATALOG && !view.operator.placed.known.contains_key(id);
         let mut groups = groups.map_or(all.clone(), |it| {
             it.into_iter()
                 .chain(all.into_iter().filter(is_unknown))

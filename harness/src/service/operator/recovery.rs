@@ -249,6 +249,10 @@ impl Operator {
     }
 
     /// Processes the result of `HostBuilder::recover`.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other errors have one remedy"
+    )]
     pub(crate) fn recovery_returned(
         &mut self,
         console: &mut Console<'_, '_>,
