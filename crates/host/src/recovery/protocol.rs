@@ -265,10 +265,10 @@ pub(super) fn decode_outcome(reply: Result<Bytes, NoReply>) -> Outcome {
 }
 
 pub(super) fn encode_entries(entries: AppendEntries) -> Bytes {
-    let nobody = NodeId::new(1).expect("it is not 0");
+    let any_node = NodeId::new(1).expect("it is not 0");
     let message = Message {
-        from: nobody,
-        to: nobody,
+        from: any_node,
+        to: any_node,
         term: Term(1),
         body: Body::AppendEntries(entries),
     };
