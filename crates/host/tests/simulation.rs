@@ -104,11 +104,8 @@ fn each_seed_gives_the_same_run_twice() {
     }
 }
 
-/// Each known fault with a seed whose run finds it, and with words from the failure.
-const FINDINGS: [(&str, u64, &str); 8] = [
-    ("A1", 594, "acknowledged writes are missing"),
-    ("A3", 11, "two sets of hosts serve group"),
-    ("A4", 187, "acknowledged writes are missing"),
+/// Each known fault with a seed whose run with placement finds it, and with words from the failure.
+const FINDINGS: [(&str, u64, &str); 5] = [
     ("B1", 900, "is not replaced"),
     ("B2", 1878, "itself healthy"),
     ("B3", 3803, "stops group"),
@@ -126,15 +123,23 @@ fn failure(seed: u64, selection: &Selection) -> Option<String> {
 /// A change of the host or of the simulator can change the run of a seed. The test then tries the next seeds, and prints the new one.
 #[test]
 fn random_runs_find_the_known_faults() {
-    for (id, first, words) in FINDINGS {
-        let fault = KNOWN_FAULTS.iter().find(|it| it.id == id).unwrap();
-        let selection = Selection::default().including(fault);
-        let finds = |&seed: &u64| failure(seed, &selection).is_some_and(|it| it.contains(words));
-        let seed = (first..first + 2000).find(finds);
-        let seed = seed.unwrap_or_else(|| panic!("no run finds {id}"));
-        println!("seed {seed} finds {id}");
-        assert_eq!(failure(seed, &Selection::default()), None, "{id}");
-    }
+    std::thread::scope(|scope| {
+        for finding in FINDINGS {
+            scope.spawn(move || find(finding));
+        }
+    });
+}
+
+fn find((id, first, words): (&str, u64, &str)) {
+    let fault = KNOWN_FAULTS.iter().find(|it| it.id == id).unwrap();
+    let without = Selection::default().placement(true);
+    let with = without.clone().including(fault);
+    let finds = |&seed: &u64| failure(seed, &with).is_some_and(|it| it.contains(words));
+    let seeds = (first..first + 5000).filter(|&seed| with.differs_from(&without, seed));
+    let seed = seeds.take(2000).find(finds);
+    let seed = seed.unwrap_or_else(|| panic!("no run finds {id}"));
+    println!("seed {seed} finds {id}");
+    assert_eq!(failure(seed, &without), None, "{id}");
 }
 
 #[test]

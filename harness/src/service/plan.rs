@@ -84,6 +84,17 @@ impl Selection {
     }
 }
 
+impl Selection {
+    /// Returns whether a seed has other dimensions in the two selections. A search for a known fault can skip the other seeds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn differs_from(&self, other: &Self, seed: u64) -> bool {
+        let [own, other] =
+            [self, other].map(|it| format!("{:?}", Plan::draw(&mut Dice::new(seed), it)));
+        own != other
+    }
+}
+
 /// The properties of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
