@@ -12,10 +12,9 @@
 //! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader.
 //! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
 //! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
-//! * An `amendment` tells the catalog the result of a recovery.
+//! * A recovery tells the catalog its result with an [`Amendment`].
 //! * `surveys` asks all hosts about their replicas.
 
-mod amendment;
 mod catalog;
 mod choice;
 mod coordinator;
@@ -40,7 +39,7 @@ use std::{fmt, io};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::amendment::Amendment;
+pub(crate) use self::catalog::Amendment;
 pub(crate) use self::catalog::{Catalog, Change};
 pub(crate) use self::coordinator::{Coordinator, CoordinatorDone};
 pub(crate) use self::copy::CatalogCopy;

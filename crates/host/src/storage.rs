@@ -10,6 +10,7 @@
 
 pub(crate) mod files;
 pub(crate) mod group;
+mod hold;
 mod host;
 pub mod log;
 pub(crate) mod reach;
@@ -26,11 +27,11 @@ use metrics::{counter, histogram};
 
 use self::files::AnyFiles;
 pub(crate) use self::group::{
-    GroupStorage, Hold, PLACED, has_state, is_placed, is_temporary, is_to_recover, read_diverged,
-    read_first_voters, read_hold, read_on_disk, read_version, write_blank, write_diverged,
-    write_durable, write_first_voters, write_hold, write_on_disk, write_snapshot, write_to_recover,
-    write_version,
+    GroupStorage, PLACED, has_state, is_placed, is_temporary, is_to_recover, read_diverged,
+    read_first_voters, read_on_disk, read_version, write_blank, write_diverged, write_durable,
+    write_first_voters, write_on_disk, write_snapshot, write_to_recover, write_version,
 };
+pub(crate) use self::hold::{Hold, read_hold, write_hold};
 use self::host::{About, write_others};
 pub(crate) use self::host::{
     HostDirectory, Random, read_acted, write_acted, write_fence, write_outdated,

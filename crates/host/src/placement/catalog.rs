@@ -2,13 +2,15 @@
 //!
 //! A command contains a complete decision, and the catalog only checks that it is still valid. So the planner can change between releases.
 
+mod amendment;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::amendment::Amendment;
+pub(crate) use self::amendment::Amendment;
 use super::record::{Description, Record, Seed, hosts_of};
 use super::{MoveReason, Policy};
 use crate::membership::{RESERVED, host_of};

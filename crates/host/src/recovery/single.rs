@@ -23,23 +23,24 @@ pub(crate) async fn recover_group(
         return Ok(());
     };
     let refuse = |reason| PlacementError::Group(record.about.name.clone(), reason);
-    let (members, mut survey) = (catalog.members().clone(), Survey::new(hosts, Some(id)));
-    survey.require(vec![survey.hosts.me()]).await?;
+    let members = catalog.members().clone();
     let is_listed = |host: &u64| members.get(host).is_some_and(|it| lost.contains(it));
-    let remains = |&it: &u64| members.contains_key(&host_of(it)) && !is_listed(&host_of(it));
-    // Without any host, the parent has no data either, and can be deleted only after this group.
-    if record.parent().is_some() && record.replicas.iter().any(remains) {
-        return Err(refuse("is being split off. Recover its parent first"));
+    let mut asked = Vec::from_iter(record.replicas.iter().copied().map(host_of));
+    asked.retain(|it| members.contains_key(it));
+    if let Some(parent) = record.parent() {
+        // A parent without data can be deleted only after this group.
+        if may_have_data(hosts, parent, &asked, is_listed).await? {
+            return Err(refuse("is being split off. Recover its parent first"));
+        }
     }
+    let mut survey = Survey::new(hosts, Some(id));
+    survey.require(vec![survey.hosts.me()]).await?;
     let is_old = survey
         .inventories
         .values()
         .flat_map(|it| &it.outdated)
         .any(|it| !is_listed(it));
-    let asked = record.replicas.iter().copied().map(host_of);
-    let failures = survey
-        .collect(asked.filter(|it| members.contains_key(it)))
-        .await;
+    let failures = survey.collect(asked.into_iter()).await;
 
     let case = super::decision::cases(&survey.inventories, &catalog)
         .remove(&id)
@@ -70,6 +71,20 @@ pub(crate) async fn recover_group(
     }
     recovery.prepare().await?;
     Ok(recovery.finish().await?)
+}
+
+/// Returns whether one of these hosts has an entry of a group, or neither answers nor is listed as lost.
+async fn may_have_data(
+    hosts: &mut impl Hosts,
+    group: u64,
+    asked: &[u64],
+    is_listed: impl Fn(&u64) -> bool,
+) -> Result<bool, RecoveryError> {
+    let mut survey = Survey::new(hosts, Some(group));
+    survey.require(vec![survey.hosts.me()]).await?;
+    let failures = survey.collect(asked.iter().copied()).await;
+    let mut copies = survey.inventories.values().flat_map(|it| &it.replicas);
+    Ok(!failures.keys().all(is_listed) || copies.any(|it| it.reach.index > 0))
 }
 
 fn check_hosts(

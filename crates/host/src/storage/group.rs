@@ -13,10 +13,8 @@ use almadia::{
 use almadia_proto::{Decode, Encode};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use super::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
-use super::reach::Reach;
 
 /// The key under which the log stores the last snapshot of a group. In addition to the entries, the log can store a few such
 /// values for each group.
@@ -33,21 +31,10 @@ const DIVERGED: u8 = 5;
 pub(crate) const PLACED: u8 = 6;
 
 /// The key of the [`Hold`] of the last recovery.
-const HOLD: u8 = 7;
+pub(super) const HOLD: u8 = 7;
 
 /// The key of a position and the members there. Only a state machine on a disk has it, because it has no snapshot with them.
 const ON_DISK: u8 = 8;
-
-/// What a recovery has decided about a replica. The replica may have been closed at that time.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Hold {
-    /// The term of the recovery.
-    pub(crate) term: u64,
-    /// The log with which the group continues. A state machine on a disk may have applied other entries.
-    pub(crate) chosen: Option<Reach>,
-    /// Whether the disk of the state machine may have the latest state of the group, and so must not be cleared.
-    pub(crate) keeps_data: bool,
-}
 
 /// The storage from which the Raft node of a group reads its log.
 #[derive(Clone, Debug)]
@@ -279,15 +266,6 @@ pub(crate) fn write_diverged(batch: &mut Batch, group: GroupId, span: Option<(u6
 pub(crate) fn read_diverged<F: Files>(log: &GroupLog<F>) -> Option<(u64, u64)> {
     let mut value = log.value(DIVERGED)?;
     Some((value.try_get_u64_le().ok()?, value.try_get_u64_le().ok()?))
-}
-
-pub(crate) fn write_hold(batch: &mut Batch, group: GroupId, hold: &Hold) {
-    let bytes = rmp_serde::to_vec(hold).expect("all lengths are known");
-    batch.put(group, HOLD, &bytes);
-}
-
-pub(crate) fn read_hold<F: Files>(log: &GroupLog<F>) -> Option<Hold> {
-    rmp_serde::from_slice(&log.value(HOLD)?).ok()
 }
 
 /// Records that a state machine stores its state itself, and which members it has at a position.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::MoveReason;
-use super::catalog::Catalog;
-use super::record::{Continuation, Record, hosts_of};
+use super::Catalog;
 use crate::membership::RESERVED;
+use crate::placement::MoveReason;
+use crate::placement::record::{Continuation, Record, hosts_of};
 
 /// A recovered catalog skips this number of ids, and of epochs of each group, because the lost hosts may have issued them.
 const GAP: u64 = 1 << 22;

@@ -1,0 +1,27 @@
+//! The value in the log with which a recovery holds a replica.
+
+use serde::{Deserialize, Serialize};
+
+use super::group::HOLD;
+use super::log::{Batch, Files, GroupId, GroupLog};
+use super::reach::Reach;
+
+/// What a recovery has decided about a replica. The replica may have been closed at that time.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    /// The term of the recovery.
+    pub(crate) term: u64,
+    /// The log with which the group continues. A state machine on a disk may have applied other entries.
+    pub(crate) chosen: Option<Reach>,
+    /// Whether the disk of the state machine may have the latest state of the group, and so must not be cleared.
+    pub(crate) keeps_data: bool,
+}
+
+pub(crate) fn write_hold(batch: &mut Batch, group: GroupId, hold: &Hold) {
+    let bytes = rmp_serde::to_vec(hold).expect("all lengths are known");
+    batch.put(group, HOLD, &bytes);
+}
+
+pub(crate) fn read_hold<F: Files>(log: &GroupLog<F>) -> Option<Hold> {
+    rmp_serde::from_slice(&log.value(HOLD)?).ok()
+}
