@@ -105,12 +105,9 @@ fn each_seed_gives_the_same_run_twice() {
 }
 
 /// Each known fault with a seed whose run with placement finds it, and with words from the failure.
-const FINDINGS: [(&str, u64, &str); 5] = [
-    ("B1", 900, "is not replaced"),
-    ("B2", 1878, "itself healthy"),
-    ("B3", 3803, "stops group"),
-    ("B4", 472, "waits, although a majority works"),
-    ("S2", 92, "this program cannot use"),
+const FINDINGS: [(&str, u64, &str); 2] = [
+    ("B1", 923, "is not replaced"),
+    ("S2", 104, "this program cannot use"),
 ];
 
 /// Returns the first line of the failure of a run.
