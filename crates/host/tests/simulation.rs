@@ -105,8 +105,11 @@ fn each_seed_gives_the_same_run_twice() {
 }
 
 /// Each known fault with a seed whose run with placement finds it, and with words from the failure.
-const FINDINGS: [(&str, u64, &str); 2] = [
+const FINDINGS: [(&str, u64, &str); 5] = [
     ("B1", 923, "is not replaced"),
+    ("B2", 1994, "itself healthy"),
+    ("B3", 5206, "stops group"),
+    ("B4", 514, "a call never returns: remove member"),
     ("S2", 104, "this program cannot use"),
 ];
 
