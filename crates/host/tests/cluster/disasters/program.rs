@@ -199,7 +199,10 @@ fn answer(host: &Replicated<()>, request: Request) -> Result<Value, Failure> {
                     .id,
                 &file,
             )?;
-            block_on(placement.delete(&name))?;
+            // An attempt with too few hosts has deleted it already.
+            if block_on(placement.names())?.contains(&name) {
+                block_on(placement.delete(&name))?;
+            }
             let tenant: Tenant =
                 block_on(placement.restore("account", &name, Policy::replicas(3), &file))?;
             json!(tenant.id())
