@@ -31,7 +31,7 @@ fn clients_see_one_copy() {
 #[test]
 fn stale_reads_are_noticed() {
     // Links that are slow or cut make them stale; which ones there are is left to chance.
-    for seed in 1..=5 {
+    for seed in 1..=12 {
         let seed = seed.to_string();
         let output = check(&[
             "--seconds",

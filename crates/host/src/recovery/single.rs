@@ -42,6 +42,8 @@ pub(crate) async fn recover_group(
         .any(|it| !is_listed(it));
     let failures = survey.collect(asked.into_iter()).await;
 
+    // A host whose replica has failed can be listed, to give this replica up. That can be the survivor of an earlier recovery.
+    survey.give_up(is_listed);
     let case = super::decision::cases(&survey.inventories, &catalog)
         .remove(&id)
         .unwrap_or_default();
@@ -49,8 +51,7 @@ pub(crate) async fn recover_group(
         return Ok(());
     }
     check_hosts(&survey, &failures, &members, is_listed)?;
-    // A host whose replica has failed can be listed, to give this replica up.
-    survey.give_up(is_listed);
+
     let mut recovery = Recovery::of_group(survey, catalog).await?;
     match recovery.fates.get(&id) {
         Some(Fate::Continues(_)) if is_old => return Err(PlacementError::NeedsUpgrade),

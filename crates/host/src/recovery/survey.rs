@@ -137,14 +137,16 @@ impl<'h, H: Hosts> Survey<'h, H> {
             .await
     }
 
-    /// Uses only the logs of these hosts.
+    /// Uses only the logs of these hosts, unless their replicas run.
     pub(super) fn give_up(&mut self, is_given_up: impl Fn(&u64) -> bool) {
         for (&host, inventory) in self.inventories.iter_mut().filter(|it| is_given_up(it.0)) {
-            inventory
-                .replicas
-                .iter_mut()
-                .for_each(|it| it.has_state = false);
-            self.given_up.insert(host);
+            if inventory.replicas.iter().all(|it| !it.is_running) {
+                inventory
+                    .replicas
+                    .iter_mut()
+                    .for_each(|it| it.has_state = false);
+                self.given_up.insert(host);
+            }
         }
     }
 
