@@ -40,20 +40,19 @@ fn each_missing_file_is_named() {
     let directory = used_directory();
     let kinds = ["log", "kept"].map(|it| files(&directory, it));
     assert!(kinds.iter().all(|it| !it.is_empty()), "{kinds:?}");
-    let snapshot = files(&directory, "snapshot")
-        .into_iter()
-        .rfind(|it| name_of(it).starts_with("0000000000000001-"));
-    for path in kinds.into_iter().flatten().chain([snapshot.unwrap()]) {
+    // The host can stop before its log refers to the newest snapshot. It then needs the one before.
+    let mut snapshots = files(&directory, "snapshot");
+    snapshots.retain(|it| name_of(it).starts_with("0000000000000001-"));
+    let single_files = kinds.into_iter().flatten().map(|it| vec![it]);
+    for paths in single_files.chain([snapshots]) {
         let copy = TempDir::new().unwrap();
         super::copy(directory.path(), copy.path());
-        fs::remove_file(copy.path().join(name_of(&path))).unwrap();
-        let error =
-            error_of(copy.path()).unwrap_or_else(|| panic!("{} is not missed", path.display()));
-        assert!(
-            error.contains(name_of(&path)),
-            "{}: {error}",
-            path.display()
-        );
+        for path in &paths {
+            fs::remove_file(copy.path().join(name_of(path))).unwrap();
+        }
+        let error = error_of(copy.path()).unwrap_or_else(|| panic!("{paths:?} is not missed"));
+        let is_named = paths.iter().any(|it| error.contains(name_of(it)));
+        assert!(is_named, "{paths:?}: {error}");
     }
     assert_eq!(error_of(directory.path()), None);
 }
