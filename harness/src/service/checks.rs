@@ -33,7 +33,7 @@ use bytes::Bytes;
 
 use self::calls::Calls;
 pub(crate) use self::calls::Split;
-pub(crate) use self::endurance::{joint_shortfall, shortfall};
+pub(crate) use self::endurance::shortfall;
 pub(crate) use self::healing::{MAX_OFFSET, check_states, describe, illness};
 use self::health::Health;
 use self::hosts::Hosts;

@@ -26,7 +26,7 @@ use super::protocol::{
 use crate::api::status::State;
 use crate::group::{Compaction, Groups, LifeCycle};
 use crate::jobs::{Jobs, TypedJob, reply};
-use crate::membership::{CATALOG, FIRST_GROUP, Liveness, Members, ReplicaId};
+use crate::membership::{CATALOG, FIRST_GROUP, Liveness};
 use crate::node::tuning::REQUEST_TICKS;
 use crate::placement::{CatalogCopy, Reconciler};
 use crate::storage::log::{Batch, GroupId};
@@ -109,17 +109,10 @@ impl Agent {
         };
         match NodeId::new(question.to).filter(|_| question.to != host.storage.me()) {
             Some(to) => {
-                let known = question
-                    .member
-                    .map(|it| (ReplicaId(question.to), it))
-                    .into_iter()
-                    .collect();
-                host.transport.learn(&Members {
-                    known,
-                    ..Members::default()
-                });
-                self.sent
-                    .insert(host.transport.ask(to, &encode(&question.request)), caller);
+                let link = host
+                    .transport
+                    .ask(to, question.member, &encode(&question.request));
+                self.sent.insert(link, caller);
             }
             None => self.serve(question.request, Asker::Own(caller), host),
         }

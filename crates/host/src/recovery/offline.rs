@@ -190,7 +190,7 @@ impl Offline<'_, '_> {
     /// Replaces the replica of this host with a copy of another one.
     fn gather(&mut self, source: &Stored) -> Result<(), OpenError> {
         let (id, me) = (GroupId(source.group()), self.survey.hosts.me());
-        let term = self.step(id.0, Action::Hold).term;
+        let term = self.term_of(id.0);
         let own = self.survey.inventories[&me]
             .replicas
             .iter()

@@ -280,8 +280,13 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         }
     }
 
+    /// Returns the term in which this attempt holds a group, or 0.
+    pub(super) fn term_of(&self, group: u64) -> u64 {
+        self.holds.get(&group).map_or(0, |it| it.0)
+    }
+
     pub(super) fn step(&self, group: u64, action: Action) -> Step {
-        let term = self.holds.get(&group).map_or(0, |it| it.0);
+        let term = self.term_of(group);
         Step {
             group,
             term,
@@ -296,7 +301,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         }
         let amendments = self.amendments();
         if matches!(self.fates.get(&CATALOG.0), Some(Fate::Continues(_))) {
-            let term = self.step(CATALOG.0, Action::Hold).term;
+            let term = self.term_of(CATALOG.0);
             let commands = (term..).zip(amendments).map(|(number, it)| {
                 LogCommand::write_of_recovery(number, &encode(&Change::Amend(it)))
             });
@@ -364,7 +369,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     fn reset(&self, id: u64, choice: &Choice, cases: &BTreeMap<u64, Case<'_>>) -> Reset {
         let (case, voter) = (&cases[&id], choice.survivor.replica);
         let target = case.is_placed.then(|| Target {
-            epoch: self.step(id, Action::Hold).term,
+            epoch: self.term_of(id),
             voters: case.target(choice),
         });
         let mut learners: BTreeSet<u64> = match &target {
@@ -424,10 +429,9 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     pub(super) fn amendments(&self) -> Vec<Amendment> {
         let cases = self.cases();
         let placed = self.choices().filter(|it| cases[&it.0].is_placed);
-        let all =
-            Vec::from_iter(placed.map(|(id, choice)| {
-                cases[&id].continuation(choice, self.step(id, Action::Hold).term)
-            }));
+        let all = Vec::from_iter(
+            placed.map(|(id, choice)| cases[&id].continuation(choice, self.term_of(id))),
+        );
         let mut amendments = Vec::from_iter(all.chunks(AMENDED_GROUPS).map(|it| Amendment {
             unaffected: None,
             groups: it.to_vec(),

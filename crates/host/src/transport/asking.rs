@@ -11,7 +11,7 @@ use super::connections::Connections;
 use super::net::Link;
 use super::wire::{MAX_FRAME_BYTES, Purpose, read_frame, write_frame};
 use super::{Report, Role, Transport};
-use crate::membership::Features;
+use crate::membership::{Features, Member, Members, ReplicaId};
 use crate::node::tuning::{CONFIRM_INTERVAL, REPLY_TIMEOUT};
 
 /// Why a request has no reply.
@@ -65,8 +65,17 @@ impl Exchange {
 }
 
 impl Transport {
-    /// Sends a request to a host. One [`Report::Replied`] with the returned link follows.
-    pub(crate) fn ask(&mut self, to: NodeId, request: &[u8]) -> Link {
+    /// Sends a request to a host. One [`Report::Replied`] with the returned link follows. `member` has the address of a host
+    /// that this one may not know.
+    pub(crate) fn ask(&mut self, to: NodeId, member: Option<Member>, request: &[u8]) -> Link {
+        let known = member
+            .map(|it| (ReplicaId(to.get()), it))
+            .into_iter()
+            .collect();
+        self.learn(&Members {
+            known,
+            ..Members::default()
+        });
         let exchange = Exchange {
             request: Some(frame(request)),
             is_working: false,

@@ -4,20 +4,11 @@ use super::{Replicas, View};
 use crate::service::cluster::{FIRST, name};
 use crate::service::faults::{Fault, Hit};
 
-/// Like [`joint_shortfall`], for a single fault.
-pub(crate) fn shortfall(view: View<'_, '_>, replicas: &Replicas, hit: Hit) -> Option<String> {
-    joint_shortfall(view, replicas, &[hit])
-}
-
 /// Returns what the cluster still has to achieve in spite of these faults.
 ///
 /// Each group with a working majority has to answer its calls, and its other replicas have to catch up. A placed group also has to
 /// replace the replica that a fault has stopped, if there is a spare host.
-pub(crate) fn joint_shortfall(
-    view: View<'_, '_>,
-    replicas: &Replicas,
-    hits: &[Hit],
-) -> Option<String> {
+pub(crate) fn shortfall(view: View<'_, '_>, replicas: &Replicas, hits: &[Hit]) -> Option<String> {
     let on_all = view.operator.group_ids().into_iter();
     let on_all = on_all.filter_map(|group| of_group_on_all_hosts(view, hits, group));
     let placed = replicas

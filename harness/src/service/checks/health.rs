@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use almadia_host::State;
 
-use super::{Replicas, View, joint_shortfall};
+use super::{Replicas, View, shortfall};
 use crate::service::cluster::{FIRST, SECOND, Time, name};
 
 /// Hosts have to notice each problem within this time. The longest one that they state is five election timeouts.
@@ -92,7 +92,7 @@ impl Health {
                 Replica::Placed(id) => replicas.home(view, (group, id)),
             };
             let progress = at.and_then(|at| view.progress(at, group));
-            let cause = || joint_shortfall(view, replicas, view.faults.permanent());
+            let cause = || shortfall(view, replicas, view.faults.permanent());
             assert!(
                 progress >= Some(count),
                 "the cluster has called itself healthy for {} s, but a replica of group {group} on {:?} has only {progress:?} of {count} commands{}",

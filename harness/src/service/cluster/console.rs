@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Waker};
 
-use almadia_host::host_engine::{Features, Key};
+use almadia_host::host_engine::Key;
 use almadia_host::{OpenError, ReplicaError};
 use bytes::Bytes;
 
@@ -271,7 +271,7 @@ impl<'c, 'a> Console<'c, 'a> {
                 if is_new { "new" } else { "old" }
             ));
             let (climate, totals) = (&self.0.climate, &mut self.0.totals);
-            totals.upgrades += u64::from(is_new && climate.old_features != Features::ALL);
+            totals.upgrades += u64::from(is_new && climate.lacks_features());
             totals.programs_changed += u64::from(climate.upgrade != Upgrade::None);
         }
     }

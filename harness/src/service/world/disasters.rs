@@ -75,7 +75,7 @@ pub(super) fn endure(world: &mut World<'_>, fault: Fault) {
         }
         world.pass(2 * SECOND);
         world.wait_for_end("the cluster does not work around a permanent fault", |it| {
-            checks::shortfall(it.view(), &it.checks.replicas, hit)
+            checks::shortfall(it.view(), &it.checks.replicas, &[hit])
         });
     }
     let spare = world

@@ -52,6 +52,6 @@ fn work_around(world: &mut World<'_>) {
     }
     world.pass(2 * SECOND);
     world.wait_for_end("the cluster does not work around permanent faults", |it| {
-        checks::joint_shortfall(it.view(), &it.checks.replicas, it.faults.permanent())
+        checks::shortfall(it.view(), &it.checks.replicas, it.faults.permanent())
     });
 }

@@ -76,8 +76,7 @@ impl Pauses {
             .filter(|&it| !host.hosts.is_lost(it))
             .map(name)
             .collect();
-        host.compaction
-            .pause_writes(!self.0.is_empty() && !planted!(CutUnpaused));
+        self.enforce(host);
         Positions {
             nonce: host.random.id(),
             cluster: host.storage.cluster(),
@@ -86,11 +85,15 @@ impl Pauses {
         }
     }
 
+    fn enforce(&self, host: &mut Surroundings<'_>) {
+        host.compaction
+            .pause_writes(!self.0.is_empty() && !planted!(CutUnpaused));
+    }
+
     pub(super) fn tick(&mut self, host: &mut Surroundings<'_>) {
         if !self.0.is_empty() {
             self.0.retain(|_, it| it.0 > host.groups.instant);
-            host.compaction
-                .pause_writes(!self.0.is_empty() && !planted!(CutUnpaused));
+            self.enforce(host);
         }
     }
 }

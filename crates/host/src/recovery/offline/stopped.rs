@@ -13,7 +13,7 @@ use crate::clock::Clock;
 use crate::cluster::start::first_replica;
 use crate::cluster::{Conversation, Network};
 use crate::machine::Machine;
-use crate::membership::{FIRST_GROUP, Members, ReplicaId};
+use crate::membership::{FIRST_GROUP, Members};
 use crate::node::tuning::MAX_TRANSPORT_TICK;
 use crate::placement::Amendment;
 use crate::recovery::inventory::{Disk, Knowledge, Open};
@@ -267,14 +267,7 @@ impl Hosts for Stopped<'_> {
         {
             asked.push(match NodeId::new(to).filter(|_| to != self.disk.me) {
                 _ if self.error.is_some() => Err(Err(Failure::Silence)),
-                Some(node) => {
-                    let known = member.map(|it| (ReplicaId(to), it)).into_iter().collect();
-                    self.transport.learn(&Members {
-                        known,
-                        ..Members::default()
-                    });
-                    Ok(self.transport.ask(node, &encode(&request)))
-                }
+                Some(node) => Ok(self.transport.ask(node, member, &encode(&request))),
                 None => Err(self.serve(request)),
             });
         }
