@@ -39,6 +39,8 @@ pub(crate) struct Output {
     /// The `Ready`s whose writes may not be durable yet. Each item contains the numbers of the `Ready`, and the last index in
     /// its snapshot if it has one.
     unpersisted: VecDeque<(Number, Option<u64>)>,
+    /// The [`Number::own`] of the last one of them that has entries or a snapshot.
+    last_with_data: u64,
 }
 
 /// The two numbers of a `Ready`. `own` counts the `Ready`s that the application receives, so it increases with each of them.
@@ -64,6 +66,7 @@ impl Output {
             soft_state: raft.soft_state(),
             number: Number::default(),
             unpersisted: VecDeque::new(),
+            last_with_data: 0,
         }
     }
 
@@ -200,10 +203,12 @@ impl Output {
             }
         };
         from.committed_entries.clear();
+        let mut messages = convert::messages(&mut from.messages);
+        raft.limit_sizes(&mut messages);
         LightReady {
             commit_index: None,
             committed_entries,
-            messages: convert::messages(&mut from.messages),
+            messages,
         }
     }
 
@@ -338,6 +343,12 @@ impl Output {
         let returned = self.returned.take_if(|_| number == self.number);
         let snapshot = returned.as_deref().and_then(restored);
         self.unpersisted.push_back((number, snapshot));
+        if number != self.number
+            || snapshot.is_some()
+            || returned.as_ref().is_some_and(|it| !it.entries.is_empty())
+        {
+            self.last_with_data = self.last_with_data.max(number.own);
+        }
         if snapshot.is_some() {
             raft.outgoing.snapshot = None;
             raft.discard_views();
@@ -345,6 +356,19 @@ impl Output {
         returned
             .into_iter()
             .for_each(|it| raft.raft_log.node.recycle(it));
+        self.count_own_vote(raft);
+    }
+
+    /// Lets a candidate count its own vote, without a report that the vote is durable. Some programs report only entries. This is safe,
+    /// because the requests for the other votes wait for this write.
+    pub(crate) fn count_own_vote<T: Storage>(&mut self, raft: &mut Raft<T>) {
+        let has_no_data = self
+            .unpersisted
+            .front()
+            .is_some_and(|it| it.0.own > self.last_with_data);
+        if raft.state == StateRole::Candidate && has_no_data && self.vote.is_none() {
+            self.persisted(raft, self.number.own);
+        }
     }
 
     /// Records that the writes of a `Ready` are durable, and also those of all earlier ones. `own` is the [`Number::own`] of

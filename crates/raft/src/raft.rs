@@ -4,6 +4,7 @@
 //! submodules contain the rules in which raft 0.7 differs from that node:
 //!
 //! * `elections` lets a single voter lead at once, and forces elections.
+//! * `leading` has the clock of a leader, and checks its majority.
 //! * `proposals` limits, forwards and queues proposals.
 //! * `changes` applies and rejects membership changes.
 //! * `transfers` starts, redirects and cancels transfers of the leadership.
@@ -15,6 +16,7 @@
 mod changes;
 mod elections;
 mod fields;
+mod leading;
 mod outbox;
 mod proposals;
 mod queries;
@@ -32,6 +34,7 @@ pub use self::elections::{
     CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, vote_resp_msg_type,
 };
 use self::fields::Shown;
+use self::leading::Lead;
 pub use self::outbox::Outbox;
 use self::outbox::Outgoing;
 use self::proposals::Proposals;
@@ -86,15 +89,15 @@ pub struct Raft<T: Storage> {
     /// The id of the leader, or 0 if no leader is known. Set it to 0 to make a follower forget its leader.
     pub leader_id: u64,
     /// The node to which this leader is transferring its leadership, if a transfer is in progress. Set it to `None` to cancel the
-    /// transfer.
+    /// transfer, or to a voter to begin one.
     pub lead_transferee: Option<u64>,
     /// The log.
     pub raft_log: RaftLog<T>,
-    /// The index that this leader must have applied before it accepts a membership change. 0 on other nodes.
+    /// The index that this leader must have applied before it accepts a membership change. 0 on other nodes. You can raise it.
     pub pending_conf_index: u64,
     /// The number of ticks since this node has heard from a leader. On a leader: since it has last checked its majority.
     ///
-    /// On other nodes than the leader, you can change this field.
+    /// You can change this field.
     pub election_elapsed: usize,
     /// The value of [`Config::check_quorum`]. You can change this field.
     pub check_quorum: bool,
@@ -104,9 +107,10 @@ pub struct Raft<T: Storage> {
     pub priority: i64,
     /// The value of [`Config::max_inflight_msgs`].
     pub max_inflight: usize,
-    /// The value of [`Config::max_size_per_msg`].
+    /// The value of [`Config::max_size_per_msg`]. You can lower this field.
     pub max_msg_size: u64,
     shown: Shown,
+    lead: Lead,
     pub(crate) outgoing: Outgoing,
     pub(crate) activity: Activity,
     reads: Reads,
@@ -144,6 +148,7 @@ impl<T: Storage> Raft<T> {
             max_inflight: config.max_inflight_msgs,
             max_msg_size: config.max_size_per_msg,
             shown: Shown::default(),
+            lead: Lead::default(),
             outgoing: Outgoing::default(),
             activity: Activity::default(),
             reads: Reads::default(),
@@ -219,7 +224,7 @@ impl<T: Storage> Raft<T> {
 
     /// Copies the state of the `almadia` node into the public fields.
     fn refresh(&mut self) {
-        if self.shown.is_transferring {
+        if self.shown.transferee.is_some() {
             self.show_transfer();
         }
         let log = &mut self.raft_log;
@@ -235,8 +240,17 @@ impl<T: Storage> Raft<T> {
         };
         log.committed = node.commit_index().0;
         log.persisted = node.persisted_index().0;
-        self.pending_conf_index = node.pending_change_index().map_or(0, |it| it.0);
-        self.election_elapsed = node.timers().election_elapsed_ticks as usize;
+        if self.state != StateRole::Leader {
+            self.lead = Lead::default();
+        }
+        let pending = node.pending_change_index().map_or(0, |it| it.0);
+        self.pending_conf_index = pending.max(self.lead.changes_from);
+        self.election_elapsed = match self.state {
+            StateRole::Leader => self.lead.elapsed,
+            StateRole::Follower | StateRole::PreCandidate | StateRole::Candidate => {
+                node.timers().election_elapsed_ticks as usize
+            }
+        };
         self.note_shown();
     }
 }

@@ -17,8 +17,10 @@ pub struct RaftLog<T: Storage> {
     pub store: Place<T>,
     /// The index of the last entry that is known to be committed.
     pub committed: u64,
-    /// The index of the last entry that the application has reported as applied.
+    /// The index of the last entry that the application has reported as applied. Raising it counts as such a report.
     pub applied: u64,
+    /// The value of `applied` without such changes.
+    pub(crate) reported: u64,
     /// The index of the last entry that the application has reported as durable.
     pub persisted: u64,
     /// The underlying `almadia` node, which contains all other state. It has the storage only during a call.
@@ -36,6 +38,7 @@ impl<T: Storage> RaftLog<T> {
             store,
             committed: node.commit_index().0,
             applied: node.last_applied().0,
+            reported: 0,
             persisted: node.persisted_index().0,
             node,
             queued: 0,

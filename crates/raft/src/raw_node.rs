@@ -69,6 +69,7 @@ impl<T: Storage> RawNode<T> {
             .find(|it| matches!(it.payload, Payload::Change(_)));
         raft.skipped_change = change.map(|it| it.id.index.0);
         raft.raft_log.applied -= u64::from(skipped.is_some());
+        raft.raft_log.reported = raft.raft_log.applied;
         let output = Output::new(&raft, skipped);
         Ok(Self { raft, output })
     }
@@ -101,6 +102,7 @@ impl<T: Storage> RawNode<T> {
     ///
     /// If the storage fails. The other methods of this type also panic in this case.
     pub fn tick(&mut self) -> bool {
+        self.adopt_applied();
         self.raft.tick();
         self.has_ready()
     }
@@ -169,6 +171,7 @@ impl<T: Storage> RawNode<T> {
     ///
     /// Returns the same errors as [`propose`](Self::propose).
     pub fn propose_conf_change(&mut self, context: Vec<u8>, cc: impl ConfChangeI) -> Result<()> {
+        self.adopt_applied();
         let change = convert::change_to_native(&cc)?;
         let payload = Payload::Change(change.into());
         self.raft.propose(context.into(), payload)
@@ -196,6 +199,7 @@ impl<T: Storage> RawNode<T> {
     ///
     /// Never returns an error. The method has this return type because raft 0.7 has it.
     pub fn campaign(&mut self) -> Result<()> {
+        self.adopt_applied();
         self.raft.campaign_as_usual();
         Ok(())
     }
@@ -255,6 +259,7 @@ impl<T: Storage> RawNode<T> {
 
     /// Returns the work that the application has to do now. Call this method only if [`has_ready`](Self::has_ready) returns true.
     pub fn ready(&mut self) -> Ready {
+        self.adopt_applied();
         self.output.ready(&mut self.raft)
     }
 
@@ -289,6 +294,7 @@ impl<T: Storage> RawNode<T> {
     /// [number](Ready::number) of this `Ready`.
     pub fn on_persist_ready(&mut self, number: u64) {
         self.output.persisted(&mut self.raft, number);
+        self.output.count_own_vote(&mut self.raft);
     }
 
     /// Reports that the application has applied all committed entries that it has received.
@@ -312,6 +318,15 @@ impl<T: Storage> RawNode<T> {
             let applied = applied.min(received);
             let noted = self.raft.call(|node| node.applied(LogIndex(applied)));
             noted.unwrap_or_else(|error| panic!("{error}"));
+        }
+    }
+
+    /// Treats a higher value in the field `raft_log.applied` as a report.
+    #[inline(always)]
+    fn adopt_applied(&mut self) {
+        let log = &self.raft.raft_log;
+        if log.applied > log.reported {
+            self.advance_apply_to(log.applied.min(log.committed));
         }
     }
 

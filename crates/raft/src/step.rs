@@ -14,7 +14,7 @@ use almadia::{MessageKind, NodeId, SnapshotStatus, StepError};
 use crate::convert;
 use crate::eraftpb::{Message, MessageType};
 use crate::errors::{Error, Result};
-use crate::raft::{CAMPAIGN_TRANSFER, INVALID_ID, Raft, StateRole};
+use crate::raft::{INVALID_ID, Raft, StateRole};
 use crate::storage::Storage;
 
 /// Returns whether a message of this kind can only come from the node itself, and never from another node.
@@ -103,6 +103,13 @@ impl<T: Storage> Raft<T> {
             return Ok(self.step_foreign_read(message));
         }
         self.adopt_settings();
+        // The `almadia` node would campaign after the change, when the leader may have given up the transfer.
+        if kind == MessageType::MsgTimeoutNow
+            && message.term <= self.term
+            && self.has_unapplied_change()
+        {
+            return Ok(true);
+        }
         // A message that the application has created can lack the term. It then counts as current.
         if message.term == 0
             && ![MsgRequestVote, MsgRequestPreVote, MsgRequestPreVoteResponse].contains(&kind)
@@ -127,7 +134,7 @@ impl<T: Storage> Raft<T> {
             }
         } else if kind == MessageType::MsgTimeoutNow {
             if !self.is_outdated(message) {
-                self.campaign(CAMPAIGN_TRANSFER);
+                self.take_over();
             }
         } else if kind == MessageType::MsgSnapshot {
             // The `almadia` node accepts snapshots only from a leader. This one does not exist, and gets no answer.
@@ -165,7 +172,9 @@ impl<T: Storage> Raft<T> {
         let about = NodeId::new(message.from);
         match (kind, about) {
             (MessageType::MsgHup, _) => self.campaign_as_usual(),
-            (MessageType::MsgCheckQuorum, _) => self.check_quorum_now(),
+            (MessageType::MsgCheckQuorum, _) if self.state == StateRole::Leader => {
+                self.keeps_quorum();
+            }
             (MessageType::MsgBeat, _) => self.ping(),
             (MessageType::MsgUnreachable, Some(id)) => {
                 self.call(|node| node.report_unreachable(id));
@@ -177,7 +186,7 @@ impl<T: Storage> Raft<T> {
                 };
                 self.call(|node| node.report_snapshot(id, status));
             }
-            // The message names no node.
+            // The message names no node, or is for a leader.
             _ => {}
         }
     }

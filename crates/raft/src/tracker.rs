@@ -155,7 +155,7 @@ impl Activity {
     }
 
     #[inline]
-    fn has(&self, term: u64, member: u64) -> bool {
+    pub(crate) fn has(&self, term: u64, member: u64) -> bool {
         self.term == term && self.members.contains(&member)
     }
 
@@ -331,8 +331,8 @@ impl ProgressTracker {
 
     /// Returns the replication progress of a member, to change it.
     ///
-    /// On a leader, the methods of [`Progress`] have an effect. The node also keeps a change of `recent_active`, but
-    /// `check_quorum` counts only real answers. The next call of the node discards all other changes.
+    /// On a leader, the methods of [`Progress`] have an effect, and so has a change of `recent_active`.
+    /// The next call of the node discards all other changes.
     pub fn get_mut(&mut self, id: u64) -> Option<&mut Progress> {
         self.progress.get_mut(&id)
     }

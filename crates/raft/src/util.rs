@@ -18,16 +18,19 @@ pub const fn majority(total: usize) -> usize {
 /// Removes entries from the end of the list until the rest needs at most `max` bytes when it is encoded. Always keeps the first
 /// entry.
 pub fn limit_size<T: Encoded + Clone>(entries: &mut Vec<T>, max: Option<u64>) {
-    let Some(max) = max.filter(|&max| max != NO_LIMIT) else {
-        return;
-    };
+    if let Some(max) = max.filter(|&max| max != NO_LIMIT) {
+        entries.truncate(fitting(entries, max));
+    }
+}
+
+/// Returns the number of the first entries that need at most `max` bytes, but at least 1.
+pub(crate) fn fitting<T: Encoded>(entries: &[T], max: u64) -> usize {
     let mut size = 0;
     let fits = entries.iter().take_while(|entry| {
         size += size_bytes(*entry);
         size <= max
     });
-    let count = fits.count();
-    entries.truncate(count.max(1));
+    fits.count().max(1)
 }
 
 /// Returns the approximate size of an encoded entry, in bytes.

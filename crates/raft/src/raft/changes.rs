@@ -10,9 +10,9 @@ use almadia::{ChangeError, LogIndex, MemberChange, MembershipChange, MembershipE
 use super::{Raft, StateRole};
 use crate::codec::ConfChangeI;
 use crate::convert;
-use crate::eraftpb::ConfState;
+use crate::eraftpb::{ConfState, Entry, EntryType};
 use crate::errors::{Error, Result};
-use crate::storage::Storage;
+use crate::storage::{GetEntriesContext, Storage};
 
 /// A committed membership change that the application has received, but has not passed to `apply_conf_change` yet.
 pub(super) struct Change {
@@ -111,6 +111,7 @@ impl<T: Storage> Raft<T> {
     #[inline]
     pub(crate) fn is_news(&mut self, applied: u64, is_advance: bool) -> bool {
         self.raft_log.applied = self.raft_log.applied.max(applied);
+        self.raft_log.reported = self.raft_log.reported.max(applied);
         self.skipped_change.take_if(|index| *index <= applied);
         if !self.changes.is_empty() {
             let is_pending = |it: &Change| it.index > applied || is_advance && !it.is_late;
@@ -122,6 +123,18 @@ impl<T: Storage> Raft<T> {
             (self.changes.len()..before).for_each(|_| self.reject());
         }
         applied > self.raft_log.node.last_applied().0 || self.elections.is_special
+    }
+
+    /// Returns whether a committed membership change follows the entries that the application has reported as applied.
+    pub(crate) fn has_unapplied_change(&self) -> bool {
+        let log = &self.raft_log;
+        let first = (log.applied.max(self.applied_change) + 1).max(log.first_index());
+        let context = GetEntriesContext::empty(false);
+        let is_change = |it: &Entry| it.get_entry_type() != EntryType::EntryNormal;
+        first <= log.committed
+            && log
+                .slice(first, log.committed + 1, None, context)
+                .is_ok_and(|it| it.iter().any(is_change))
     }
 
     /// Reports the entry of the last applied change as applied, so that this node can campaign. Some applications report entries

@@ -83,11 +83,11 @@ impl<T: Storage> Raft<T> {
         {
             self.report_applied_change();
         }
-        // An error can only mean that the node has halted, and that panics.
-        drop(self.call(almadia::RawNode::tick));
-        // The clock of a leader restarts when it has checked its quorum.
-        if self.check_quorum && self.state == StateRole::Leader && self.election_elapsed == 0 {
-            self.activity.restart(self.term, self.id);
+        self.adopt_fields();
+        match self.raft_log.node.role() == RoleKind::Leader {
+            true => self.tick_leader(),
+            // An error can only mean that the node has halted, and that panics.
+            false => drop(self.call(almadia::RawNode::tick)),
         }
         self.raft_log.node.has_ready() || self.held.ready.is_some()
     }
@@ -113,7 +113,12 @@ impl<T: Storage> Raft<T> {
         } else {
             ElectionKind::Vote
         };
-        self.begin_election(kind, false);
+        self.begin_election(kind, !self.has_unapplied_change());
+    }
+
+    /// Forces an election, unless a membership change is not applied.
+    pub(crate) fn take_over(&mut self) {
+        self.begin_election(ElectionKind::Forced, !self.has_unapplied_change());
     }
 
     fn begin_election(&mut self, kind: ElectionKind, waits_for_changes: bool) {
@@ -135,7 +140,14 @@ impl<T: Storage> Raft<T> {
         // raft 0.7 reports no other reason either.
         let waits = result == Err(CampaignError::InstallingSnapshot)
             || waits_for_changes && result == Err(CampaignError::UnappliedChange);
-        if waits || result.is_ok() {
+        if waits
+            && self.skipped_change.is_none()
+            && result == Err(CampaignError::UnappliedChange)
+            && self.is_only_voter()
+        {
+            // Programs expect a single voter to accept proposals at once.
+            self.claim();
+        } else if waits || result.is_ok() {
             self.elections.deferred = waits.then(|| Deferred {
                 kind,
                 term: self.raft_log.node.current_term(),
@@ -152,14 +164,6 @@ impl<T: Storage> Raft<T> {
             node.persisted_index(),
             self.skipped_change.is_some(),
         )
-    }
-
-    /// Makes a leader step down if no majority has answered since the last such check.
-    pub(crate) fn check_quorum_now(&mut self) {
-        let id = self.id;
-        if self.state == StateRole::Leader && !self.mut_prs().quorum_recently_active(id) {
-            self.become_follower(self.term, INVALID_ID);
-        }
     }
 
     /// Forces an election. A node that is the only voter wins the election immediately. Any other node accepts proposals from now

@@ -2,16 +2,21 @@
 //!
 //! The fields are copies of values of the `almadia` node. So this module detects a change before the next call, and passes it on.
 
-use super::{INVALID_ID, Raft};
+use almadia::NodeId;
+
+use super::{INVALID_ID, Raft, StateRole};
 use crate::config::ticks;
+use crate::eraftpb::{Message, MessageType};
 use crate::storage::Storage;
+use crate::util::fitting;
 
 /// The values of the public fields after the last call.
 #[derive(Default)]
 pub(super) struct Shown {
     election_elapsed: usize,
     leader_id: u64,
-    pub(super) is_transferring: bool,
+    pending_conf_index: u64,
+    pub(super) transferee: Option<u64>,
 }
 
 impl<T: Storage> Raft<T> {
@@ -19,6 +24,7 @@ impl<T: Storage> Raft<T> {
     pub(super) const fn note_shown(&mut self) {
         self.shown.election_elapsed = self.election_elapsed;
         self.shown.leader_id = self.leader_id;
+        self.shown.pending_conf_index = self.pending_conf_index;
     }
 
     /// Carries out the changes of the fields that the next call overwrites.
@@ -27,7 +33,8 @@ impl<T: Storage> Raft<T> {
         let shown = &self.shown;
         if shown.election_elapsed != self.election_elapsed
             || shown.leader_id != self.leader_id
-            || shown.is_transferring
+            || shown.pending_conf_index != self.pending_conf_index
+            || shown.transferee != self.lead_transferee
         {
             self.adopt_changed_fields();
         }
@@ -36,6 +43,7 @@ impl<T: Storage> Raft<T> {
     #[cold]
     fn adopt_changed_fields(&mut self) {
         if self.election_elapsed != self.shown.election_elapsed {
+            self.lead.elapsed = self.election_elapsed;
             let elapsed = ticks(self.election_elapsed);
             self.peek(|node| {
                 node.set_election_clock(elapsed, node.timers().election_timeout_ticks)
@@ -44,9 +52,19 @@ impl<T: Storage> Raft<T> {
         if self.leader_id == INVALID_ID && self.shown.leader_id != INVALID_ID {
             self.peek(almadia::RawNode::forget_leader);
         }
-        if self.shown.is_transferring && self.lead_transferee.is_none() {
-            self.shown.is_transferring = false;
-            self.peek(almadia::RawNode::cancel_transfer);
+        if self.pending_conf_index != self.shown.pending_conf_index {
+            self.lead.changes_from = self.pending_conf_index;
+        }
+        if self.lead_transferee != self.shown.transferee {
+            let transferee = self
+                .lead_transferee
+                .and_then(NodeId::new)
+                .filter(|_| self.state == StateRole::Leader);
+            self.peek(|node| {
+                node.cancel_transfer();
+                transferee.map(|it| node.transfer_leader(it))
+            });
+            self.show_transfer();
         }
         self.note_shown();
     }
@@ -63,6 +81,14 @@ impl<T: Storage> Raft<T> {
         }
     }
 
+    /// Splits the messages that are too large, because the application has lowered `max_msg_size`.
+    #[inline(always)]
+    pub(crate) fn limit_sizes(&self, messages: &mut Vec<Message>) {
+        if self.max_msg_size < self.raft_log.node.config().max_message_bytes() {
+            split_appends(messages, self.max_msg_size);
+        }
+    }
+
     /// Updates the fields that only change on request, after a call that may have made any request.
     pub(crate) fn show_requests(&mut self) {
         (self.check_quorum, self.pre_vote, self.priority) = self.native_settings();
@@ -72,5 +98,26 @@ impl<T: Storage> Raft<T> {
     fn native_settings(&self) -> (bool, bool, i64) {
         let config = self.raft_log.node.config();
         (config.check_quorum(), config.pre_vote(), config.priority())
+    }
+}
+
+#[cold]
+fn split_appends(messages: &mut Vec<Message>, max_bytes: u64) {
+    for mut message in std::mem::take(messages) {
+        if message.get_msg_type() != MessageType::MsgAppend || message.entries.len() < 2 {
+            messages.push(message);
+            continue;
+        }
+        let all = message.take_entries();
+        let mut rest = all.as_slice();
+        while !rest.is_empty() {
+            let part = rest[..fitting(rest, max_bytes)].to_vec();
+            rest = &rest[part.len()..];
+            let last = part.last().map_or((0, 0), |it| (it.index, it.term));
+            let mut piece = message.clone();
+            part.into_iter().for_each(|it| piece.entries.push(it));
+            messages.push(piece);
+            (message.index, message.log_term) = last;
+        }
     }
 }

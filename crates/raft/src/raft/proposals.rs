@@ -65,7 +65,8 @@ impl<T: Storage> Raft<T> {
     pub(crate) fn propose_data(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<()> {
         if self.proposals.max_bytes != NO_LIMIT
             || self.raft_log.node.role() != RoleKind::Leader
-            || self.shown.is_transferring
+            || self.lead_transferee.is_some()
+            || self.shown.transferee.is_some()
         {
             return self.propose(context.into(), Payload::Data(data.into()));
         }
@@ -188,7 +189,9 @@ impl<T: Storage> Raft<T> {
     fn accepts_change(&mut self, change: &MembershipChange) -> bool {
         self.reject_late_changes();
         let node = &self.raft_log.node;
-        !node.has_pending_conf_change() && node.membership().is_joint() == change.changes.is_empty()
+        !node.has_pending_conf_change()
+            && self.lead.changes_from <= self.raft_log.applied
+            && node.membership().is_joint() == change.changes.is_empty()
     }
 
     fn forward(&mut self, leader: NodeId, (context, payload): Proposed) {

@@ -66,7 +66,9 @@ impl<T: Storage> Raft<T> {
     /// Returns whether a membership change is in progress.
     #[must_use]
     pub fn has_pending_conf(&self) -> bool {
-        self.raft_log.node.has_pending_conf_change() || self.proposals.has_queued_change()
+        self.raft_log.node.has_pending_conf_change()
+            || self.proposals.has_queued_change()
+            || self.lead.changes_from > self.raft_log.applied
     }
 
     /// Returns whether a leader sends a new commit index immediately.

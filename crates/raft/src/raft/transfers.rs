@@ -19,6 +19,8 @@ impl<T: Storage> Raft<T> {
             request.from = transferee;
             return self.send_to_leader(request);
         }
+        self.adopt_fields();
+        let earlier = self.lead_transferee;
         self.call(|node| {
             let result = node.transfer_leader(id);
             if matches!(
@@ -37,6 +39,10 @@ impl<T: Storage> Raft<T> {
             }
         });
         self.show_transfer();
+        if self.lead_transferee.is_some() && self.lead_transferee != earlier {
+            (self.lead.elapsed, self.election_elapsed) = (0, 0);
+            self.note_shown();
+        }
     }
 
     /// Cancels the transfer of this leader, which then accepts proposals again. A successor that was already asked to take over
@@ -60,7 +66,7 @@ impl<T: Storage> Raft<T> {
             .basic_status()
             .transferee
             .map(NodeId::get);
-        self.shown.is_transferring = self.lead_transferee.is_some();
+        self.shown.transferee = self.lead_transferee;
     }
 
     /// Returns a message of this node in the current term, without a receiver.

@@ -25,6 +25,21 @@ macro_rules! different {
 }
 
 same! {
+    overrides,
+    votes_need_no_report: "true, leader Some(1), 0 learners, commands z";
+    a_successor_that_was_not_ready_does_not_take_over_later: "true, leader Some(1), 1 learners, commands z";
+    members_that_are_called_active_keep_a_leader: "true, leader Some(1), 0 learners, commands z";
+    members_that_are_called_inactive_end_a_leadership: "false, leader None, 0 learners, commands ";
+    a_leader_whose_clock_is_reset_stays: "true, leader Some(1), 0 learners, commands z";
+    the_clock_of_a_leader_ends_its_transfer: "true, leader Some(1), 0 learners, commands z";
+    the_field_of_the_transferee_begins_a_transfer: "false, leader Some(1), 0 learners, commands ; Leader";
+    the_field_of_the_applied_index_allows_further_changes: "true, leader Some(1), 2 learners, commands z";
+    a_raised_pending_index_blocks_changes: "true, leader Some(1), 0 learners, commands z";
+    a_lowered_size_limits_messages: "true, leader Some(1), 0 learners, commands xxxz";
+    a_single_voter_leads_after_it_has_reported_old_changes: "true, leader Some(1), 1 learners, commands z";
+}
+
+same! {
     fetching,
     entries_are_read_when_they_are_fetched: "3 entries";
 }

@@ -13,6 +13,8 @@ pub(crate) mod items;
 pub(crate) mod logs;
 #[path = "node.rs"]
 pub(crate) mod node;
+#[path = "overrides.rs"]
+pub(crate) mod overrides;
 #[path = "generated/program.rs"]
 pub(crate) mod program;
 #[path = "rows.rs"]
