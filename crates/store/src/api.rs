@@ -128,7 +128,10 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
             let key = split.into_key()?;
             Ok(json!({ "region": database.split(key).await?.0 }))
         }
-        "cluster.backup" => Ok(json!({ "backup": database.begin_backup().await? })),
+        "cluster.backup" => {
+            let stream = params::<Value>(text).is_ok_and(|it| it["stream"] == true);
+            Ok(json!({ "backup": database.begin_backup(stream).await?, "stream": stream }))
+        }
         "cluster.backup_part" => {
             let BackupPart { backup, part } = params(text)?;
             let (data, checksum) = database.backup_part(backup, part).await?;

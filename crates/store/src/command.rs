@@ -71,7 +71,7 @@ pub(crate) enum Message {
         node: u64,
         digest: Digest,
     },
-    /// These backups are still being read.
+    /// These backups of an earlier release are still being read.
     Backups(Vec<u64>),
     /// Each node stops its damaged replicas, and answers with `Stopped` if it has any.
     StopDamaged,

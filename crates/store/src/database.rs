@@ -5,6 +5,7 @@
 
 mod backup;
 mod checkpoints;
+mod holds;
 mod members;
 mod migration;
 mod placed;
@@ -28,6 +29,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use self::backup::Backups;
+use self::holds::Holders;
 use self::placed::Placing;
 pub(crate) use self::placed::{explain, group_in, with_regions};
 use self::routes::{Group, SharedGroup, Sources};
@@ -40,9 +42,6 @@ use crate::state::{RegionFiles, RegionMachine, State};
 
 /// The maximum time between two checks of the regions. A signal that regions have changed causes an earlier check.
 const LOOK: Duration = Duration::from_millis(500);
-/// The maximum time for which a backup may make a region refuse writes. After this time, the backup counts as failed, and the
-/// region accepts writes again.
-const MAX_HOLD: Duration = Duration::from_secs(5);
 /// The time limit for a request that this node makes itself.
 const OWN_REQUEST: Duration = Duration::from_secs(5);
 
@@ -65,6 +64,7 @@ pub(crate) struct Database {
     routes: RwLock<Arc<Routes>>,
     changed: watch::Sender<()>,
     backups: Backups,
+    holders: Holders,
     sources: Mutex<Sources>,
     pub(crate) placing: Placing,
     comparisons: Comparisons,
@@ -97,7 +97,8 @@ impl Database {
             opening: Mutex::default(),
             routes: RwLock::default(),
             changed: watch::Sender::default(),
-            backups: Backups::default(),
+            backups: Backups::new(&options.data),
+            holders: Holders::default(),
             metrics: Arc::clone(metrics),
         })
     }
@@ -130,7 +131,7 @@ impl Database {
             true => self.forget_vacated(),
             false => self.open_all(held).await?,
         }
-        // The database cannot reuse the pages of an abandoned backup until the backup is dropped.
+        // This ends the threads of abandoned backups, and removes their files.
         self.backups.count();
         if self.first.status().state == HostState::Running
             && self.state.clients()?.get(&self.node) != Some(&self.client)

@@ -16,7 +16,7 @@ use crate::directory::{NodeDirectory, set_aside};
 use crate::options::Options;
 use crate::region::{RegionId, gaps};
 use crate::server::DATA;
-use crate::state::{RegionMachine, State};
+use crate::state::{RegionMachine, State, UNPACKING};
 use crate::upgrade::convert;
 
 /// The upper limit of the random ids that [`restore`] gives to the new cluster and its first replica. JSON clients can represent
@@ -50,12 +50,20 @@ pub(crate) fn restore(options: &Options, backup: &Path) -> Result<(), Failure> {
         }
     }
     let state = State::open(&directory.path("state.redb"))?;
-    let imported = open_backup(backup).and_then(|mut content| state.import(&mut content));
+    let folder = directory.path(UNPACKING);
+    let imported = open_backup(backup, &folder).and_then(|mut content| state.import(&mut content));
+    drop(fs::remove_dir_all(folder));
     imported.map_err(|error| {
         let is_full = error.kind() == io::ErrorKind::StorageFull;
         let path = if is_full { &options.data } else { backup };
         format!("{}: {error}", path.display())
     })?;
+    if !gaps(&state.regions()?).is_empty() {
+        eprintln!(
+            "warning: the saved cluster had lost some keys; they begin again without data, and the node logs their ranges"
+        );
+        state.set_recovered(true)?;
+    }
     let members = [FirstMember {
         replica: rand::random_range(1..MAX_ID),
         name: options.id.to_string(),

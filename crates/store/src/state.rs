@@ -9,6 +9,7 @@ mod placed;
 mod reading;
 #[cfg(test)]
 mod tests;
+mod unpacking;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -24,8 +25,9 @@ use tokio::sync::{mpsc, watch};
 use self::changing::Changing;
 pub(crate) use self::copying::{Export, read_pair, write_pair};
 pub(crate) use self::files::{FOLDER, PlacedMachine, RegionFiles};
-pub(crate) use self::placed::{content_bounds, head_of};
+pub(crate) use self::placed::content_bounds;
 pub(crate) use self::reading::{Answer, Question};
+pub(crate) use self::unpacking::{UNPACKING, Unpacked};
 use crate::command::{Message, Reply};
 use crate::kv::{Filling, Key, Kv, Layers};
 use crate::region::{KeyRange, Region, RegionId, gaps};
@@ -282,13 +284,6 @@ impl State {
         self.set_recovered(false)
     }
 
-    /// Returns a reader for the current data of all regions, for a backup.
-    pub(crate) fn export(&self) -> io::Result<Export> {
-        let layers = self.kv.view();
-        let regions: Vec<(RegionId, Region)> = regions_in(&layers)?;
-        Ok(Export::new(layers, &regions))
-    }
-
     /// Adds the data of a backup to an empty state, durably.
     pub(crate) fn import(&self, from: &mut dyn Read) -> io::Result<()> {
         let mut has_regions = false;
@@ -297,7 +292,7 @@ impl State {
             while let Some((key, mut value)) = read_pair(from)? {
                 if key.first() == Some(&REGION) {
                     has_regions = true;
-                    // The region was held by the backup itself.
+                    // The region was sealed, or an earlier release has held it for this backup.
                     let mut region: Region = decode(&value)?;
                     region.held_by = None;
                     value = encode(&region);

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use almadia_store::client::Client;
 use almadia_store::processes::{Node, Processes, free_address};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -56,6 +58,59 @@ async fn wait_for_members(client: &mut Client, ids: &[&str]) {
         }
         assert!(Instant::now() < deadline, "{members:?}");
         sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Reads a backup as the client of an earlier release does.
+async fn backup_without_stream(client: &mut Client) -> Vec<u8> {
+    let backup = client.call("cluster.backup", json!({})).await.unwrap()["backup"].clone();
+    let mut file = Vec::new();
+    for part in 1.. {
+        let params = json!({ "backup": backup, "part": part });
+        let result = client.call("cluster.backup_part", params).await.unwrap();
+        match result["data"].as_str().unwrap() {
+            "" => break,
+            data => file.extend(BASE64.decode(data).unwrap()),
+        }
+    }
+    let checksum = crc32fast::hash(&file).to_le_bytes();
+    [&file[..], &checksum].concat()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_formats_of_a_backup_have_the_regions_that_split_meanwhile() {
+    let directory = TempDir::new().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let (mut client, mut splitter) = (cluster.client(0, PATIENCE), cluster.client(1, PATIENCE));
+    let keys = Vec::from_iter((0..12).map(|it| format!("{it:02}")));
+    for key in &keys {
+        put(&mut client, key, key).await;
+    }
+    let splits = keys.clone();
+    let splits = tokio::spawn(async move {
+        for key in splits {
+            let split = splitter.call("cluster.split", json!({ "key": key }));
+            split.await.unwrap();
+        }
+    });
+    let files = ["stream", "records"].map(|it| directory.path().join(it).display().to_string());
+    succeeds(&cli(&cluster.nodes[2].client, &["backup", &files[0]]));
+    std::fs::write(&files[1], backup_without_stream(&mut client).await).unwrap();
+    splits.await.unwrap();
+    cluster.stop_all().await;
+
+    for file in files {
+        let folder = Path::new(&file).with_extension("restored");
+        std::fs::create_dir_all(&folder).unwrap();
+        let new = Processes::local(&folder, 1, None, Vec::new()).unwrap();
+        let mut new = new.with_program(Path::new(PROGRAM));
+        succeeds(&new.command(0, &["restore", &file]).output().unwrap());
+        new.start_all().await.unwrap();
+        let mut client = new.client(0, PATIENCE);
+        for key in &keys {
+            assert_eq!(get(&mut client, key).await, **key, "{file}");
+        }
+        new.stop_all().await;
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use super::backup;
 use super::client::Client;
+use super::error::OpenError;
 use super::error::backup::BackupError;
 use super::replicated::Replicated;
 use super::timeout::within;
@@ -16,7 +17,7 @@ use super::waiting::race;
 use crate::backup::archive::{Archive, Source};
 use crate::backup::format::BackupSummary;
 use crate::backup::saving::{BackupProgress, Lister, Listing, save};
-use crate::machine::Machine;
+use crate::machine::{Machine, Replica};
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::node::tuning::ELECTION_TICKS;
 use crate::recovery::Hosts;
@@ -190,5 +191,17 @@ impl BackupFile {
     /// If the backup has no such group, or if a file cannot be read or written.
     pub fn extract(&self, id: u64, path: impl AsRef<Path>) -> Result<(), BackupError> {
         Ok(backup::write(&mut self.0.content(id)?, path.as_ref())?)
+    }
+
+    /// Gives an empty state machine the saved state of the group with this [id](crate::GroupBackup::id), and returns it. This needs no
+    /// cluster. Use it to look into a backup, or to check that your program can read it.
+    ///
+    /// # Errors
+    ///
+    /// If the backup has no such group, if the file cannot be read, or if the state machine refuses the data.
+    pub fn load<M: Machine>(&self, id: u64, machine: M) -> Result<M, BackupError> {
+        let (content, mut replica) = (self.0.content(id)?, Replica::new(machine));
+        replica.restore_backup(content).map_err(OpenError::State)?;
+        Ok(replica.into_machine())
     }
 }

@@ -10,7 +10,7 @@ use super::format::{BackupSummary, GroupBackup, Item, Position, Writer};
 use crate::api::error::backup::BackupError;
 use crate::node::tuning::{
     BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_PATIENCE_TICKS, BACKUP_RETRY_TICKS, BACKUP_TICKS,
-    MAX_CUTS,
+    MAX_COPIES, MAX_CUTS,
 };
 use crate::placement::Description;
 use crate::recovery::{
@@ -66,6 +66,8 @@ struct Saving<'a, H, W> {
     positions: BTreeMap<u64, Positions>,
     id: u64,
     saved: BTreeMap<u64, Saved>,
+    /// The number of attempts in a row that have brought no state of a group.
+    failures: BTreeMap<u64, usize>,
     groups: usize,
     /// The size of the stream at which the saved groups next get their new entries.
     next_catch_up: u64,
@@ -89,6 +91,7 @@ pub(crate) async fn save(
         positions: BTreeMap::new(),
         id: 0,
         saved: BTreeMap::new(),
+        failures: BTreeMap::new(),
         groups: 0,
         next_catch_up: BACKUP_CATCH_UP_BYTES,
     };
@@ -101,6 +104,14 @@ pub(crate) async fn save(
         if lacking.is_empty() || is_partial || !saving.saved.is_empty() {
             saving.catch_up(&sources).await?;
             saving.copy(&listing, &sources).await?;
+        }
+        let unreadable = listing
+            .groups
+            .iter()
+            .filter(|it| saving.is_unreadable(*it.0));
+        let unreadable = Vec::from_iter(unreadable.map(|(&id, it)| title(id, it.as_ref())));
+        if !unreadable.is_empty() && !is_partial {
+            return Err(BackupError::Unavailable(unreadable));
         }
         if lacking.is_empty() || skips {
             if let Some(summary) = saving.cut(skips).await? {
@@ -256,14 +267,35 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         }
     }
 
-    /// Copies the state of each group that has none in the stream.
+    fn is_unreadable(&self, group: u64) -> bool {
+        self.failures.get(&group) >= Some(&MAX_COPIES) && !self.saved.contains_key(&group)
+    }
+
+    /// Returns the hosts that run a replica of each group whose copy has failed.
+    fn holders(&self) -> BTreeMap<u64, Vec<u64>> {
+        let mut holders: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+        for (&host, positions) in &self.positions {
+            let groups = positions.replicas.iter().map(|it| it.group);
+            for group in groups.filter(|it| self.failures.contains_key(it)) {
+                holders.entry(group).or_default().push(host);
+            }
+        }
+        holders
+    }
+
+    /// Copies the state of each group that has none in the stream. It comes from the leader. After a failure, the replicas take turns.
     async fn copy(&mut self, listing: &Listing, sources: &Sources) -> Result<()> {
-        let mut queues: BTreeMap<u64, VecDeque<Wanted>> = BTreeMap::new();
+        let (holders, mut queues) = (self.holders(), BTreeMap::<u64, VecDeque<Wanted>>::new());
         for (&group, source) in sources
             .iter()
             .filter(|it| listing.groups.contains_key(it.0) && !self.saved.contains_key(it.0))
         {
-            queues.entry(source.host).or_default().push_back(Wanted {
+            let failures = self.failures.entry(group).or_default();
+            let host = holders
+                .get(&group)
+                .map_or(source.host, |it| it[*failures % it.len()]);
+            *failures += 1;
+            queues.entry(host).or_default().push_back(Wanted {
                 group,
                 entries: None,
             });
@@ -287,6 +319,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
             let is_last = is_last_piece(&piece);
             self.write(&Item::State(group, piece))?;
             if is_last {
+                self.failures.remove(&group);
                 break;
             }
             self.keep_up().await?;
@@ -387,11 +420,11 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         after.groups.extend(before.groups);
         after.splitting.extend(before.splitting);
         after.is_current &= before.is_current;
-        cut.retain(|id, _| after.groups.contains_key(id) && !after.splitting.contains(id));
+        let is_barred = |id: &u64| after.splitting.contains(id) || self.is_unreadable(*id);
+        cut.retain(|id, _| after.groups.contains_key(id) && !is_barred(id));
         let missing = after.lacking(&cut);
-        let is_stuck = |id: &u64| {
-            cut.contains_key(id) || !leaders.contains_key(id) || after.splitting.contains(id)
-        };
+        let is_stuck =
+            |id: &u64| cut.contains_key(id) || !leaders.contains_key(id) || is_barred(id);
         let is_enough = missing.is_empty() || skips && after.groups.keys().all(is_stuck);
         if !is_enough {
             return Ok(None);

@@ -376,6 +376,9 @@ pub(crate) const BACKUP_CATCH_UP_BYTES: u64 = 64 << 20;
 pub(crate) const BACKUP_RETRY_TICKS: u64 = 4;
 pub(crate) const MAX_CUTS: usize = 50;
 
+/// After this number of attempts to copy its state, a group counts as unavailable.
+pub(crate) const MAX_COPIES: usize = 20;
+
 /// A backup waits for unavailable groups for the first number of ticks. Once it has copied data, it waits for the second one.
 pub(crate) const BACKUP_PATIENCE_TICKS: u64 = 5 * ELECTION_TICKS;
 pub(crate) const BACKUP_TICKS: u64 = 60 * ELECTION_TICKS;

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 
 use almadia_host::{
-    Bytes, Command, DiskStateMachine, OnDisk, OpenError, Operation, Problem, ReplicaError, State,
+    BackupError, BackupFile, Bytes, Command, DiskStateMachine, OnDisk, OpenError, Operation,
+    Problem, ReplicaError, State,
 };
 use pollster::block_on;
 use tempfile::TempDir;
@@ -122,6 +123,38 @@ fn a_panic_in_a_snapshot_is_reported_and_leaves_no_file() {
         assert_eq!(adding.join().unwrap(), Ok(()));
     });
     wait_until(|| files(root.path().join("0"), "incomplete").is_empty());
+}
+
+#[test]
+fn a_backup_copies_another_replica_or_names_the_group() {
+    let (root, (sockets, addresses)) = (TempDir::new().unwrap(), sockets(3));
+    let databases = [(); 3].map(|()| Database::default());
+    let hosts = [0, 1, 2].map(|at| {
+        let host = builder(&root.path().join(at.to_string()), &sockets[at], &addresses);
+        let host = host.max_log_bytes(MIB);
+        host.open(OnDisk(databases[at].clone())).unwrap()
+    });
+    // The log alone no longer gives the state.
+    super::fill(&hosts[0], 3);
+    block_on(hosts[0].transfer_leader(&addresses[0])).unwrap();
+    let (file, breaks) = (root.path().join("backup"), |at: usize| {
+        databases[at].0.panics_in_snapshots.store(true, SeqCst)
+    });
+    (0..2).for_each(breaks);
+    hosts[0].cluster_backup().save(&file).unwrap();
+    let loaded = BackupFile::open(&file)
+        .unwrap()
+        .load(1, OnDisk(Database::default()));
+    assert!(loaded.unwrap().position().unwrap().is_some());
+
+    breaks(2);
+    let error = hosts[0].cluster_backup().save(&file).unwrap_err();
+    assert!(
+        matches!(&error, BackupError::Unavailable(it) if *it == ["group 1"]),
+        "{error}"
+    );
+    let partial = hosts[0].cluster_backup().allow_partial().save(&file);
+    assert_eq!(partial.unwrap().missing, ["group 1"]);
 }
 
 #[test]

@@ -4,42 +4,55 @@
 //! cluster with it.
 
 use std::fs::File;
-use std::io::{self, BufReader, Seek as _, Write as _};
+use std::io::{self, BufReader, Read, Seek as _, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
 use almadia_host::snapshots::Checked;
+use almadia_host::{BackupFile, BackupSummary};
 use serde_json::json;
 
 use super::output::replace;
 use super::{Nodes, decode};
 use crate::Failure;
-use crate::state::State;
+use crate::state::{State, Unpacked};
 
-/// The time limit for one part of the backup, which a node has to read from its disk.
-const PART: Duration = Duration::from_secs(30);
+/// The time limit for one part of the backup. The node waits a minute for regions without a leader.
+const PART: Duration = Duration::from_secs(120);
+
+/// The first bytes of the backup of a cluster.
+const STREAM: &[u8] = b"almadia cluster backup";
 
 /// Writes a backup of all regions into a file.
 pub(super) async fn back_up(nodes: Nodes, file: &Path) -> Result<(), Failure> {
     let mut nodes = nodes.again(PART);
-    let backup = nodes.call("cluster.backup", &json!({})).await?["backup"].clone();
+    let begun = nodes
+        .call("cluster.backup", &json!({ "stream": true }))
+        .await?;
+    // An earlier release sends the records of the regions.
+    let (backup, is_stream) = (&begun["backup"], begun["stream"] == true);
     let checked = replace(file, async |file| {
-        let written = write(&mut nodes, &backup, file).await;
+        let written = write(&mut nodes, backup, file).await;
         // The node forgets the backup later anyway.
         let end = json!({ "backup": backup });
         drop(nodes.call("cluster.end_backup", &end).await);
-        Ok((written?, check(file.try_clone()?)?))
+        let (bytes, checksum) = written?;
+        if !is_stream {
+            file.write_all(&checksum.to_le_bytes())?;
+        }
+        Ok((bytes, check(file.try_clone()?, is_stream)?))
     });
     let (bytes, regions) = checked.await?;
     eprintln!("{bytes} bytes from {regions} regions written and checked");
     Ok(())
 }
 
+/// Returns the size of all parts, and their CRC-32.
 async fn write(
     nodes: &mut Nodes,
     backup: &serde_json::Value,
     file: &mut File,
-) -> Result<u64, Failure> {
+) -> Result<(u64, u32), Failure> {
     let mut hasher = crc32fast::Hasher::new();
     let mut bytes = 0;
     for part in 1.. {
@@ -64,16 +77,28 @@ async fn write(
             eprintln!("{} MiB", bytes >> 20);
         }
     }
-    file.write_all(&hasher.finalize().to_le_bytes())?;
-    Ok(bytes)
+    Ok((bytes, hasher.finalize()))
 }
 
-/// Opens a backup, and returns a reader for its content. At the end of the content, the reader compares the checksum, and returns
-/// an error if the file is damaged.
-pub(crate) fn open_backup(path: &Path) -> io::Result<Checked<BufReader<File>>> {
-    content_of(File::open(path)?)
+/// Opens a backup, and returns a reader for its records. If the file is damaged, this call or the reader returns an error. `folder` gets
+/// temporary files.
+pub(crate) fn open_backup(path: &Path, folder: &Path) -> io::Result<Box<dyn Read>> {
+    let (mut file, mut beginning) = (File::open(path)?, Vec::new());
+    (&file)
+        .take(STREAM.len() as u64)
+        .read_to_end(&mut beginning)?;
+    if beginning == STREAM {
+        let backup = BackupFile::open(path).map_err(io::Error::other)?;
+        return Ok(Box::new(Unpacked::new(
+            backup,
+            Unpacked::folder_in(folder)?,
+        )?));
+    }
+    file.rewind()?;
+    Ok(Box::new(content_of(file)?))
 }
 
+/// Returns a reader for a file with records and their checksum.
 fn content_of(file: File) -> io::Result<Checked<BufReader<File>>> {
     let bytes = file.metadata()?.len();
     let content = bytes.checked_sub(Checked::<File>::CHECKSUM_BYTES);
@@ -82,7 +107,14 @@ fn content_of(file: File) -> io::Result<Checked<BufReader<File>>> {
 }
 
 /// Reads the whole backup to check it. Returns the number of regions in it.
-fn check(mut file: File) -> io::Result<usize> {
+fn check(mut file: File, is_stream: bool) -> Result<usize, Failure> {
     file.rewind()?;
-    State::count_regions(&mut content_of(file)?)
+    if !is_stream {
+        return Ok(State::count_regions(&mut content_of(file)?)?);
+    }
+    let groups = BackupSummary::check(file)?.groups;
+    match groups.iter().filter(|it| it.name.is_some()).count() {
+        0 => Ok(groups.len()),
+        placed => Ok(placed),
+    }
 }

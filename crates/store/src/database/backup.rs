@@ -1,39 +1,38 @@
-//! Backups of all regions, while the cluster works.
+//! Passes the backup of the cluster to a client, part by part.
 //!
-//! Owns the backups. A backup contains all regions as they were at the same moment. For that, all regions refuse writes until
-//! this node has a view of them, which takes a few milliseconds. The data are read from this view afterwards.
+//! `almadia-host` writes the backup as a stream. A client that does not ask for this stream gets the records of all regions instead.
 
-mod placed;
-
-use std::collections::{BTreeMap, HashMap};
-use std::io::Read;
+use std::collections::HashMap;
+use std::io::{self, BufWriter, PipeReader, Read};
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use almadia_host::{BackupError, BackupFile, ClusterBackup};
 use almadia_store_front::keys::{ServiceError, invalid};
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
+use super::Database;
 use super::requests::PATIENCE;
-use super::{Database, MAX_HOLD, Routes};
-use crate::command::{Command, Outcome};
-use crate::region::{Region, RegionId, gaps};
-use crate::state::Export;
+use crate::state::{UNPACKING, Unpacked};
 
 /// The size of the parts in which a backup is read, in bytes.
 const PART_BYTES: u64 = 1 << 20;
+
 /// If no part of a backup is read for this time, the backup is dropped.
-const IDLE: Duration = Duration::from_secs(120);
+pub(super) const IDLE: Duration = Duration::from_secs(120);
+
 /// The maximum number of backups that can exist on a node at the same time.
 const MAX_BACKUPS: usize = 4;
 
 /// The backups that are being read.
-#[derive(Default)]
 pub(super) struct Backups {
-    own: Mutex<HashMap<u64, Arc<Mutex<Backup>>>>,
-    /// The last sign of life of each backup of placed regions, on any node.
-    heard: Mutex<HashMap<u64, Instant>>,
+    all: Mutex<HashMap<u64, Arc<Mutex<Backup>>>>,
+    /// The folder for temporary copies.
+    folder: PathBuf,
 }
 
 struct Backup {
@@ -45,51 +44,85 @@ struct Backup {
     used: Instant,
 }
 
+/// A backup that another thread writes while it is read. Dropping this ends the thread.
+struct Stream(PipeReader, Option<JoinHandle<Result<(), BackupError>>>);
+
+impl Stream {
+    fn begin(backup: ClusterBackup<'static>) -> io::Result<Self> {
+        let (reader, writer) = io::pipe()?;
+        let write = move || backup.write_to(BufWriter::new(writer)).map(drop);
+        Ok(Self(reader, Some(thread::Builder::new().spawn(write)?)))
+    }
+}
+
+impl Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.0.read(buffer)?;
+        match self
+            .1
+            .take_if(|_| read == 0 && !buffer.is_empty())
+            .map(JoinHandle::join)
+        {
+            None | Some(Ok(Ok(()))) => Ok(read),
+            Some(Ok(Err(error))) => Err(io::Error::other(error)),
+            Some(Err(_)) => Err(io::Error::other("the backup has ended with a panic")),
+        }
+    }
+}
+
+impl Backup {
+    /// Returns `None` if the part is neither the next one nor the last one.
+    fn part(&mut self, part: u64) -> io::Result<Option<(Vec<u8>, u32)>> {
+        let (number, data) = &mut self.last;
+        if part == *number + 1 {
+            data.clear();
+            self.content.by_ref().take(PART_BYTES).read_to_end(data)?;
+            self.checksum.update(data);
+            *number = part;
+        }
+        self.used = Instant::now();
+        Ok((part == *number).then(|| (data.clone(), self.checksum.clone().finalize())))
+    }
+}
+
 impl Backups {
+    /// Removes the temporary copies of an earlier process from the directory of a node.
+    pub(super) fn new(directory: &std::path::Path) -> Self {
+        let folder = directory.join(UNPACKING);
+        drop(std::fs::remove_dir_all(&folder));
+        Self {
+            all: Mutex::default(),
+            folder,
+        }
+    }
+
     /// Returns the number of backups. Before that, drops each backup from which no part was read for the time [`IDLE`].
     pub(super) fn count(&self) -> usize {
-        let mut backups = self.own.lock();
+        let mut backups = self.all.lock();
         // A backup that is locked is being read.
         let is_used = |it: &Mutex<Backup>| it.try_lock().is_none_or(|it| it.used.elapsed() < IDLE);
         backups.retain(|_, it| is_used(it));
         backups.len()
     }
-
-    /// Drops all backups, so that the database can be opened again after an error. This would be impossible while a backup still
-    /// has a view of the database.
-    pub(super) fn clear(&self) {
-        self.own.lock().clear();
-    }
 }
 
-/// Writes a command to all regions at the same time. Returns false if another backup holds one of them.
-async fn write_to_all(routes: &Routes, command: &Command) -> Result<bool, ServiceError> {
-    let mut writes = JoinSet::new();
-    for route in routes.values() {
-        let (route, command) = (Arc::clone(route), command.encode());
-        writes.spawn(async move {
-            let reason = match timeout(PATIENCE, route.write(command)).await {
-                Ok(Ok(outcome @ (Outcome::Done | Outcome::Held))) => {
-                    return Ok(outcome == Outcome::Done);
-                }
-                Ok(Ok(_)) => {
-                    let reason = "a node has an older version; update all nodes first";
-                    return Err(invalid(reason));
-                }
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("region {} does not answer", route.id),
-            };
-            Err(ServiceError::Unavailable(reason))
-        });
-    }
-    let written: Result<Vec<bool>, _> = writes.join_all().await.into_iter().collect();
-    Ok(written?.into_iter().all(|is_done| is_done))
+/// Saves a backup in a temporary file, and returns its records.
+fn records(backup: ClusterBackup<'_>, folder: PathBuf) -> io::Result<Unpacked> {
+    let folder = Unpacked::folder_in(&folder)?;
+    let path = folder.path().join("backup");
+    let file = backup.save(&path).and_then(|_| BackupFile::open(path));
+    Unpacked::new(file.map_err(io::Error::other)?, folder)
 }
 
 impl Database {
     /// Begins a backup of all regions, and returns its id.
     /// Fails if a region has no leader, or if there are already too many backups.
-    pub(crate) async fn begin_backup(&self) -> Result<u64, ServiceError> {
+    pub(crate) async fn begin_backup(&self, is_stream: bool) -> Result<u64, ServiceError> {
+        let deadline = Instant::now() + PATIENCE;
+        while self.has_gap() {
+            let reason = "this node has not received all regions yet";
+            self.pause(deadline, reason.to_owned()).await?;
+        }
         if self.backups.count() >= MAX_BACKUPS {
             let reason = format!(
                 "other backups are running; abandoned ones end after {} seconds",
@@ -97,65 +130,26 @@ impl Database {
             );
             return Err(ServiceError::Unavailable(reason));
         }
-        let id = rand::random::<u64>() >> 11;
-        let content: Box<dyn Read + Send> =
-            match self.has_placement() && self.is_any_placed().await? {
-                true => Box::new(self.pin_all(id).await?),
-                false => Box::new(self.view_all(id).await?),
+        let (backup, folder) = (self.first.cluster_backup(), self.backups.folder.clone());
+        let backup = self.run_backup(move || {
+            let mut backup = Backup {
+                content: match is_stream {
+                    true => Box::new(Stream::begin(backup)?),
+                    false => Box::new(records(backup, folder)?),
+                },
+                last: (0, Vec::new()),
+                checksum: crc32fast::Hasher::new(),
+                used: Instant::now(),
             };
-        let backup = Backup {
-            content,
-            last: (0, Vec::new()),
-            checksum: crc32fast::Hasher::new(),
-            used: Instant::now(),
-        };
-        self.backups
-            .own
-            .lock()
-            .insert(id, Arc::new(Mutex::new(backup)));
+            // After an early error, the client can still ask another node.
+            backup.part(1).map(|_| backup)
+        });
+        let (id, backup) = (
+            rand::random::<u64>() >> 11,
+            Arc::new(Mutex::new(backup.await?)),
+        );
+        self.backups.all.lock().insert(id, backup);
         Ok(id)
-    }
-
-    async fn view_all(&self, id: u64) -> Result<Export, ServiceError> {
-        let start = Instant::now();
-        let content = self.copy_all(id).await;
-        let elapsed = start.elapsed();
-        // This also happens after an error, to release the regions that were held. If it fails, `release_old_holds` does it.
-        drop(write_to_all(&self.routes(), &Command::Release(id)).await);
-        let content = content.map_err(|error| self.name_damage(error))?;
-        if elapsed > MAX_HOLD {
-            let reason = "the node could not pause all regions at the same time".to_owned();
-            return Err(ServiceError::Unavailable(reason));
-        }
-        Ok(content)
-    }
-
-    /// Makes all regions refuse writes, and then returns a view of their data. The view contains every write that was
-    /// acknowledged before the regions refused writes.
-    async fn copy_all(&self, id: u64) -> Result<Export, ServiceError> {
-        let end = Instant::now() + MAX_HOLD;
-        loop {
-            let routes = self.routes();
-            let regions = self.state.regions()?;
-            let is_other = |region: &Region| region.held_by.is_some_and(|holder| holder != id);
-            let reason = if regions.values().any(is_other) {
-                "another backup is starting"
-            } else if regions.len() != routes.len() || !gaps(&regions).is_empty() {
-                "this node has not received all regions yet"
-            } else {
-                let held = write_to_all(&routes, &Command::Hold(id)).await;
-                let regions = self.state.regions()?;
-                let is_held = |region: &Region| region.held_by == Some(id);
-                if held? && regions.values().all(is_held) && gaps(&regions).is_empty() {
-                    return Ok(self.state.export()?);
-                }
-                // If another backup holds the other regions, one of the two has to go first.
-                drop(write_to_all(&routes, &Command::Release(id)).await);
-                sleep(Duration::from_millis(rand::random_range(0..100))).await;
-                "another backup is starting, or a region was split"
-            };
-            self.pause(end, reason.to_owned()).await?;
-        }
     }
 
     /// Returns the part of a backup with this number. The first part has the number 1, and the parts must be read in order. After
@@ -166,79 +160,46 @@ impl Database {
         id: u64,
         part: u64,
     ) -> Result<(Vec<u8>, u32), ServiceError> {
-        let backup = self.backups.own.lock().get(&id).cloned();
+        let backup = self.backups.all.lock().get(&id).cloned();
         let gone = || {
             invalid(
                 "this backup does not exist any more, because it was abandoned or the node was restarted; start a new backup",
             )
         };
         let backup = backup.ok_or_else(gone)?;
-        let read = move || {
-            let mut backup = backup.lock();
-            let Backup {
-                content,
-                last: (number, data),
-                checksum,
-                used,
-            } = &mut *backup;
-            *used = Instant::now();
-            if part == *number + 1 {
-                data.clear();
-                content.take(PART_BYTES).read_to_end(data)?;
-                checksum.update(data);
-                *number = part;
+        match self.run_backup(move || backup.lock().part(part)).await {
+            Ok(part) => part.ok_or_else(|| invalid("read the parts of a backup in order")),
+            Err(error) => {
+                // Another attempt would continue in the middle of the part, and no other node can continue.
+                self.end_backup(id);
+                Err(io::Error::other(error.to_string()).into())
             }
-            match part == *number && part > 0 {
-                true => Ok((data.clone(), checksum.clone().finalize())),
-                false => Err(invalid("read the parts of a backup in order")),
-            }
-        };
-        let read = tokio::task::spawn_blocking(read).await;
-        let read = read
-            .map_err(|error| std::io::Error::other(error).into())
-            .and_then(|it| it);
-        if matches!(read, Err(ServiceError::State(_))) {
-            // Another attempt would continue in the middle of the part.
-            self.end_backup(id);
         }
-        read.map_err(|error| self.name_damage(error))
     }
 
-    /// After damage, the database only reports that an earlier read has failed.
-    fn name_damage(&self, error: ServiceError) -> ServiceError {
-        let damage = self
-            .state
-            .kv
-            .damage()
-            .filter(|_| matches!(error, ServiceError::State(_)));
-        damage.map_or(error, |it| std::io::Error::other(it).into())
+    /// Runs a step of a backup on a thread, and explains its error.
+    async fn run_backup<T: Send + 'static>(
+        &self,
+        step: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let result = spawn_blocking(step).await.map_err(io::Error::other)?;
+        result.map_err(|error| match (error.downcast(), self.state.kv.damage()) {
+            (Ok(BackupError::NeedsUpgrade(node)), _) => ServiceError::Unavailable(format!(
+                "node {node} runs an older release; upgrade it, or ask that node for the backup"
+            )),
+            (Ok(BackupError::Unavailable(_)), Some(damage)) => io::Error::other(damage).into(),
+            (Ok(BackupError::Unavailable(groups)), None) => ServiceError::Unavailable(format!(
+                "{} regions are unavailable, the first is {}; see `cli status`",
+                groups.len(),
+                groups.first().map_or("unknown", String::as_str)
+            )),
+            (Ok(BackupError::Io(error)) | Err(error), _) => error.into(),
+            (Ok(error), _) => ServiceError::Unavailable(error.to_string()),
+        })
     }
 
     /// Drops a backup, because it is complete or no longer needed.
     pub(crate) fn end_backup(&self, id: u64) {
-        self.backups.own.lock().remove(&id);
-    }
-
-    /// Lets regions accept writes again if a backup has made them refuse writes for longer than [`MAX_HOLD`]. `held` contains the
-    /// id of each backup that makes regions refuse writes, and the time at which this node first noticed the backup.
-    pub(super) async fn release_old_holds(
-        &self,
-        regions: &BTreeMap<RegionId, Region>,
-        held: &mut BTreeMap<u64, Instant>,
-    ) {
-        let holders: Vec<(RegionId, u64)> = regions
-            .iter()
-            .filter(|it| !it.1.is_sealed())
-            .filter_map(|(id, region)| Some((*id, region.held_by?)))
-            .collect();
-        held.retain(|backup, _| holders.iter().any(|(_, holder)| holder == backup));
-        for (id, backup) in holders {
-            let since = *held.entry(backup).or_insert_with(Instant::now);
-            let group = self.groups.lock().get(&id).cloned();
-            if let Some(group) = group.filter(|_| since.elapsed() > MAX_HOLD) {
-                let released = group.write(Command::Release(backup).encode());
-                drop(timeout(PATIENCE, released).await);
-            }
-        }
+        self.backups.all.lock().remove(&id);
     }
 }

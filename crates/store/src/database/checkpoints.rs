@@ -36,9 +36,7 @@ impl Database {
                     .max()
                     .unwrap_or(0)
             };
-            if self.state.is_closed() {
-                self.backups.clear();
-            }
+
             // Later, a small disk could have no room for a checkpoint, which also makes the log smaller.
             let is_tight = space_needed() > self.disk.free_bytes() / DISK_PART;
             let is_early = bytes > MAX_UNWRITTEN_BYTES || is_tight && !is_full;

@@ -55,7 +55,7 @@ impl Database {
                         .get(&comparison)
                         .map(|it| it.send((node, digest))),
                 ),
-                Notice::Told(Message::Backups(ids)) => self.backups.hear_of(ids),
+                Notice::Told(Message::Backups(ids)) => self.holders.hear_of(ids),
                 Notice::Told(Message::StopDamaged) => {
                     drop(tokio::spawn(Arc::clone(&self).stop_own_damaged()))
                 }

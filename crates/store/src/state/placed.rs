@@ -43,7 +43,7 @@ pub(crate) fn content_bounds(id: RegionId, range: &KeyRange) -> [Bounds; 3] {
 }
 
 /// Returns the records that describe a region in a backup.
-pub(crate) fn head_of(id: RegionId, region: &Region) -> Vec<u8> {
+pub(super) fn head_of(id: RegionId, region: &Region) -> Vec<u8> {
     let mut head = Vec::new();
     write_pair(&mut head, &key_of(REGION, id), &encode(region));
     if id != RegionId::FIRST {
