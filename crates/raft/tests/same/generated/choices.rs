@@ -237,8 +237,7 @@ impl Choices {
         choices.settings = Settings::draw(dice, choices.weather);
         // Otherwise raft 0.7 may never learn that a membership change is applied, because no further `Ready` comes.
         choices.reports_applied |= choices.sending == Sending::Drained
-            || choices.weather == Weather::Stormy
-                && choices.settings.max_committed_size_per_ready <= 100;
+            || choices.settings.max_committed_size_per_ready <= 100;
         if choices.weather == Weather::Calm && choices.founders == 1 && dice.chance(5) {
             choices.command_bytes = HUGE_BYTES;
         }

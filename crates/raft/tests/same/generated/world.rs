@@ -424,6 +424,9 @@ impl World {
         for round in 0..HEALING_ROUNDS {
             self.round();
             let Some(leader) = self.leader() else {
+                if round % 200 == 199 {
+                    self.wake_slow_nodes();
+                }
                 continue;
             };
             let (members, term) = (
@@ -449,6 +452,20 @@ impl World {
             }
         }
         Err("the cluster makes no progress".to_owned())
+    }
+
+    /// A node of raft 0.7 restarts its clock whenever it refuses a vote in a new term. With a long timeout, it then never campaigns.
+    fn wake_slow_nodes(&mut self) {
+        let settings = self.choices.settings;
+        let is_slow = !settings.pre_vote && settings.delay_ticks >= settings.election_tick;
+        let mut slow = Vec::from_iter(self.nodes.keys().copied());
+        slow.retain(|&id| is_slow && id % 2 == 1 && self.is_theirs(id));
+        if let Some(id) = slow
+            .into_iter()
+            .max_by_key(|id| self.nodes[id].view().last_index)
+        {
+            self.node(id).steer(Steering::Campaign(Election::Forced));
+        }
     }
 
     fn describe(&self) -> String {
