@@ -43,7 +43,7 @@ pub(crate) use self::replica::{Applied, Replica, ReplicaBackup, Task, first_vote
 pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId};
 pub(crate) use self::saving::Saving;
 pub use self::service::{Agenda, CheckKind, IsSame, Rules, Stamp};
-pub(crate) use self::shared::{AnyReplica, SharedReplica, Summary, guarded};
+pub(crate) use self::shared::{AnyReplica, SharedReplica, Summary, guarded, while_opening};
 pub(crate) use self::state::Owner;
 
 /// A state machine that keeps its state in memory.

@@ -15,7 +15,7 @@ use crate::api::error::backup::BackupError;
 use crate::api::settings::Settings;
 use crate::cluster::{Network, start};
 use crate::machine::state::State;
-use crate::machine::{LogCommand, Machine, Owner, ReplicaBackup, reset_in};
+use crate::machine::{LogCommand, Machine, Owner, ReplicaBackup, reset_in, while_opening};
 use crate::membership::{FIRST_GROUP, Members, Plan, Reset};
 use crate::storage::files::AnyFiles;
 use crate::storage::group::write;
@@ -37,7 +37,7 @@ pub(crate) fn prepare<M: Machine>(
     let mut replica = start::first_replica(machine, plan.cluster, &[]);
     // A partial backup can lack the first group.
     if let Ok(content) = archive.content(FIRST_GROUP.0) {
-        replica.restore_backup(content).map_err(OpenError::State)?;
+        while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
     }
     replica.forget_cluster();
     for group in archive

@@ -210,6 +210,17 @@ pub(crate) fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> 
     })
 }
 
+/// Runs code that opens a state machine. Returns its panic as an error.
+pub(crate) fn while_opening<T>(
+    open: impl FnOnce() -> Result<T, OpenError>,
+) -> Result<T, OpenError> {
+    catch_unwind(AssertUnwindSafe(open)).map_err(|panic| {
+        let place = "while the group was opened".to_owned();
+        let message = panic_message(&*panic).to_owned();
+        OpenError::State(ReplicaError::Panicked { place, message })
+    })?
+}
+
 fn copy_of<M: Machine>(replica: Option<&Replica<M>>) -> io::Result<StateCopy> {
     let (snapshot, content) = replica.ok_or_else(stopped)?.snapshot()?;
     Ok((snapshot, Box::new(Guarded(Box::new(content)))))
@@ -294,12 +305,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
             let machine = slot.replica.take().map(Replica::into_machine);
             let machine = machine.ok_or(OpenError::Stopped)?;
             slot.id = opening.origin.replica;
-            let opened = catch_unwind(AssertUnwindSafe(|| opening.open(machine)));
-            let (replica, storage) = opened.map_err(|panic| {
-                let place = "while the group was opened".to_owned();
-                let message = panic_message(&*panic).to_owned();
-                OpenError::State(ReplicaError::Panicked { place, message })
-            })??;
+            let (replica, storage) = while_opening(|| opening.open(machine))?;
             let rules = replica.machine().rules();
 
             (slot.replica, slot.is_service) = (Some(replica), rules.is_some());

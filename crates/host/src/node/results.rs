@@ -177,7 +177,11 @@ impl Engine {
     /// This is never taken back. Otherwise a new member with unknown features, or a failure of the first group, would lift the limit.
     pub(super) fn allow_kept_files(&mut self) {
         let (groups, transport) = (&self.groups, &self.transport);
-        if !self.compaction.may_keep && groups.all_members_have(Features::KEPT_FILES, transport) {
+        // After a recovery, no host can go back. The lost members never announce their features.
+        let are_known = || {
+            transport.fence().is_some() || groups.all_members_have(Features::KEPT_FILES, transport)
+        };
+        if !self.compaction.may_keep && are_known() {
             self.compaction.may_keep = true;
             self.life_cycle.allow_group_file();
         }

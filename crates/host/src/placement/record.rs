@@ -217,6 +217,16 @@ impl Record {
         !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term().max(last_term))
     }
 
+    /// Returns whether a replica has left the group, so that its host may have begun to destroy it.
+    pub(crate) fn has_dropped(&self, replica: u64) -> bool {
+        let last = self
+            .incarnations
+            .get(&host_of(replica))
+            .copied()
+            .unwrap_or(0);
+        !self.is_adopting && !self.replicas.contains(&replica) && incarnation_of(replica) <= last
+    }
+
     /// Returns the id for a replica that a recovery creates on a host.
     pub(crate) fn next_replica_on(&self, host: u64) -> u64 {
         let last = self.incarnations.get(&host).copied().unwrap_or(0);

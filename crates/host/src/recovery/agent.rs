@@ -152,7 +152,7 @@ impl Agent {
             }
             Request::Catalog => {
                 let catalog = open(CATALOG);
-                Box::new(move || disk.catalog(catalog))
+                Box::new(move || disk.catalog(catalog.as_ref()))
             }
             Request::Entries(id, after) => {
                 Box::new(move || disk.entries(GroupId(id), LogIndex(after)))

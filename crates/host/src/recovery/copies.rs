@@ -13,7 +13,8 @@ use crate::machine::{AnyReplica, Replica, StateMachine, replay};
 use crate::membership::CATALOG;
 use crate::placement::machine::CatalogMachine;
 use crate::storage::entries_from;
-use crate::storage::log::GroupId;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::{GroupId, GroupLog};
 
 /// The size of the pieces of states and files.
 pub(super) const PIECE_BYTES: u64 = 4 << 20;
@@ -152,9 +153,17 @@ impl Disk {
         piece.map(data).map_err(failed)
     }
 
+    /// Returns the next entries after an index, or [`Reply::Done`] if the replica has removed them meanwhile.
     pub(super) fn entries(&self, id: GroupId, after: LogIndex) -> Outcome {
         let log = self.log.other(id);
-        let entries = entries_from(&log, after.next())
+        match Self::read_entries(&log, after) {
+            Err(_) if after < log.begins_after().index => Ok(Reply::Done),
+            outcome => outcome,
+        }
+    }
+
+    fn read_entries(log: &GroupLog<AnyFiles>, after: LogIndex) -> Outcome {
+        let entries = entries_from(log, after.next())
             .next()
             .transpose()
             .map_err(failed)?;
@@ -167,7 +176,13 @@ impl Disk {
     }
 
     /// Returns the snapshot that the catalog would have after its whole log.
-    pub(super) fn catalog(&self, open: Option<Arc<dyn AnyReplica>>) -> Outcome {
+    pub(super) fn catalog(&self, open: Option<&Arc<dyn AnyReplica>>) -> Outcome {
+        // A working catalog can remove entries after its state was copied.
+        let read = || self.read_catalog(open.cloned());
+        read().or_else(|_| read()).or_else(|_| read())
+    }
+
+    fn read_catalog(&self, open: Option<Arc<dyn AnyReplica>>) -> Outcome {
         let mut replica = Replica::new(CatalogMachine::default());
         if let Some((_, content)) = self.state(CATALOG, open)? {
             replica.restore_backup(content).map_err(failed)?;

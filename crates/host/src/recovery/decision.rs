@@ -183,6 +183,7 @@ impl<'a> Case<'a> {
         (
             (
                 !copy.is_doubtful,
+                copy.is_running || self.record.is_none_or(|it| !it.has_dropped(copy.replica)),
                 gatherer == Some(copy.host),
                 gatherer.is_some() && copy.can_send,
             ),

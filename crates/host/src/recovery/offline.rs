@@ -46,10 +46,12 @@ pub struct RecoveredGroup {
     pub last_entry: u64,
 }
 
-const SET_ASIDE: Action = Action::SetAside {
-    keeps_data: true,
-    usable_from: u64::MAX,
-};
+const fn set_aside(keeps_data: bool) -> Action {
+    Action::SetAside {
+        keeps_data,
+        usable_from: u64::MAX,
+    }
+}
 
 type Offline<'h, 'n> = Recovery<'h, Stopped<'n>>;
 
@@ -119,9 +121,11 @@ fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredG
             "the recovery fetches a group"
         );
         // The other host can compact its log between the state and the entries.
-        recovery
-            .gather(source)
-            .or_else(|_| recovery.gather(source))?;
+        for attempt in 0..3 {
+            if recovery.gather(source, attempt > 0)? {
+                break;
+            }
+        }
     }
     complete(recovery.refresh())?;
     complete(recovery.prepare())?;
@@ -170,12 +174,8 @@ impl Offline<'_, '_> {
             .inventories
             .iter()
             .filter(|it| *it.0 != host.me());
-        let set_aside = others.flat_map(|it| &it.1.set_aside).map(|it| it.1);
-        let needed: u64 = sources
-            .iter()
-            .map(|it| it.size_bytes)
-            .chain(set_aside)
-            .sum();
+        let aside = others.flat_map(|it| &it.1.set_aside).map(|it| it.1);
+        let needed: u64 = sources.iter().map(|it| it.size_bytes).chain(aside).sum();
         match host.disk.snapshots.space_bytes().filter(|it| it.0 < needed) {
             Some((free, _)) => {
                 let text = format!(
@@ -187,8 +187,8 @@ impl Offline<'_, '_> {
         }
     }
 
-    /// Replaces the replica of this host with a copy of another one.
-    fn gather(&mut self, source: &Stored) -> Result<(), OpenError> {
+    /// Replaces the replica of this host with a copy of another one. Returns false if the copy lacks entries.
+    fn gather(&mut self, source: &Stored, needs_state: bool) -> Result<bool, OpenError> {
         let (id, me) = (GroupId(source.group()), self.survey.hosts.me());
         let term = self.term_of(id.0);
         let own = self.survey.inventories[&me]
@@ -196,11 +196,16 @@ impl Offline<'_, '_> {
             .iter()
             .find(|it| it.group() == id.0)
             .cloned();
-        if own.as_ref().is_some_and(|it| !it.is_readable()) {
-            complete(self.change([(me, vec![self.step(id.0, SET_ASIDE)])].into()))?;
+        let record = self.catalog.get(id.0);
+        let is_dropped = own
+            .as_ref()
+            .zip(record)
+            .is_some_and(|(own, it)| it.has_dropped(own.replica));
+        if is_dropped || own.as_ref().is_some_and(|it| !it.is_readable()) {
+            complete(self.change([(me, vec![self.step(id.0, set_aside(false))])].into()))?;
         }
         let mut batch = Batch::default();
-        if own.is_none() {
+        if own.is_none() || is_dropped {
             self.create(source, &mut batch);
             write_hold(
                 &mut batch,
@@ -216,7 +221,7 @@ impl Offline<'_, '_> {
             write_first_voters(&mut batch, id, &Vec::from_iter(voters));
         }
         let mut after = 0;
-        if source.start().index.0 > 0 {
+        if needs_state || source.start().index.0 > 0 {
             let snapshot = self.fetch_state(source)?;
             let hard_state = HardState {
                 current_term: Term(term),
@@ -320,7 +325,7 @@ impl Offline<'_, '_> {
             steps
                 .entry(copy.host)
                 .or_default()
-                .push(self.step(copy.group(), SET_ASIDE));
+                .push(self.step(copy.group(), set_aside(true)));
         }
         complete(self.change(steps))?;
         complete(self.survey.refresh())?;

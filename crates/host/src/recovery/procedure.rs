@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::decision::{Case, Choice, Fate, case_of, cases, decide, is_forgotten};
 use super::plan::RecoveryPlan;
-use super::protocol::{Action, Hosts, Request, Step, decode_entries};
+use super::protocol::{Action, Hosts, Reply, Request, Step, decode_entries};
 use super::survey::{Lost, Result, Survey};
 use crate::api::error::recovery::RecoveryError;
 use crate::machine::LogCommand;
@@ -258,21 +258,21 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         Err(RecoveryError::Superseded)
     }
 
-    /// Sends the entries after an index from one host to another one.
+    /// Sends the entries after an index from one host to another one. Returns false if the first one has removed them meanwhile.
     pub(super) async fn copy_entries(
         &mut self,
         group: u64,
         (from, to): (u64, u64),
         mut after: u64,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         loop {
-            let (_, bytes) = self
-                .survey
-                .read(from, Request::Entries(group, after))
-                .await?;
+            let request = vec![(from, Request::Entries(group, after))];
+            let Some(Reply::Data(_, bytes)) = self.survey.ask_all(request).await?.pop() else {
+                return Ok(false);
+            };
             let entries = decode_entries(bytes.clone()).ok();
             let Some(last) = entries.and_then(|it| it.entries.last_id()) else {
-                return Ok(());
+                return Ok(true);
             };
             self.change([(to, vec![self.step(group, Action::Append(bytes))])].into())
                 .await?;

@@ -18,7 +18,7 @@ pub(crate) enum Request {
     Survey(Option<u64>),
     /// Asks for the state of the catalog at the end of its log.
     Catalog,
-    /// Asks for entries of a group after this index.
+    /// Asks for entries of a group after this index. The reply is [`Reply::Done`] if the log no longer has them.
     Entries(u64, u64),
     /// Asks for a piece of a state: the ticket of the caller, the group, and the number of the piece. Piece 0 takes a new copy.
     State(u64, u64, u64),

@@ -12,7 +12,7 @@ use crate::api::settings::Settings;
 use crate::clock::Clock;
 use crate::cluster::start::first_replica;
 use crate::cluster::{Conversation, Network};
-use crate::machine::Machine;
+use crate::machine::{Machine, while_opening};
 use crate::membership::{FIRST_GROUP, Members};
 use crate::node::tuning::MAX_TRANSPORT_TICK;
 use crate::placement::Amendment;
@@ -104,9 +104,8 @@ impl<'n> Stopped<'n> {
             .ok_or(OpenError::Identity)?;
         let mut replica = first_replica(machine, plan.cluster, &about.former_clusters);
         let mut storage = GroupStorage::new(log.clone(), plan.conf_state());
-        replica
-            .open(&mut storage, &directory.snapshots, Members::new(&plan))
-            .map_err(OpenError::State)?;
+        let mut open = || replica.open(&mut storage, &directory.snapshots, Members::new(&plan));
+        while_opening(|| open().map_err(OpenError::State))?;
         let listed = replica.groups().map(GroupId);
         let first = FirstState {
             members: Arc::clone(replica.members()),
