@@ -110,8 +110,8 @@ pub(crate) enum Record {
     /// An attempt to recover the cluster without these machines begins. It concerns these groups, or all.
     Recovering(BTreeSet<usize>, Option<Vec<u64>>),
     RecoveryFailed(RecoveryError),
-    /// The recovery on a machine has ended. It has excluded these machines, and has kept these groups.
-    Recovered(usize, BTreeSet<usize>, BTreeSet<u64>),
+    /// The recovery on a machine has ended. It has excluded these machines, and has kept these groups, but not those wanted ones.
+    Recovered(usize, BTreeSet<usize>, BTreeSet<u64>, BTreeSet<u64>),
     /// No attempt has changed anything.
     NotRecovered,
     RecoveringGroup(u64),
@@ -213,7 +213,8 @@ impl Checks {
             Record::BackupFailed(error) => backups::check_failure(&error),
             Record::Recovering(lost, groups) => recoveries.begin(view, &lost, groups),
             Record::RecoveryFailed(error) => recoveries::check_failure(view, &error),
-            Record::Recovered(at, lost, kept) => {
+            Record::Recovered(at, lost, kept, missed) => {
+                recoveries.check_missed(view, &missed);
                 recoveries.end(view, (at, &lost), &kept);
                 self.calls.splits.clear();
             }

@@ -77,6 +77,8 @@ pub(crate) struct Floor {
     pub(crate) count: u64,
     /// The description of the disk that had them.
     pub(crate) holder: String,
+    /// Its directory, unless it is a backup.
+    pub(crate) directory: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -476,6 +478,18 @@ impl Order {
             floor,
             stage: Stage::Running,
         });
+    }
+
+    /// Lowers the floors that no call has seen yet to `count`, unless their directories remain.
+    pub(crate) fn forget_floors(&mut self, count: u64, remains: impl Fn(u64) -> bool) {
+        let floors = self
+            .recoveries
+            .iter_mut()
+            .skip(self.closed)
+            .map(|it| &mut it.floor);
+        for floor in floors.filter(|it| !it.directory.is_some_and(&remains)) {
+            floor.count = floor.count.min(count);
+        }
     }
 
     /// Gives up the floor of the running recovery, because further hosts are lost. Another one has to begin.

@@ -79,11 +79,16 @@ pub const KNOWN_FAULTS: &[KnownFault] = &[
     },
     KnownFault {
         id: "S2",
-        combination: "placed services while the hosts have different versions",
+        combination: "placed services, or new groups with learners, while the hosts have different versions",
         failure: "a version rises too early, and old hosts cannot open the group",
         turn_off: |plan| {
             if plan.is_placed() && plan.climate.upgrade == Upgrade::Declared {
                 plan.climate.upgrade = Upgrade::None;
+            }
+            let has_learners =
+                plan.voters < plan.climate.listed || plan.tasks.contains(&Task::ChangeRole);
+            if has_learners && plan.climate.upgrade == Upgrade::Declared {
+                plan.drop_task(Task::CreateGroup);
             }
         },
     },

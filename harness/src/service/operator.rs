@@ -385,10 +385,10 @@ impl Operator {
     fn remedy(&mut self, console: &mut Console<'_, '_>, at: usize, problem: &Problem) {
         if let Problem::MajorityLost { group, name, .. } = problem {
             self.recover_group(console, at, *group, name);
-        } else if matches!(problem, Problem::AwaitsRecovery { .. })
-            && !self.is_excluded(console, at)
-        {
-            self.repeat_recovery(console);
+        } else if let Problem::AwaitsRecovery { group, .. } = problem {
+            if !self.is_excluded(console, at) {
+                self.repeat_recovery(console, *group);
+            }
         } else if matches!(problem, Problem::Diverged { .. }) && self.corrects_programs {
             console.totals().divergences += 1;
             Self::give_up_directory(console, at, problem.to_string());

@@ -173,6 +173,8 @@ impl Plan {
                 plan = Self::with(dice, (sorts.clone(), upgrade), has_placement);
             }
             plan.has_recovery = true;
+            // The recovery begins only after these faults have ended.
+            plan.permanent.clear();
             plan.tasks.insert(Task::RecoverGroup);
             plan.tasks.retain(|it| !matches!(it, Task::RemoveTwo));
         }

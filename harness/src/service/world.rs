@@ -350,13 +350,17 @@ impl<'a> World<'a> {
             groups.into_iter().for_each(|group| self.read(at, group));
             self.wait_for_calls("read");
         }
-        // No client knows a group whose creation has ended with its host.
-        let mut facts = self.cluster.history.lock();
-        for group in facts
-            .ids()
-            .into_iter()
-            .filter(|&it| self.operator.sort_of(it).is_none())
-        {
+        // No client reads a group whose creation has ended with its host, or whose deletion has begun.
+        let (placed, mut facts) = (&self.operator.placed, self.cluster.history.lock());
+        let is_doomed = |id: &u64| {
+            placed
+                .known
+                .get(id)
+                .is_some_and(|it| placed.doomed.contains(&it.name))
+        };
+        let mut unread = facts.ids();
+        unread.retain(|it| self.operator.sort_of(*it).is_none() || is_doomed(it));
+        for group in unread {
             facts.group(group).close_recoveries();
         }
     }

@@ -89,7 +89,15 @@ impl Calls {
         let was_full = machines.any(|(at, it)| {
             (at == ticket.at || placed.is_some()) && it.full_until.max(it.fails_until) > 0
         });
-        let is_doomed = placed.is_some_and(|it| view.operator.placed.doomed.contains(it))
+        let known = view
+            .operator
+            .placed
+            .known
+            .get(&ticket.group)
+            .map(|it| &it.name);
+        let is_doomed = placed
+            .or(known)
+            .is_some_and(|it| view.operator.placed.doomed.contains(it))
             || view.operator.sort_of(ticket.group).is_none();
         let may_pause = cluster.climate.upgrade != Upgrade::None
             || cluster.machines[ticket.at].breakdown.skew_in(ticket.group) != Skew::None;

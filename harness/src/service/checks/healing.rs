@@ -42,7 +42,10 @@ pub(crate) fn illness(view: View<'_, '_>) -> Option<String> {
     }
     let statuses = operator.statuses(|at, group| view.handle(at, group));
     let Some(statuses) = statuses.filter(|it| operator.are_members_complete(it)) else {
-        return Some("the members are not complete".to_owned());
+        return Some(format!(
+            "the members are not complete: {:?}, with the learners {:?}",
+            operator.members, operator.learners
+        ));
     };
     statuses.iter().find_map(|&(at, group, ref status)| {
         let illness = of_group(view, at, group, status);

@@ -42,7 +42,9 @@ fn claims_health(view: View<'_, '_>) -> bool {
                     && it.leader.is_some()
                     && it.problems.is_empty()
                     && it.pending_changes.is_empty()
-                    && is_recent
+&& is_recent
+// With the first release, a transfer over a dead connection takes ten minutes.
+&& (it.transfers.is_empty() || !cluster.climate.has_old_release)
             })
     };
     let report = placed
@@ -95,10 +97,11 @@ impl Health {
             let cause = || shortfall(view, replicas, view.faults.permanent());
             assert!(
                 progress >= Some(count),
-                "the cluster has called itself healthy for {} s, but a replica of group {group} on {:?} has only {progress:?} of {count} commands{}",
+                "the cluster has called itself healthy for {} s, but a replica of group {group} on {:?} has only {progress:?} of {count} commands{}{}",
                 DETECTION_TIME / SECOND,
                 at.map(name),
-                cause().map(|it| format!(": {it}")).unwrap_or_default()
+                cause().map(|it| format!(": {it}")).unwrap_or_default(),
+                super::describe(view)
             );
         }
         self.claim = None;

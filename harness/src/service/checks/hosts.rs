@@ -114,12 +114,16 @@ impl Hosts {
         let has_worked = machine.full_until == 0 && machine.fails_until == 0;
         if !cluster.climate.has_old_release && has_worked && limit > 0 {
             let bytes = machine.log_bytes();
-            let allowed =
-                (2 * limit + cluster.largest_command).max(running.first_log_bytes + limit / 2);
+            // `HostBuilder::recover` fills a log beyond its limit. The first cleaning can copy all of it.
+            let copies = if cluster.totals.recovered > 0 { 2 } else { 1 };
+            let allowed = (2 * limit + cluster.largest_command)
+                .max(copies * running.first_log_bytes + limit / 2);
             assert!(
                 bytes <= allowed,
-                "the log of {} has {bytes} bytes, with a limit of {limit}",
-                name(at)
+                "the log of {} has {bytes} bytes, with a limit of {limit}, and {} at its start{}",
+                name(at),
+                running.first_log_bytes,
+                super::describe(view)
             );
         }
         let has_old_member = cluster.totals.upgrades == 0 || view.operator.rollout.is_undecided();

@@ -86,6 +86,8 @@ fn begin(view: View<'_, '_>, groups: &[u64], is_lost: impl Fn(usize) -> bool) {
     let logs: Vec<_> = remaining
         .filter_map(|(at, it)| Some((at, log_of(it)?)))
         .collect();
+    let directories =
+        BTreeSet::from_iter(logs.iter().map(|it| view.cluster.machines[it.0].directory));
     let mut facts = view.cluster.history.lock();
     for &group in groups {
         let order = facts.group(group);
@@ -100,9 +102,15 @@ fn begin(view: View<'_, '_>, groups: &[u64], is_lost: impl Fn(usize) -> bool) {
         let holder = best
             .map(|it| format!("the disk of {}", name(it.1)))
             .unwrap_or_default();
+        // Until a call has seen the outcome of an earlier recovery, `supply` may count commands that this one has rightly dropped.
+        let earlier = order.open_floor().map_or(u64::MAX, |it| it.count);
+        let count = best.map_or(0, |it| it.0).min(earlier);
+        order.forget_floors(count, |it| directories.contains(&it));
+        let directory = best.map(|it| view.cluster.machines[it.1].directory);
         order.begin_recovery(Floor {
-            count: best.map_or(0, |it| it.0),
+            count,
             holder,
+            directory,
         });
     }
 }
@@ -112,6 +120,7 @@ fn check_no_data(group: u64, order: &Order, verdict: &str) {
     if let Some(Floor {
         count: count @ 1..,
         holder,
+        ..
     }) = order.open_floor()
     {
         panic!(
@@ -168,6 +177,14 @@ impl Recoveries {
         self.listed.clear();
     }
 
+    /// Checks that no remaining disk had data of the groups that a recovery has given up.
+    pub(super) fn check_missed(&self, view: View<'_, '_>, missed: &BTreeSet<u64>) {
+        let mut facts = view.cluster.history.lock();
+        for &group in missed.intersection(&self.groups) {
+            check_no_data(group, facts.group(group), "the recovery drops");
+        }
+    }
+
     pub(super) fn end(
         &mut self,
         view: View<'_, '_>,
@@ -186,22 +203,9 @@ impl Recoveries {
         begin(view, &dropped, |it| {
             lost.contains(&it) || self.is_former(view, it)
         });
-        let (operator, mut facts) = (view.operator, view.cluster.history.lock());
+        let mut facts = view.cluster.history.lock();
         for group in std::mem::take(&mut self.groups).into_iter().chain(dropped) {
             facts.group(group).end_recovery(false);
-            let is_further = operator
-                .groups
-                .get(&group)
-                .is_some_and(|it| !it.is_to_delete)
-                && !operator.placed.adopting.contains(&group);
-            let is_placed = operator
-                .placed
-                .known
-                .get(&group)
-                .is_some_and(|it| !operator.placed.doomed.contains(&it.name));
-            if (is_further || is_placed) && !kept.contains(&group) {
-                check_no_data(group, facts.group(group), "the recovery drops");
-            }
         }
         self.listed.clear();
         self.fenced_at = view.cluster.now;
@@ -230,6 +234,7 @@ impl Recoveries {
             order.begin_recovery(Floor {
                 count: point.count,
                 holder: "its backup".to_owned(),
+                directory: None,
             });
             order.end_recovery(false);
             let order = order.clone();

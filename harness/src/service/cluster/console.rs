@@ -285,6 +285,10 @@ impl<'c, 'a> Console<'c, 'a> {
         self.0.correct_clocks();
     }
 
+    pub(crate) fn is_data_in_use(&self, at: usize, group: u64) -> bool {
+        self.0.machines[at].breakdown.has_machine(group)
+    }
+
     /// Opens the state machine of a group on a machine.
     pub(crate) fn state_machine(&mut self, at: usize, group: u64, sort: Sort) -> Observed {
         self.0.state_machine(at, group, sort)

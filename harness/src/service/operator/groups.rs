@@ -16,8 +16,6 @@ pub(crate) struct Group {
     /// For a derived group, the directories whose hosts have its first state.
     pub(crate) founders: Option<BTreeSet<u64>>,
     pub(crate) is_to_delete: bool,
-    /// Whether a recovery has ended an opening of this group, which had no data.
-    pub(super) begins_again: bool,
 }
 
 impl Group {
@@ -26,7 +24,6 @@ impl Group {
             sort,
             founders: None,
             is_to_delete: false,
-            begins_again: false,
         }
     }
 }
@@ -58,6 +55,10 @@ impl Operator {
         else {
             return;
         };
+        // The file of an adopted group is locked while its placed replica uses it.
+        if self.placed.adopting.contains(&group) && console.is_data_in_use(at, group) {
+            return;
+        }
         let host = application.first.clone();
         match application.groups.get(&group) {
             Some(&Presence::Closed(until)) if console.now() >= until || !self.is_patient => {
@@ -108,10 +109,6 @@ impl Operator {
                 Err(OpenError::Stopped) => Presence::Closed(console.now() + SECOND),
                 // A recovery closes the groups that have no data.
                 Err(OpenError::GroupClosed(_)) if operator.has_begun_recovery => {
-                    operator
-                        .groups
-                        .entry(group)
-                        .and_modify(|it| it.begins_again = true);
                     Presence::Closed(console.now() + SECOND)
                 }
                 Err(error) => {

@@ -95,8 +95,9 @@ impl Operator {
     }
 
     /// Follows the remedy of `Problem::AwaitsRecovery`.
-    pub(super) fn repeat_recovery(&mut self, console: &Console<'_, '_>) {
-        if !self.is_busy() && !console.is_calling("recover group") && self.dice.chance(100) {
+    pub(super) fn repeat_recovery(&mut self, console: &Console<'_, '_>, group: u64) {
+        let is_running = console.callers(("recover group", group)).next().is_some();
+        if !self.is_busy() && !is_running && self.dice.chance(100) {
             self.recover(console, BTreeSet::new(), false);
         }
     }
@@ -111,7 +112,7 @@ impl Operator {
             .iter()
             .filter_map(|&at| Some(console.handle(at, FIRST)?.status()));
         if let Some(status) = statuses
-            .max_by_key(|it| (it.term, it.last_applied))
+            .max_by_key(|it| (it.term, it.is_leader))
             .filter(|it| it.is_leader)
         {
             self.learners.retain(|&it| {
@@ -237,7 +238,8 @@ impl Operator {
         let Some(recovery) = self.recovery() else {
             return;
         };
-        recovery.due = Some(console.now() + SECOND / 2);
+        // An attempt that has failed may have stopped the groups of an earlier one again.
+        (recovery.due, recovery.result) = (Some(console.now() + SECOND / 2), None);
         if let RecoveryError::StillAnswers(host) | RecoveryError::UnknownMember(host) = error {
             recovery.lost.retain(|&it| name(it) != *host);
         } else if let RecoveryError::DoesNotAnswer(host) = error {
@@ -323,7 +325,14 @@ impl Operator {
             .filter(|it| it.outcome != RecoveryOutcome::NoCopy);
         let mut lost = recovery.excluded;
         lost.extend(recovery.lost);
-        lost.retain(|&it| !plan.remaining.contains(&name(it)));
+        // A host that has got a new directory meanwhile keeps it.
+        let is_old = |at: usize| {
+            recovery
+                .directories
+                .get(&at)
+                .is_none_or(|&it| it == console.directory(at))
+        };
+        lost.retain(|&it| !plan.remaining.contains(&name(it)) && is_old(it));
         match recovery.has_begun || lost.iter().any(|&it| console.starts_at(it).is_none()) {
             true => self.recovered(console, at, lost, &has_copy.map(|it| it.id).collect()),
             false => console.record(Record::NotRecovered),
@@ -339,10 +348,30 @@ impl Operator {
         kept: &BTreeSet<u64>,
     ) {
         console.totals().recovered += 1;
-        console.record(Record::Recovered(at, lost.clone(), kept.clone()));
+        let wanted = self
+            .groups
+            .iter()
+            .filter(|it| !it.1.is_to_delete && !self.placed.adopting.contains(it.0));
+        let placed = self
+            .placed
+            .known
+            .iter()
+            .filter(|it| !self.placed.doomed.contains(&it.1.name));
+        let dropped = wanted
+            .map(|it| *it.0)
+            .chain(placed.map(|it| *it.0))
+            .filter(|it| !kept.contains(it));
+        console.record(Record::Recovered(
+            at,
+            lost.clone(),
+            kept.clone(),
+            dropped.collect(),
+        ));
         let has_data = |id: u64| kept.contains(&id);
-        self.groups
-            .retain(|&id, it| has_data(id) || it.begins_again);
+        // A group without data begins again. A derived one would wait for its founders.
+        for (_, group) in self.groups.iter_mut().filter(|it| !has_data(*it.0)) {
+            group.is_to_delete |= group.founders.is_some();
+        }
         // Only the lost hosts knew these deletions.
         let undeleted = self.deleted.iter().filter(|&&id| has_data(id));
         self.groups.extend(undeleted.map(|&id| {
