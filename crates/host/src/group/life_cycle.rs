@@ -137,6 +137,13 @@ impl LifeCycle {
         self.published.groups.lock()
     }
 
+    /// Adds a group to that list. Old entries of the first group, and other hosts, can still name a group that is placed by now.
+    fn list(&self, id: GroupId) {
+        if !self.placed.contains(&id) {
+            self.listed().insert(id.0);
+        }
+    }
+
     /// Returns the groups that were created before this replica has joined the cluster.
     pub(crate) const fn earlier_groups(&self) -> &BTreeSet<GroupId> {
         &self.earlier
@@ -200,10 +207,7 @@ impl LifeCycle {
         for (id, is_earlier) in news.created {
             // A recovery takes back an adoption that the catalog has lost.
             self.adopted.remove(&GroupId(id));
-            // After a restart, the first group also reports the groups that were adopted later.
-            if !self.placed.contains(&GroupId(id)) {
-                self.listed().insert(id);
-            }
+            self.list(GroupId(id));
             self.earlier.extend(is_earlier.then_some(GroupId(id)));
         }
         for id in news.deleted.into_iter().map(GroupId) {
@@ -219,7 +223,7 @@ impl LifeCycle {
     pub(crate) fn learn_needed(&mut self, id: GroupId, voters: Bytes) {
         if id > FIRST_GROUP && !self.is_deleted(id) {
             self.needed.insert(id, voters);
-            self.listed().insert(id.0);
+            self.list(id);
         }
     }
 

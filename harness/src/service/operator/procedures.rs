@@ -15,13 +15,19 @@ use crate::service::code::Sort;
 pub(super) enum Procedure {
     /// "A majority of the nodes is permanently lost."
     Recovery(Box<Recovery>),
-    /// A recovery has excluded these machines with these directories. They get empty ones at this time.
+    /// A recovery has excluded these machines with these directories. They get empty ones at this time, unless they ask earlier.
     Recovered(BTreeMap<usize, u64>, Time),
     RestoreCluster(Box<Restore>),
     /// "You want a new cluster with the data of a backup", on this machine. These further groups still have to be restored.
     Restore(usize, BTreeMap<u64, (Vec<u8>, Sort)>),
     /// "Replace a lost directory", for this number of further hosts. The cluster has looked complete since this time.
     Replacement(usize, Option<Time>),
+}
+
+/// Returns whether a host is to run with one of these directories.
+fn has_old_host(console: &Console<'_, '_>, directories: &BTreeMap<usize, u64>) -> bool {
+    let mut all = directories.iter();
+    all.any(|(&at, &it)| console.starts_at(at).is_some() && console.directory(at) == it)
 }
 
 impl Operator {
@@ -86,7 +92,9 @@ impl Operator {
         self.notice_new_voters(console);
         match &mut self.procedure {
             Some(Procedure::Recovery(_)) => self.continue_recovery(console),
-            Some(Procedure::Recovered(directories, until)) if console.now() >= *until => {
+            Some(Procedure::Recovered(directories, until))
+                if console.now() >= *until || !has_old_host(console, directories) =>
+            {
                 let directories = std::mem::take(directories);
                 self.empty_old_hosts(console, &directories);
             }

@@ -480,7 +480,7 @@ impl LifeCycle {
             if read_first_voters(&storage.log(id)).is_none() {
                 write_first_voters(storage.report(Written::Nothing), id, &voters);
             }
-            self.listed().insert(id.0);
+            self.list(id);
         }
         if self.closing.contains_key(&id) {
             group.raft.leave();
