@@ -13,7 +13,7 @@ use crate::storage::Storage;
 pub(super) struct Lead {
     /// The ticks since the last check, or since the beginning of a transfer.
     pub(super) elapsed: usize,
-    /// The value that the application has given to `pending_conf_index`.
+    /// The value that the application, or a dropped membership change, has given to `pending_conf_index`.
     pub(super) changes_from: u64,
 }
 

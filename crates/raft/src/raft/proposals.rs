@@ -79,8 +79,30 @@ impl<T: Storage> Raft<T> {
     }
 
     pub(crate) fn propose(&mut self, context: Bytes, payload: Payload) -> Result<()> {
-        self.check_room(size_bytes(&payload))?;
+        if self.check_room(size_bytes(&payload)).is_err() && self.drops(&payload) {
+            return Err(Error::ProposalDropped);
+        }
         self.accept((context, payload))
+    }
+
+    /// Returns whether this leader drops a proposal for which it has no room.
+    ///
+    /// A membership change that becomes an empty entry needs no room. Any other one counts as pending, although it is dropped.
+    #[cold]
+    fn drops(&mut self, payload: &Payload) -> bool {
+        let Payload::Change(change) = payload else {
+            return true;
+        };
+        self.adopt_fields();
+        if self.lead_transferee.is_some() {
+            return true;
+        }
+        let is_accepted = self.accepts_change(change);
+        if is_accepted {
+            self.lead.changes_from = self.raft_log.last_index() + 1;
+            self.refresh();
+        }
+        is_accepted
     }
 
     /// Accepts all of these proposals, or returns an error and accepts none of them.

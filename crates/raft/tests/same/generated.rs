@@ -3,7 +3,8 @@
 //! A seed selects the `choices` of a program, and a list of operations. `program.rs` and `storage.rs` are this program. `world.rs`
 //! runs it three times: with raft 0.7.0, with this crate, and with both in one cluster.
 //!
-//! `ALMADIA_RAFT_SEEDS` and `ALMADIA_RAFT_FIRST` set the number of seeds and the first one.
+//! `ALMADIA_RAFT_SEEDS` and `ALMADIA_RAFT_FIRST` set the number of seeds and the first one. `ALMADIA_RAFT_TRACE` prints the nodes after each
+//! operation.
 //!
 //! The default seeds include these cases. Keep such seeds if you change the choices:
 //!
@@ -33,7 +34,9 @@ fn compare(seed: u64) -> Result<&'static str, String> {
     let expected = match run(seed, choices, Crates::Theirs) {
         Ok(result) => result,
         Err(Failure::TheirPanic(_)) => return Ok("raft 0.7.0 panics"),
-        Err(Failure::Other(_)) => return Ok("raft 0.7.0 ends without equal replicas"),
+        Err(Failure::Other(_) | Failure::TheirStall) => {
+            return Ok("raft 0.7.0 ends without equal replicas");
+        }
     };
     for crates in [Crates::Ours, Crates::Both] {
         let difference = match run(seed, choices, crates) {
@@ -41,6 +44,9 @@ fn compare(seed: u64) -> Result<&'static str, String> {
             Ok(result) => format!("{result:?}\nin place of\n{expected:?}"),
             Err(Failure::TheirPanic(_)) => {
                 return Ok("the same, but raft 0.7.0 panics in the mixed cluster");
+            }
+            Err(Failure::TheirStall) => {
+                return Ok("the same, but two nodes of raft 0.7.0 stall in the mixed cluster");
             }
             Err(Failure::Other(text)) => text,
         };

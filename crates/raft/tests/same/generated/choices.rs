@@ -237,7 +237,8 @@ impl Choices {
         choices.settings = Settings::draw(dice, choices.weather);
         // Otherwise raft 0.7 may never learn that a membership change is applied, because no further `Ready` comes.
         choices.reports_applied |= choices.sending == Sending::Drained
-            || choices.settings.max_committed_size_per_ready <= 100;
+            || choices.settings.max_committed_size_per_ready <= 100
+            || choices.weather == Weather::Stormy && choices.settings.check_quorum;
         if choices.weather == Weather::Calm && choices.founders == 1 && dice.chance(5) {
             choices.command_bytes = HUGE_BYTES;
         }
@@ -259,8 +260,7 @@ impl Choices {
         joins_well && (!self.repeats_changes() || self.changes == Changes::Voters)
     }
 
-    /// Returns whether a single node does the same in each round with both crates. If raft 0.7 drops a membership change because of
-    /// its size, it also replaces the next one by an empty entry.
+    /// Returns whether a single node does the same in each round with both crates.
     pub(crate) fn is_exact(self) -> bool {
         self.changes != Changes::Joint && self.settings.max_uncommitted_size == u64::MAX
     }

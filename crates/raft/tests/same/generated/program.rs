@@ -514,6 +514,7 @@ impl Process for Program {
             self.node.has_ready() || self.unpersisted.is_some() || !self.unapplied.is_empty();
         View {
             leads: (raft.state == StateRole::Leader).then_some(raft.term),
+            term: raft.term,
             leader: raft.leader_id,
             last_index: raft.raft_log.last_index(),
             applied: machine.applied,

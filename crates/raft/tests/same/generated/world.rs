@@ -45,6 +45,7 @@ pub(crate) trait Process {
 pub(crate) struct View<'a> {
     /// The term in which the node leads.
     pub(crate) leads: Option<u64>,
+    pub(crate) term: u64,
     pub(crate) leader: u64,
     pub(crate) last_index: u64,
     pub(crate) applied: u64,
@@ -77,6 +78,8 @@ pub(super) enum Crates {
 #[derive(Debug)]
 pub(super) enum Failure {
     TheirPanic(#[expect(dead_code, reason = "it helps to debug")] String),
+    /// A leader and a voter of raft 0.7 ignore each other forever.
+    TheirStall,
     Other(String),
 }
 
@@ -134,6 +137,7 @@ pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Fa
         world.run(&mut Dice::new(seed ^ 1 << 63))
     }));
     let panic = match result {
+        Ok(Err(_)) if world.has_their_stall() => return Err(Failure::TheirStall),
         Ok(end) => {
             return end.map_err(|text| Failure::Other(format!("{text}\n{}", world.describe())));
         }
@@ -177,6 +181,9 @@ impl World {
                 Weather::Calm if self.is_alone() && self.choices.is_exact() => self.round(),
                 Weather::Calm => self.come_to_rest(),
                 Weather::Lossy | Weather::Stormy => (0..numbers[2] % 16).for_each(|_| self.round()),
+            }
+            if std::env::var_os("ALMADIA_RAFT_TRACE").is_some() {
+                println!("operation {command} {numbers:?}\n{}", self.describe());
             }
             self.check_history()?;
         }
@@ -320,6 +327,9 @@ impl World {
             };
             if ticks {
                 self.node(id).tick();
+            } else if removed.contains(&id) && self.nodes[&id].view().leads.is_none() {
+                // Its clock stands still, so it would refuse votes forever.
+                self.node(id).steer(Steering::ExpireLease);
             }
             let mails = self.node(id).work();
             self.mails.extend(mails);
@@ -379,8 +389,9 @@ impl World {
             }
             self.round();
             quiet = if self.is_at_rest() { quiet + 1 } else { 0 };
-            // Programs with threads need some rounds for a step.
-            if quiet > 4 || quiet > 1 && self.nodes.values().all(|it| !it.view().is_busy) {
+            // Programs with threads need some rounds for a step. Without `advance_apply`, raft 0.7 needs the `Ready` of a heartbeat.
+            let is_idle = self.nodes.values().all(|it| !it.view().is_busy);
+            if quiet > 4 || quiet > 1 && is_idle && self.choices.reports_applied {
                 return;
             }
         }
@@ -452,6 +463,27 @@ impl World {
             }
         }
         Err("the cluster makes no progress".to_owned())
+    }
+
+    /// Returns whether the leader needs a voter of raft 0.7 that has a later term, and does not know the leader as a member.
+    ///
+    /// Without `check_quorum` and `pre_vote`, that voter answers no message of an earlier term.
+    fn has_their_stall(&self) -> bool {
+        let settings = self.choices.settings;
+        let leader = self.leader().filter(|&id| self.is_theirs(id));
+        let is_stalled = |leader: u64| {
+            let term = self.nodes[&leader].view().term;
+            self.nodes[&leader].members().voters.iter().any(|&id| {
+                let voter = &self.nodes[&id];
+                self.is_theirs(id)
+                    && voter.view().term > term
+                    && !voter.members().voters.contains(&leader)
+            })
+        };
+        !self.has_faults
+            && !settings.check_quorum
+            && !settings.pre_vote
+            && leader.is_some_and(is_stalled)
     }
 
     /// A node of raft 0.7 restarts its clock whenever it refuses a vote in a new term. With a long timeout, it then never campaigns.
