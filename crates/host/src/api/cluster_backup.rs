@@ -68,6 +68,7 @@ impl<M: Machine> Replicated<M> {
 
 impl<'a> ClusterBackup<'a> {
     /// Leaves out the groups that are unavailable for five election timeouts. The [summary](BackupSummary::missing) names them.
+    /// A backup without any group still fails.
     pub fn allow_partial(self) -> Self {
         Self {
             is_partial: true,

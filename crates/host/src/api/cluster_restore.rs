@@ -45,9 +45,9 @@ impl HostBuilder {
     /// directory and all kinds. Start the other hosts with new directories, [`join`](Self::join) and [`open`](Self::open).
     ///
     /// ```no_run
-    /// # fn restore(builder: almadia_host::HostBuilder) -> Result<(), almadia_host::BackupError> {
+    /// # fn restore(builder: almadia_host::HostBuilder, machine: impl almadia_host::Machine) -> Result<(), almadia_host::BackupError> {
     /// let backup = almadia_host::BackupFile::open("monday.backup")?;
-    /// let host = builder.name("a").cluster_restore(&backup).members(["b", "c"]).open(())?;
+    /// let host = builder.name("a").cluster_restore(&backup).members(["b", "c"]).open(machine)?;
     /// # Ok(())
     /// # }
     /// ```
@@ -85,6 +85,7 @@ impl<'a> ClusterRestore<'a> {
     }
 
     /// Starts this host, and returns when all groups are restored. Blocks the thread. At later starts, call [`HostBuilder::open`].
+    /// Pass an empty state machine of the type that the first group had. Admit clients only after this call, also on the other hosts.
     ///
     /// The placed groups keep their names and their policies, but get new ids. They spread over all members, and only a few of them are on
     /// this host at a time. With too few hosts, a group gets fewer replicas until you add further ones. Open the groups on all hosts as usual.

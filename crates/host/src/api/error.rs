@@ -157,6 +157,10 @@ pub enum OpenError {
     /// [`HostBuilder::recover`](crate::HostBuilder::recover) has failed for a reason that has no variant of its own.
     #[error(transparent)]
     Recovery(recovery::RecoveryError),
+    /// [`HostBuilder::cluster_restore`](crate::HostBuilder::cluster_restore) has begun in this directory, but has not ended. The
+    /// cluster would lack groups.
+    #[error("the restore into directory {} is incomplete. Call `cluster_restore` again with the same backup", .0.display())]
+    IncompleteRestore(PathBuf),
 }
 
 /// Why a write has no result.

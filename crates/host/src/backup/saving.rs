@@ -115,6 +115,9 @@ pub(crate) async fn save(
         }
         if lacking.is_empty() || skips {
             if let Some(summary) = saving.cut(skips).await? {
+                if summary.groups.is_empty() {
+                    return Err(BackupError::Unavailable(summary.missing));
+                }
                 saving.out.write(&Item::End(summary.clone()))?;
                 return Ok(summary);
             }

@@ -80,6 +80,11 @@ impl Engine {
         }
     }
 
+    /// Returns whether this host has begun to restore the backup of a cluster, and has not finished.
+    pub(crate) const fn is_restoring(&self) -> bool {
+        self.storage.about.restoring.is_some()
+    }
+
     fn end_restore(&mut self, caller: Sender<()>) {
         self.storage.about.restoring = None;
         self.storage.store_about(Written::Nothing);

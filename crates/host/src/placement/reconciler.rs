@@ -261,6 +261,9 @@ impl Reconciler {
             }
             // A recovery may choose this replica.
             (Stage::Closed, None) if record.is_some_and(|it| local.awaits_recovery(id, it)) => {}
+            // A host that was given up has returned. Its replica is the last copy if the recovered one gets lost too.
+            (Stage::Closed, None) if assigned.is_none() && record.is_some_and(Record::is_short) => {
+            }
             (Stage::Closed, None) => match recovered {
                 Some((new, record)) => {
                     if !self.mark(id, new, record, local) {

@@ -206,6 +206,11 @@ impl Record {
         self.broken.retain(|it| self.voters.contains(it));
     }
 
+    /// Returns whether the group has lacked voters ever since its last recovery.
+    pub(crate) fn is_short(&self) -> bool {
+        !self.is_deleted() && self.recovery.is_some_and(|it| it.is_short)
+    }
+
     /// Returns the term of the last recovery, or 0.
     pub(crate) fn recovery_term(&self) -> u64 {
         self.recovery.map_or(0, |it| it.term)

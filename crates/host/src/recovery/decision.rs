@@ -139,12 +139,34 @@ impl<'a> Case<'a> {
         ended < self.era() || is_unknown || !self.has_majority(hosts)
     }
 
+    /// Returns whether an earlier recovery has continued without this replica, which therefore belongs to another history.
+    fn is_bygone(&self, copy: &Stored) -> bool {
+        let era = self.record.map_or(0, Record::recovery_term);
+        !self.is_wanted(copy) && copy.reach.last().term.0 < era
+    }
+
     /// Chooses the copy with which the group continues. `gatherer` is the host that has to get all data.
     pub(super) fn choose(&self, may_be_empty: bool, gatherer: Option<u64>) -> Fate {
-        let mut logs = self.with_logs();
-        // A replica that an earlier recovery has dropped belongs to another history.
-        let era = self.record.map_or(0, Record::recovery_term);
-        logs.retain(|it| self.is_wanted(it) || it.era >= era);
+        let (bygone, current) = self
+            .with_logs()
+            .into_iter()
+            .partition(|it| self.is_bygone(it));
+        let choice = [current, bygone]
+            .into_iter()
+            .find_map(|logs| self.choose_among(logs, may_be_empty, gatherer));
+        let damaged = self.copies.iter().filter(|it| !it.is_readable());
+        choice.map_or_else(
+            || Fate::NoCopy(damaged.map(|it| it.host).collect()),
+            |it| Fate::Continues(Box::new(it)),
+        )
+    }
+
+    fn choose_among(
+        &self,
+        mut logs: Vec<&Stored>,
+        may_be_empty: bool,
+        gatherer: Option<u64>,
+    ) -> Option<Choice> {
         if planted!(RecoveryAlone) {
             logs.truncate(1);
         }
@@ -157,20 +179,12 @@ impl<'a> Case<'a> {
                 let mut donor = (if is_same { survivor } else { donor }).clone();
                 let committed = logs.iter().map(|it| it.reach.committed).max().unwrap_or(0);
                 donor.reach.committed = donor.reach.committed.max(committed.min(donor.reach.index));
-                return Fate::Continues(Box::new(Choice {
-                    survivor: survivor.clone(),
-                    donor,
-                }));
+                let survivor = survivor.clone();
+                return Some(Choice { survivor, donor });
             }
             logs.retain(|it| it.host != donor.host);
         }
-        Fate::NoCopy(
-            self.copies
-                .iter()
-                .filter(|it| !it.is_readable())
-                .map(|it| it.host)
-                .collect(),
-        )
+        None
     }
 
     fn rank(&self, copy: &Stored, donor: &Stored, gatherer: Option<u64>) -> impl Ord + use<> {

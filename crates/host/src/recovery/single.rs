@@ -40,7 +40,11 @@ pub(crate) async fn recover_group(
         .values()
         .flat_map(|it| &it.outdated)
         .any(|it| !is_listed(it));
-    let failures = survey.collect(asked.into_iter()).await;
+    // Other hosts can keep replicas from before the last recovery.
+    let others = members.keys().filter(|_| record.is_short());
+    let all = BTreeSet::from_iter(asked.iter().chain(others).copied());
+    let mut failures = survey.collect(all.into_iter()).await;
+    failures.retain(|host, _| asked.contains(host));
 
     // A host whose replica has failed can be listed, to give this replica up. That can be the survivor of an earlier recovery.
     survey.give_up(is_listed);

@@ -216,11 +216,18 @@ impl<'h, H: Hosts> Survey<'h, H> {
 
     fn check(&mut self, lost: Lost<'_>, mut failures: BTreeMap<u64, Failure>) -> Result<()> {
         let (me, fenced) = (self.hosts.me(), self.fenced());
-        if fenced.contains(&me) {
-            return Err(RecoveryError::Stopped);
-        }
         self.inventories.retain(|host, _| !fenced.contains(host));
         failures.retain(|host, _| !fenced.contains(host));
+        let lineups = case_of(FIRST_GROUP.0, &self.inventories).lineups();
+        let members = BTreeSet::from_iter(lineups.iter().flat_map(|it| it.members()));
+        // A host that waits to join knows only the founders. Other members can have all the data.
+        let is_newcomer = |host: &u64| {
+            let mut replicas = self.inventories[host].replicas.iter();
+            !members.contains(host) && replicas.all(|it| it.has_log && it.reach.index == 0)
+        };
+        if fenced.contains(&me) || self.inventories.keys().all(is_newcomer) {
+            return Err(RecoveryError::Stopped);
+        }
         if let Lost::Named(names) = lost {
             let is_unknown = |name: &&String| {
                 self.names
@@ -243,13 +250,12 @@ impl<'h, H: Hosts> Survey<'h, H> {
             .inventories
             .keys()
             .copied()
+            .filter(|it| !is_newcomer(it))
             .chain(running)
             .chain(self.heard(&failures));
         if let Some(host) = answering.find(is_listed) {
             return Err(RecoveryError::StillAnswers(self.name(host)));
         }
-        let lineups = case_of(FIRST_GROUP.0, &self.inventories).lineups();
-        let members = BTreeSet::from_iter(lineups.iter().flat_map(|it| it.members()));
         // The old directory of a member that has a new one cannot come back.
         let has_successor = |host: u64| {
             self.inventories

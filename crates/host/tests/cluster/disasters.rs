@@ -106,6 +106,33 @@ fn a_lost_majority() {
 }
 
 #[test]
+fn replacements_can_start_before_the_recovery() {
+    let mut cluster = Cluster::new(3).start(ACCOUNTS);
+    (1..3).for_each(|at| cluster.hosts[at].kill());
+    (1..3).for_each(|at| cluster.hosts[at].start_empty());
+    soon("the recovery", || {
+        let request = Request::Recover(names(&[1, 2]));
+        cluster.hosts[0].try_ask(&request).ok()
+    });
+    check(&cluster.hosts[0], 0..ACCOUNTS);
+}
+
+/// Kills a host while its restore waits for the others. It must not start without the rest of the backup.
+fn interrupt_restore(host: &mut Process) {
+    host.start();
+    soon("the first snapshot", || {
+        let directory = &host.setup.directory;
+        (directory.exists() && !files(directory, "snapshot").is_empty()).then_some(())
+    });
+    std::thread::sleep(Duration::from_secs(1));
+    let restore = host.setup.restore.take();
+    host.start();
+    let error = host.try_ask(&Request::Status).unwrap_err();
+    assert!(error.contains("is incomplete"), "{error}");
+    host.setup.restore = restore;
+}
+
+#[test]
 fn a_lost_cluster() {
     let old = Cluster::new(4).start(ACCOUNTS);
     let mut cluster = Cluster::new(3);
@@ -119,6 +146,7 @@ fn a_lost_cluster() {
         Err(BackupError::Damaged(_))
     ));
     cluster.hosts[0].setup.restore = Some((backup.clone(), names(&[1, 2])));
+    interrupt_restore(&mut cluster.hosts[0]);
     (1..3).for_each(|at| cluster.hosts[at].setup.joins = true);
     cluster.hosts.iter_mut().for_each(Process::start);
     check(&cluster.hosts[0], 0..ACCOUNTS);

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia_host::{OpenError, RecoveredGroup, RecoveryError, RecoveryOutcome, RecoveryPlan};
+use almadia_host::{
+    OpenError, RecoveredGroup, RecoveryError, RecoveryOutcome, RecoveryPlan, State,
+};
 
 use super::groups::Group;
 use super::procedures::Procedure;
@@ -23,7 +25,7 @@ pub(super) struct Recovery {
     /// The time of the next attempt. `None` while a stopped host recovers.
     due: Option<Time>,
     /// The directory of each member at the beginning.
-    directories: BTreeMap<usize, u64>,
+    directories: BTreeMap<usize, Option<u64>>,
     /// Whether an attempt may have changed something.
     has_begun: bool,
     /// The last plan that was carried out.
@@ -51,15 +53,18 @@ impl Operator {
         is_offline: bool,
     ) {
         let remaining = Vec::from_iter(self.members.difference(&lost).copied());
+        // The cluster knows only the former directory of a host that waits to join.
+        let is_joining = |at: usize| {
+            let state = console.handle(at, FIRST).map(|it| it.status().state);
+            self.has_begun_recovery && matches!(state, Some(State::Waiting(_)))
+        };
+        let directory = |&at: &usize| (at, (!is_joining(at)).then(|| console.directory(at)));
+        let directories = self.members.iter().map(directory).collect();
         self.has_begun_recovery = true;
         self.procedure = Some(Procedure::Recovery(Box::new(Recovery {
             stopped: Some(remaining[self.dice.position(remaining.len())]).filter(|_| is_offline),
             due: Some(console.now() + self.dice.below(3 * SECOND)),
-            directories: self
-                .members
-                .iter()
-                .map(|&it| (it, console.directory(it)))
-                .collect(),
+            directories,
             excluded: BTreeSet::new(),
             has_begun: false,
             result: None,
@@ -240,11 +245,17 @@ impl Operator {
         };
         // An attempt that has failed may have stopped the groups of an earlier one again.
         (recovery.due, recovery.result) = (Some(console.now() + SECOND / 2), None);
-        if let RecoveryError::StillAnswers(host) | RecoveryError::UnknownMember(host) = error {
+        if *error == RecoveryError::Stopped {
+            // That host may wait to join. Another one makes a plan.
+            if let Some(at) = recovery.stopped.take() {
+                console.put_into_service(at);
+            }
+        } else if let RecoveryError::StillAnswers(host) | RecoveryError::UnknownMember(host) = error
+        {
             recovery.lost.retain(|&it| name(it) != *host);
         } else if let RecoveryError::DoesNotAnswer(host) = error {
             let was_emptied =
-                |at: &usize| recovery.directories.get(at) != Some(&console.directory(*at));
+                |at: &usize| recovery.directories.get(at) != Some(&Some(console.directory(*at)));
             let emptied = machine(console, host).filter(was_emptied);
             recovery.lost.extend(emptied);
         }
@@ -330,7 +341,7 @@ impl Operator {
             recovery
                 .directories
                 .get(&at)
-                .is_none_or(|&it| it == console.directory(at))
+                .is_none_or(|&it| it == Some(console.directory(at)))
         };
         lost.retain(|&it| !plan.remaining.contains(&name(it)) && is_old(it));
         match recovery.has_begun || lost.iter().any(|&it| console.starts_at(it).is_none()) {

@@ -7,9 +7,11 @@ use tempfile::TempDir;
 
 use super::{Local, Reconciler};
 use crate::group::LifeEvent;
+use crate::membership::{next_era, replica_id};
+use crate::placement::Amendment;
 use crate::placement::catalog::{Change, GroupChange, Roster};
 use crate::placement::copy::CatalogCopy;
-use crate::placement::record::Description;
+use crate::placement::record::{Continuation, Description};
 use crate::storage::log::GroupId;
 use crate::storage::{PLACED, Written};
 use crate::testing::{Parts, Probe};
@@ -195,4 +197,31 @@ fn a_catalog_that_applies_its_old_commands_again_destroys_nothing() {
     assert_eq!(subject.create(), id);
     subject.run(3);
     assert!(subject.parts.groups.contains(id));
+}
+
+#[test]
+fn a_replica_that_a_recovery_has_given_up_stays_while_the_group_lacks_voters() {
+    let folder = TempDir::new().unwrap();
+    let mut subject = Subject::new(&folder);
+    subject.join();
+    let id = subject.create();
+    subject.run(3);
+    let groups = vec![Continuation {
+        id: id.0,
+        term: next_era(0),
+        about: None,
+        target: vec![replica_id(7, 1)],
+        unreadable: Vec::new(),
+        barred: Vec::new(),
+    }];
+    let unaffected = None;
+    let catalog = &mut subject.catalog.view.catalog;
+    catalog.apply(Change::Amend(Amendment { unaffected, groups }));
+    subject.reconciler.due.insert(id);
+    subject.run(30);
+    assert!(subject.removals() == 0 && subject.is_marked(id) && !subject.parts.groups.contains(id));
+
+    subject.apply(Change::Group(id.0, None, GroupChange::Delete));
+    subject.run(30);
+    assert_eq!(subject.removals(), 1);
 }
