@@ -109,7 +109,7 @@ const FINDINGS: [(&str, u64, &str); 5] = [
     ("B1", 923, "is not replaced"),
     ("B2", 1994, "itself healthy"),
     ("B3", 5206, "stops group"),
-    ("B4", 514, "a call never returns: remove member"),
+    ("B4", 768, "a call never returns: remove member"),
     ("S2", 104, "this program cannot use"),
 ];
 
