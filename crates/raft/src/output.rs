@@ -99,12 +99,13 @@ impl Output {
             (dropped, next) => next.or(dropped),
         };
         let Some(mut next) = next else {
-            let mut light = LightReady {
-                committed_entries: self.take_committed(raft),
-                ..LightReady::default()
+            let committed_entries = self.take_committed(raft);
+            let (messages, persisted_messages) = self.add_outbox(raft, Vec::new(), Vec::new());
+            let light = LightReady {
+                commit_index: None,
+                committed_entries,
+                messages,
             };
-            let mut persisted_messages = Vec::new();
-            self.add_outbox(raft, &mut light.messages, &mut persisted_messages);
             return Ready {
                 number: self.number,
                 ss,
@@ -115,13 +116,14 @@ impl Output {
             };
         };
         self.number.native = next.number;
-        if !next.messages.is_empty() && self.do_messages_wait(raft) {
+        if self.do_messages_wait(raft) && !next.messages.is_empty() {
             prepend(&mut next.messages_after_persist, &mut next.messages);
         }
         let mut light = self.take_light(&mut next, raft);
         let mut persisted_messages = convert::messages(&mut next.messages_after_persist);
         if !raft.outgoing.outbox.msgs.is_empty() {
-            self.add_outbox(raft, &mut light.messages, &mut persisted_messages);
+            (light.messages, persisted_messages) =
+                self.add_outbox(raft, light.messages, persisted_messages);
         }
         let next = self.returned.insert(next);
         let snapshot = match next.snapshot.as_deref() {
@@ -152,19 +154,20 @@ impl Output {
     }
 
     /// Moves the messages that did not come with the output of the `almadia` node to one of the lists of a `Ready`.
-    #[inline(never)]
+    #[cold]
     fn add_outbox<T: Storage>(
         &self,
         raft: &mut Raft<T>,
-        messages: &mut Vec<Message>,
-        persisted: &mut Vec<Message>,
-    ) {
+        mut messages: Vec<Message>,
+        mut persisted: Vec<Message>,
+    ) -> (Vec<Message>, Vec<Message>) {
         let waits = take(&mut raft.outgoing.waits) && !raft.outgoing.outbox.msgs.is_empty()
             || self.do_messages_wait(raft);
         prepend(
-            if waits { persisted } else { messages },
+            if waits { &mut persisted } else { &mut messages },
             &mut raft.outgoing.outbox.msgs,
         );
+        (messages, persisted)
     }
 
     /// Returns the held output together with all later output, so that the application is never one `Ready` behind.
@@ -203,8 +206,7 @@ impl Output {
             }
         };
         from.committed_entries.clear();
-        let mut messages = convert::messages(&mut from.messages);
-        raft.limit_sizes(&mut messages);
+        let messages = raft.limit_sizes(convert::messages(&mut from.messages));
         LightReady {
             commit_index: None,
             committed_entries,
@@ -238,6 +240,7 @@ impl Output {
         entries
     }
 
+    #[inline(always)]
     fn return_committed<T: Storage>(&mut self, runs: &[Entries], raft: &mut Raft<T>) -> Vec<Entry> {
         if runs.is_empty() {
             return Vec::new();

@@ -223,6 +223,7 @@ impl<T: Storage> Raft<T> {
     }
 
     /// Copies the state of the `almadia` node into the public fields.
+    #[inline]
     fn refresh(&mut self) {
         if self.shown.transferee.is_some() {
             self.show_transfer();

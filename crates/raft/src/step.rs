@@ -51,6 +51,7 @@ impl<T: Storage> Raft<T> {
     /// Processes a message of any kind that is not [local](is_local_msg).
     ///
     /// Takes the parts out of the message one by one. This is faster than moving the whole message, because messages are large.
+    #[inline]
     pub(crate) fn receive(&mut self, message: &mut Message) -> Result<()> {
         let kind = message.get_msg_type();
         let is_answer = matches!(
@@ -60,7 +61,8 @@ impl<T: Storage> Raft<T> {
         let is_frequent = (is_answer
             || matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat))
             && message.term != 0
-            && ![INVALID_ID, self.id].contains(&message.from);
+            && message.from != INVALID_ID
+            && message.from != self.id;
         if !is_frequent && self.step_rare(message)? {
             return Ok(());
         }

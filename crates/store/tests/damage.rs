@@ -113,11 +113,18 @@ async fn a_single_node_reports_the_damage_and_keeps_its_other_data() {
         .arg(&backup)
         .output()
         .unwrap();
-    assert!(
-        String::from_utf8_lossy(&output.stderr).contains("is damaged"),
-        "{output:?}"
-    );
-    assert!(!output.status.success() && !backup.exists());
+    // The log still has all commands, so the backup does not need the damaged file.
+    assert!(output.status.success(), "{output:?}");
+    let folder = TempDir::new().unwrap();
+    let new = Processes::local(folder.path(), 1, None, Vec::new()).unwrap();
+    let mut new = new.with_program(Path::new(PROGRAM));
+    let mut restore = new.command(0, &["restore", backup.to_str().unwrap()]);
+    assert!(restore.output().unwrap().status.success());
+    new.start_all().await.unwrap();
+    let value = value_of(&mut new.client(0, PATIENCE), "d").await;
+    assert_eq!(value.unwrap(), "\"balance=100\"");
+    new.stop_all().await;
+
     let mut client = cluster.client(0, PATIENCE);
     let health = client.call("cluster.health", json!({})).await.unwrap();
     assert!(

@@ -388,6 +388,7 @@ impl Placement {
     ///
     /// The group continues with the latest log that a remaining replica has, even if that replica is closed or has failed. The planner
     /// then adds new replicas. **Writes that only the lost hosts have stored are missing.** The handles stay valid. The call can be repeated.
+    /// Until the group is complete again, a host that comes back keeps its old replica for a further recovery, unless it gets a new one.
     ///
     /// # Errors
     ///

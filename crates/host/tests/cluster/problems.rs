@@ -153,8 +153,11 @@ fn a_backup_copies_another_replica_or_names_the_group() {
         matches!(&error, BackupError::Unavailable(it) if *it == ["group 1"]),
         "{error}"
     );
-    let partial = hosts[0].cluster_backup().allow_partial().save(&file);
-    assert_eq!(partial.unwrap().missing, ["group 1"]);
+    let partial = || hosts[0].cluster_backup().allow_partial().save(&file);
+    assert!(matches!(partial(), Err(BackupError::Unavailable(_))));
+    let others = hosts.each_ref().map(|it| it.group_blocking(2, ()).unwrap());
+    others[0].write_blocking("x").unwrap();
+    assert_eq!(partial().unwrap().missing, ["group 1"]);
 }
 
 #[test]

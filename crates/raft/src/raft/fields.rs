@@ -83,9 +83,10 @@ impl<T: Storage> Raft<T> {
 
     /// Splits the messages that are too large, because the application has lowered `max_msg_size`.
     #[inline(always)]
-    pub(crate) fn limit_sizes(&self, messages: &mut Vec<Message>) {
-        if self.max_msg_size < self.raft_log.node.config().max_message_bytes() {
-            split_appends(messages, self.max_msg_size);
+    pub(crate) fn limit_sizes(&self, messages: Vec<Message>) -> Vec<Message> {
+        match self.max_msg_size < self.raft_log.node.config().max_message_bytes() {
+            true => split_appends(messages, self.max_msg_size),
+            false => messages,
         }
     }
 
@@ -102,8 +103,9 @@ impl<T: Storage> Raft<T> {
 }
 
 #[cold]
-fn split_appends(messages: &mut Vec<Message>, max_bytes: u64) {
-    for mut message in std::mem::take(messages) {
+fn split_appends(whole: Vec<Message>, max_bytes: u64) -> Vec<Message> {
+    let mut messages = Vec::new();
+    for mut message in whole {
         if message.get_msg_type() != MessageType::MsgAppend || message.entries.len() < 2 {
             messages.push(message);
             continue;
@@ -120,4 +122,5 @@ fn split_appends(messages: &mut Vec<Message>, max_bytes: u64) {
             (message.index, message.log_term) = last;
         }
     }
+    messages
 }
