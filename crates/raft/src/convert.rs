@@ -277,17 +277,11 @@ pub(crate) fn entry(entry: &almadia::Entry) -> Entry {
     }
 }
 
-/// Most lists of a `Ready` are empty, and these need no call.
-#[inline(always)]
-pub(crate) fn entries(runs: &[Entries]) -> Vec<Entry> {
-    match runs.is_empty() {
-        true => Vec::new(),
-        false => some_entries(runs),
-    }
-}
-
 #[inline]
-fn some_entries(runs: &[Entries]) -> Vec<Entry> {
+pub(crate) fn entries(runs: &[Entries]) -> Vec<Entry> {
+    if runs.is_empty() {
+        return Vec::new();
+    }
     let mut converted = Vec::with_capacity(runs.iter().map(Entries::len).sum());
     for run in runs {
         // With a known length, each entry is created where it stays.
@@ -339,16 +333,11 @@ pub(crate) fn message(from: almadia::Message) -> Message {
     message
 }
 
-#[inline(always)]
-pub(crate) fn messages(from: &mut Vec<almadia::Message>) -> Vec<Message> {
-    match from.is_empty() {
-        true => Vec::new(),
-        false => some_messages(from),
-    }
-}
-
 #[inline]
-fn some_messages(from: &mut Vec<almadia::Message>) -> Vec<Message> {
+pub(crate) fn messages(from: &mut Vec<almadia::Message>) -> Vec<Message> {
+    if from.is_empty() {
+        return Vec::new();
+    }
     // With room for further messages, the allocator would need its slow path.
     let mut messages = Vec::with_capacity(from.len());
     // Messages are large, so they are created where they stay.

@@ -240,7 +240,6 @@ impl Output {
         entries
     }
 
-    #[inline(always)]
     fn return_committed<T: Storage>(&mut self, runs: &[Entries], raft: &mut Raft<T>) -> Vec<Entry> {
         if runs.is_empty() {
             return Vec::new();

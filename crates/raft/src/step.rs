@@ -51,7 +51,6 @@ impl<T: Storage> Raft<T> {
     /// Processes a message of any kind that is not [local](is_local_msg).
     ///
     /// Takes the parts out of the message one by one. This is faster than moving the whole message, because messages are large.
-    #[inline]
     pub(crate) fn receive(&mut self, message: &mut Message) -> Result<()> {
         let kind = message.get_msg_type();
         let is_answer = matches!(
