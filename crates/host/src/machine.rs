@@ -31,7 +31,9 @@ pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport, Save
 pub(crate) use self::callers::{
     Caller, Callers, Delivery, QUEUE_BYTES, Reader, WRITE_BYTES, Waiter, answer,
 };
-pub(crate) use self::command::{Decoded, LogCommand, is_routed, is_thaw, is_write, reset_in};
+pub(crate) use self::command::{
+    Decoded, LogCommand, child_in, is_routed, is_thaw, is_write, reset_in,
+};
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
 pub(crate) use self::group_file::GroupFile;
 pub(crate) use self::group_list::GroupNews;

@@ -34,6 +34,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot::Sender;
+
 use self::event::{Call, Done, Effect, Event, Job, Outcome, Process, Request};
 use self::linger::Linger;
 use self::placement::PlacementParts;
@@ -71,6 +73,8 @@ pub struct Engine {
     neighbors: Neighbors,
     members: MemberChanges,
     hand_over: HandOver,
+    /// The calls that wait until the end of a restore is durable.
+    restorers: Vec<Sender<()>>,
     reporter: Reporter,
     placement: PlacementParts,
     agent: Agent,
@@ -107,6 +111,7 @@ impl Engine {
             neighbors: Neighbors::new(settings.clone(), storage.me()),
             members: MemberChanges::new(),
             hand_over: HandOver::default(),
+            restorers: Vec::new(),
             placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),
             agent: Agent::default(),

@@ -39,7 +39,7 @@ use std::{fmt, io};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::catalog::Amendment;
+pub(crate) use self::catalog::{Amendment, Orphan};
 pub(crate) use self::catalog::{Catalog, Change};
 pub(crate) use self::coordinator::{Coordinator, CoordinatorDone};
 pub(crate) use self::copy::CatalogCopy;

@@ -89,6 +89,7 @@ pub(crate) enum Fault {
     PlacedUndrained,
     PlacedFrozenWrites,
     PlacedEarlyThaw,
+    PlacedUncopiedChild,
     ServiceUnknownField,
     ServiceEarlyCommand,
     ServiceEarlyVersion,

@@ -26,6 +26,8 @@ mod procedure;
 mod protocol;
 mod single;
 mod survey;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use self::agent::{Agent, AgentDone, RecoveryCall, Surroundings};
 pub(crate) use self::copies::is_last_piece;

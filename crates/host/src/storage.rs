@@ -32,7 +32,7 @@ pub(crate) use self::group::{
     write_first_voters, write_on_disk, write_snapshot, write_to_recover, write_version,
 };
 pub(crate) use self::hold::{Hold, read_hold, write_hold};
-use self::host::{About, write_others};
+use self::host::{About, Others};
 pub(crate) use self::host::{
     HostDirectory, Random, read_acted, write_acted, write_fence, write_outdated,
 };
@@ -66,6 +66,8 @@ pub(crate) enum Written {
     Incarnation(GroupId),
     /// A step of the request of a recovery with this number.
     Recovery(u64),
+    /// The end of the restore of a cluster.
+    Restored,
     /// No work waits, but the batch has to be written.
     Nothing,
 }
@@ -99,6 +101,7 @@ pub(crate) struct Storage {
     state: LogState,
     /// Whether writes wait for room. False if they would wait forever, because the entries of stuck groups cannot be moved.
     pub(crate) is_limited: bool,
+    others: Others,
     jobs: Vec<LogJob>,
     now: u64,
     /// The error of the last write, and the tick of the next attempt.
@@ -146,6 +149,7 @@ impl Storage {
             unwritten_bytes: 0,
             accepted_bytes: 0,
             is_limited: true,
+            others: Others::default(),
             jobs: Vec::new(),
             now: 0,
             write_failure: None,
@@ -228,7 +232,8 @@ impl Storage {
         starts: &Starts,
         features: &BTreeMap<ReplicaId, Features>,
     ) {
-        write_others(self.report(Written::Nothing), starts, features);
+        self.others.write(&mut self.batch, starts, features);
+        self.report(Written::Nothing);
     }
 
     /// Returns a job for the writer. Its result contains the time that it has taken.

@@ -518,8 +518,20 @@ impl Order {
         }
     }
 
+    /// Ends all recoveries whose calls have ended with their hosts.
+    pub(crate) fn end_recoveries(&mut self) {
+        let running = self
+            .recoveries
+            .iter_mut()
+            .filter(|it| it.stage == Stage::Running);
+        running.for_each(|it| it.stage = Stage::Returned);
+    }
+
     /// Ends the wait for a call that shows the outcome of the recoveries. A later loss then has a floor of its own.
     pub(crate) fn close_recoveries(&mut self) {
+        if self.open_floor().is_some() {
+            self.least = 0;
+        }
         self.closed = self.recoveries.len();
     }
 

@@ -155,6 +155,7 @@ pub(crate) fn has_outside_cause(error: &str) -> bool {
         "simulated",
         "no storage space",
         "disk is full",
+        "the recovery needs",
         "Install the program",
     ]
     .iter()
@@ -353,8 +354,10 @@ impl Operator {
 
     pub(crate) fn start(&mut self, console: &mut Console<'_, '_>, at: usize) {
         self.rollout.install(console, &mut self.dice, at);
-        if let Err(error) = console.start(at) {
-            Self::cannot_open(console, at, error);
+        match console.start(at) {
+            Ok(()) => {}
+            Err(OpenError::IncompleteRestore(_)) => self.repeat_restore(console, at),
+            Err(error) => Self::cannot_open(console, at, error),
         }
     }
 
@@ -416,7 +419,7 @@ impl Operator {
     }
 
     /// Reacts to an error of opening a host or a group. If its cause can end, the operator tries again later.
-    fn cannot_open(console: &mut Console<'_, '_>, at: usize, error: OpenError) {
+    pub(crate) fn cannot_open(console: &mut Console<'_, '_>, at: usize, error: OpenError) {
         if has_outside_cause(&error.to_string()) {
             console.note(format_args!("{} cannot open: {error}", name(at)));
             console.record(Record::CannotOpen(at, error));

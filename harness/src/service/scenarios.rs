@@ -152,6 +152,8 @@ scenarios! {
     placement::idle_followers_notice_a_failed_replica: Placement, BOTH;
     placement::a_lagging_parent_splits: Placement, BOTH;
     placement::a_split_without_its_child_is_aborted: Placement, BOTH;
+    placement::the_survivor_of_a_split_has_both_halves: Placement, BOTH;
+    placement::a_split_that_the_catalog_has_lost_keeps_its_data: Placement, BOTH;
     placement::a_granted_read_outlasts_its_replica: Placement, BOTH;
     placement::a_group_is_recovered: Placement, BOTH;
     placement::a_cluster_is_recovered: Placement, BOTH;

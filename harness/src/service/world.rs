@@ -341,10 +341,9 @@ impl<'a> World<'a> {
                 .into_iter()
                 .filter(|&it| facts.group(it).is_recovered()),
         );
-        // A call of a recovery may have ended with its host.
         groups
             .iter()
-            .for_each(|&it| facts.group(it).end_recovery(false));
+            .for_each(|&it| facts.group(it).end_recoveries());
         drop(facts);
         if let Some(&at) = self.operator.members.first() {
             groups.into_iter().for_each(|group| self.read(at, group));

@@ -316,14 +316,7 @@ impl HostBuilder {
     ///
     /// If the directory, the address or a setting cannot be used.
     pub fn open<M: Machine>(self, machine: M) -> Result<Replicated<M>, OpenError> {
-        self.start(|settings, files, _| {
-            let directory = settings.directory.clone();
-            let started = launch::open(settings, files, machine, Instant::now())?;
-            match started.0.is_restoring() {
-                true => Err(OpenError::IncompleteRestore(directory)),
-                false => Ok(started),
-            }
-        })
+        self.start(|settings, files, _| launch::open(settings, files, machine, Instant::now()))
     }
 
     /// Checks the address and the times, and returns the settings for the engine. This is not part of the API.

@@ -2,8 +2,8 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{BufWriter, Write};
-use std::path::Path;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::SystemTime;
 
@@ -17,7 +17,7 @@ use super::waiting::race;
 use crate::backup::archive::{Archive, Source};
 use crate::backup::format::BackupSummary;
 use crate::backup::saving::{BackupProgress, Lister, Listing, save};
-use crate::machine::{Machine, Replica};
+use crate::machine::{Machine, Replica, while_opening};
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::node::tuning::ELECTION_TICKS;
 use crate::recovery::Hosts;
@@ -154,7 +154,7 @@ impl Lister for Client {
 }
 
 /// The file of a [backup of a cluster](Replicated::cluster_backup), which is complete and undamaged.
-pub struct BackupFile(pub(super) Archive);
+pub struct BackupFile(pub(super) Archive, PathBuf);
 
 impl fmt::Debug for BackupFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -169,13 +169,13 @@ impl BackupFile {
     ///
     /// If the file cannot be read, is cut, or is damaged.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, BackupError> {
-        let path = path.as_ref().to_owned();
+        let (path, own) = (path.as_ref().to_owned(), path.as_ref().to_owned());
         let open = move || {
             File::open(&path)
                 .map(|it| Box::new(it) as Box<dyn Source>)
                 .map_err(|it| backup::named(&path, &it))
         };
-        Archive::new(open).map(Self)
+        Archive::new(open).map(|it| Self(it, own))
     }
 
     /// Returns what the backup contains.
@@ -189,9 +189,17 @@ impl BackupFile {
     ///
     /// # Errors
     ///
-    /// If the backup has no such group, or if a file cannot be read or written.
+    /// If the backup has no such group, if a file cannot be read or written, or if `path` is the backup itself.
     pub fn extract(&self, id: u64, path: impl AsRef<Path>) -> Result<(), BackupError> {
-        Ok(backup::write(&mut self.0.content(id)?, path.as_ref())?)
+        let (path, own) = (path.as_ref(), self.1.canonicalize().ok());
+        if path.canonicalize().is_ok_and(|it| Some(it) == own) {
+            let error = io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "it is the backup itself. Choose another file",
+            );
+            return Err(backup::named(path, &error).into());
+        }
+        Ok(backup::write(&mut self.0.content(id)?, path)?)
     }
 
     /// Gives an empty state machine the saved state of the group with this [id](crate::GroupBackup::id), and returns it. This needs no
@@ -202,7 +210,7 @@ impl BackupFile {
     /// If the backup has no such group, if the file cannot be read, or if the state machine refuses the data.
     pub fn load<M: Machine>(&self, id: u64, machine: M) -> Result<M, BackupError> {
         let (content, mut replica) = (self.0.content(id)?, Replica::new(machine));
-        replica.restore_backup(content).map_err(OpenError::State)?;
+        while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
         Ok(replica.into_machine())
     }
 }

@@ -184,10 +184,12 @@ impl<M: Machine + Placeable> Placed<M> {
         let order = Order::Group(self.name().to_owned(), Some(self.id.0), order);
         let split = async {
             let id = self.client.order(order).await?;
-            match self.client.wait_for(id, |it| it.parent().is_none()).await? {
-                true => Ok(Self::new(&self.client, id, name)),
-                false => Err(PlacementError::SplitAborted),
-            }
+            let ended = self.client.watch(move |it| match it.view.catalog.get(id) {
+                Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
+                Some(child) => child.parent().is_none().then_some(Ok(())),
+                None => Some(Err(PlacementError::SplitAborted)),
+            });
+            ended.await?.map(|()| Self::new(&self.client, id, name))
         };
         self.client.in_time(split).await
     }

@@ -19,6 +19,9 @@ use crate::storage::{HostDirectory, entries_from};
 /// Opens the directory. A host without a list of other hosts forms a cluster with only itself.
 pub(crate) fn open(settings: &Settings, files: AnyFiles) -> Result<HostDirectory, OpenError> {
     let mut directory = HostDirectory::open(files, settings)?;
+    if directory.about.restoring.is_some() {
+        return Err(OpenError::IncompleteRestore(settings.directory.clone()));
+    }
     let is_alone = settings.cluster.is_empty() && !settings.only_joins;
     if is_alone && directory.about.identity.plan.is_none() {
         let plan = alone(settings, &mut directory, settings.name.clone())?;

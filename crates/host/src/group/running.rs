@@ -384,7 +384,7 @@ impl RunningGroup {
             // The Raft node needs ticks to read the committed entries again.
             self.raft.wake();
         }
-        if self.applied >= self.handed {
+        if self.applied >= self.handed || self.applier.awaits_child() {
             self.progressed = now;
         }
         self.read_failure

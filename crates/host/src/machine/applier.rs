@@ -6,14 +6,14 @@
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use almadia::{Entries, Payload, Snapshot};
 use parking_lot::Mutex;
 
 use super::callers::{Caller, Callers, answer};
-use super::command::is_verify;
+use super::command::{child_in, is_thaw, is_verify};
 use super::replica::{Applied, Task};
 use super::saving::{Saving, Step};
 use super::shared::{AnyReplica, Summary, guarded};
@@ -71,6 +71,9 @@ pub(crate) struct Applier {
     is_paused: AtomicBool,
     /// The number of further tasks that have to be fast enough for an inline job, before this is expected of the next one.
     doubts: AtomicU8,
+    /// The children of the last split whose command had to wait, and of the last one whose command may be applied.
+    awaited_child: AtomicU64,
+    released_child: AtomicU64,
 }
 
 struct Progress {
@@ -104,6 +107,8 @@ impl Applier {
             is_stopped: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
             doubts: AtomicU8::new(1),
+            awaited_child: AtomicU64::new(0),
+            released_child: AtomicU64::new(0),
         }
     }
 
@@ -134,6 +139,40 @@ impl Applier {
         self.is_paused.store(true, Ordering::Relaxed);
     }
 
+    /// Returns whether the next entry completes a split, and waits for [`release_child`](Self::release_child).
+    pub(crate) fn awaits_child(&self) -> bool {
+        self.awaited_child.load(Ordering::Relaxed) > self.released_child.load(Ordering::Relaxed)
+    }
+
+    /// Allows the command with which a parent drops the data of this child. Returns whether that is new. A job has to follow then.
+    pub(crate) fn release_child(&self, child: u64) -> bool {
+        self.released_child.fetch_max(child, Ordering::Relaxed) < child
+    }
+
+    /// Returns whether the next task begins with such a command, which is not allowed yet.
+    fn stops_for_child(&self, tasks: &VecDeque<Task>) -> bool {
+        let Some(Task::Apply(runs)) = tasks.front() else {
+            return false;
+        };
+        let child = match runs.iter().flatten().next().map(|it| &it.payload) {
+            Some(Payload::Data(data)) => child_in(data),
+            Some(Payload::Change(_)) | None => None,
+        };
+        let is_parent = |&child: &u64| {
+            child != self.key.group.0 && self.replica.frozen().is_some_and(|it| it.child == child)
+        };
+        child.filter(is_parent).is_some_and(|child| {
+            self.awaited_child.store(child, Ordering::Relaxed);
+            self.awaits_child() && !planted!(PlacedUncopiedChild)
+        })
+    }
+
+    /// Puts unfinished tasks before those that were added meanwhile.
+    fn put_back(&self, unfinished: impl IntoIterator<Item = Task>) {
+        let mut waiting = self.tasks.lock();
+        *waiting = unfinished.into_iter().chain(waiting.drain(..)).collect();
+    }
+
     /// Carries out the tasks that are waiting now. While the state machine is stuck, only a job with `is_retry` does anything.
     pub(crate) fn run(
         &self,
@@ -150,6 +189,9 @@ impl Applier {
             && !self.is_paused.load(Ordering::Relaxed)
             && (progress.is_incomplete || !tasks.is_empty())
         {
+            if !progress.is_incomplete && self.stops_for_child(&tasks) {
+                return self.put_back(tasks);
+            }
             let task = (!progress.is_incomplete)
                 .then(|| self.next_task(&mut tasks, progress.slice))
                 .flatten();
@@ -163,9 +205,7 @@ impl Applier {
                         None => Operation::Apply,
                     };
                     (progress.is_stuck, progress.is_incomplete) = (true, restore.is_none());
-                    let mut waiting = self.tasks.lock();
-                    let unfinished = restore.into_iter().chain(tasks);
-                    *waiting = unfinished.chain(waiting.drain(..)).collect();
+                    self.put_back(restore.into_iter().chain(tasks));
                     return report(MachineReport::Stuck(operation, error));
                 }
                 Err(error) => {
@@ -185,16 +225,21 @@ impl Applier {
         }
     }
 
-    /// Like [`next_task`], but ends the task at an entry at which the replicas compare their states.
+    /// Like [`next_task`], but ends the task at an entry at which the replicas compare their states, and before one that
+    /// completes a split.
     fn next_task(&self, tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
-        let verify = match tasks.front()? {
+        let length = match tasks.front()? {
             Task::Apply(runs) => {
-                let mut entries = runs.iter().flatten().take(slice);
-                entries.position(|it| matches!(&it.payload, Payload::Data(data) if is_verify(data)))
+                let mut entries = runs.iter().flatten().take(slice).enumerate();
+                entries.find_map(|(at, it)| match &it.payload {
+                    Payload::Data(data) if is_verify(data) => Some(at + 1),
+                    Payload::Data(data) if is_thaw(data) && at > 0 => Some(at),
+                    Payload::Data(_) | Payload::Change(_) => None,
+                })
             }
             Task::Restore(_) => None,
         };
-        next_task(tasks, verify.map_or(slice, |at| at + 1))
+        next_task(tasks, length.unwrap_or(slice))
     }
 
     fn perform(

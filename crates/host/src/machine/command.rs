@@ -98,6 +98,12 @@ pub(crate) fn is_thaw(command: &[u8]) -> bool {
     command.first() == Some(&THAW)
 }
 
+/// Returns the id of the new group, if a command completes a split.
+pub(crate) fn child_in(command: &[u8]) -> Option<u64> {
+    let decoded = is_thaw(command).then(|| Decoded::of(command))??;
+    Some(decoded.id.number)
+}
+
 /// Returns the content of a command, if it is a reset.
 #[inline]
 pub(crate) fn reset_in(command: &[u8]) -> Option<Box<Reset>> {

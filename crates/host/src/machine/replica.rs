@@ -172,8 +172,10 @@ impl<M: Machine> Replica<M> {
         }
         let snapshot = storage.last_snapshot()?;
         if let Some(snapshot) = snapshot.filter(|it| it.last_included > self.last_applied()) {
-            let content = snapshots.read(storage.id(), snapshot.last_included)?;
-            self.restore(&snapshot, content)?;
+            let content = snapshots.read(storage.id(), snapshot.last_included);
+            let restored = content.map(|it| self.restore(&snapshot, it));
+            let restored = restored.unwrap_or_else(|error| Err(error.into()));
+            restored.map_err(|it| true_cause(it, &snapshot, (storage.id(), snapshots)))?;
             mark = None;
         }
         let LogId { index, .. } = self.last_applied();
@@ -288,7 +290,8 @@ impl<M: Machine> Replica<M> {
                     true => ReplicaError::Io(error),
                     false => ReplicaError::Disk(error),
                 });
-                self.restore(snapshot, file?)
+                let restored = self.restore(snapshot, file?);
+                restored.map_err(|it| true_cause(it, snapshot, (group, snapshots)))
             }
         }
     }
@@ -563,6 +566,18 @@ impl<M: Machine> Replica<M> {
         self.pending.clear();
         self.applying = None;
         Ok(())
+    }
+}
+
+/// The checksum is at the end of a snapshot. Before it, damage can look like another format, another owner, or a failing state machine.
+fn true_cause<F: Files>(
+    error: ReplicaError,
+    snapshot: &Snapshot,
+    (group, snapshots): (GroupId, &Snapshots<F>),
+) -> ReplicaError {
+    match snapshots.check(group, snapshot.last_included) {
+        Ok(Err(damage)) => ReplicaError::of_lost_state(damage),
+        Ok(Ok(_)) | Err(_) => error,
     }
 }
 

@@ -21,7 +21,7 @@ use super::results::Origin;
 use super::{Agenda, Machine, Rules};
 use crate::api::error::OpenError;
 use crate::api::error::replica::{ReplicaError, is_permanent};
-use crate::membership::{Directed, Members, Roles, is_route};
+use crate::membership::{Directed, Members, Roles, Split, is_route};
 use crate::runtime::lock::StateLock;
 use crate::storage::GroupStorage;
 use crate::storage::files::AnyFiles;
@@ -79,6 +79,8 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn copy(&self) -> io::Result<StateCopy>;
     /// Returns the first voters of another group, if this state lists it and is not being changed.
     fn first_voters(&self, group: GroupId) -> Option<Bytes>;
+    /// Returns the split for which the state is frozen.
+    fn frozen(&self) -> Option<Split>;
     /// Calls `read` with the state machine, unless the group has stopped.
     fn inspect(&self, read: &mut dyn FnMut(&dyn Any));
 
@@ -382,6 +384,10 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
 
     fn first_voters(&self, group: GroupId) -> Option<Bytes> {
         self.slot.try_read()?.get()?.first_voters_of(group)
+    }
+
+    fn frozen(&self) -> Option<Split> {
+        self.slot.read().get()?.directed()?.frozen()
     }
 
     fn release(&self) {

@@ -80,15 +80,10 @@ impl Engine {
         }
     }
 
-    /// Returns whether this host has begun to restore the backup of a cluster, and has not finished.
-    pub(crate) const fn is_restoring(&self) -> bool {
-        self.storage.about.restoring.is_some()
-    }
-
     fn end_restore(&mut self, caller: Sender<()>) {
         self.storage.about.restoring = None;
-        self.storage.store_about(Written::Nothing);
-        reply(caller, ());
+        self.storage.store_about(Written::Restored);
+        self.restorers.push(caller);
     }
 
     /// Passes the leadership of all groups to other hosts. Without a caller, the host stops afterwards.

@@ -9,6 +9,7 @@ use super::event::Outcome;
 use crate::api::status::State;
 use crate::cluster::OwnRequest;
 use crate::group::{GroupDone, LifeEvent};
+use crate::jobs::reply;
 use crate::machine::{MachineReport, Summary};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
 use crate::placement::send_results;
@@ -79,6 +80,7 @@ impl Engine {
             }
             Written::Incarnation(id) => self.placement.reconciler.written(id, life_cycle, storage),
             Written::Recovery(number) => self.with_agent(|agent, host| agent.written(number, host)),
+            Written::Restored => self.restorers.drain(..).for_each(|it| reply(it, ())),
             Written::Nothing => {}
         }
     }
@@ -177,9 +179,11 @@ impl Engine {
     /// This is never taken back. Otherwise a new member with unknown features, or a failure of the first group, would lift the limit.
     pub(super) fn allow_kept_files(&mut self) {
         let (groups, transport) = (&self.groups, &self.transport);
-        // After a recovery, no host can go back. The lost members never announce their features.
+        // After a recovery, and with placement, no host can go back. Lost members never announce their features.
         let are_known = || {
-            transport.fence().is_some() || groups.all_members_have(Features::KEPT_FILES, transport)
+            transport.fence().is_some()
+                || self.placement.catalog.is_enabled()
+                || groups.all_members_have(Features::KEPT_FILES, transport)
         };
         if !self.compaction.may_keep && are_known() {
             self.compaction.may_keep = true;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::amendment::Amendment;
+pub(crate) use self::amendment::{Amendment, Orphan};
 use super::record::{Description, Record, Seed, hosts_of};
 use super::{MoveReason, Policy};
 use crate::membership::{RESERVED, host_of};
@@ -139,6 +139,11 @@ impl Catalog {
         self.head.index
     }
 
+    /// Returns whether a group with this id was created, even if it is deleted now.
+    pub(crate) const fn has_issued(&self, id: u64) -> bool {
+        id <= RESERVED.start + self.head.created
+    }
+
     /// Returns the name of each member.
     pub(crate) fn members(&self) -> &BTreeMap<u64, String> {
         &self.head.roster.names
@@ -146,8 +151,9 @@ impl Catalog {
 
     /// Returns the description of each group, and the groups that take part in a split.
     pub(crate) fn listing(&self) -> (BTreeMap<u64, Option<Description>>, BTreeSet<u64>) {
+        let is_child = |it: &Seed| matches!(it, Seed::Split(..) | Seed::LostSplit);
         let is_splitting =
-            |it: &Record| it.child.is_some() || matches!(it.seed.as_deref(), Some(Seed::Split(..)));
+            |it: &Record| it.child.is_some() || it.seed.as_deref().is_some_and(is_child);
         let splitting = self
             .groups()
             .filter(|it| is_splitting(it.1))

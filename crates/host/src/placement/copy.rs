@@ -135,7 +135,11 @@ impl CatalogCopy {
             let is_out = groups
                 .get(CATALOG)
                 .map(|it| it.raft.is_removed() || it.is_paused());
-            self.is_running = is_out.is_some();
+            let was_running = mem::replace(&mut self.is_running, is_out.is_some());
+            if !was_running {
+                // A read can already succeed, so the view needs the state from the snapshot.
+                self.follow(Vec::new());
+            }
             self.is_lost = is_out
                 .unwrap_or_else(|| life_cycle.failure().is_some() || life_cycle.has_ended(CATALOG));
         }
@@ -149,7 +153,6 @@ impl CatalogCopy {
                 let error = opened.unwrap_or(Err(OpenError::Stopped)).err();
                 self.next_opening = error.as_ref().map_or(u64::MAX, |_| now + ELECTION_TICKS);
                 (self.opening, self.error) = (None, error.map(|it| it.to_string()));
-                self.follow(Vec::new());
             }
             None if now >= self.next_opening => {
                 let (machine, (caller, opening)) = (CatalogMachine::default(), oneshot::channel());

@@ -75,9 +75,9 @@ pub enum PlacementError {
         "the split was given up, because the new group did not start in time. Check the status of its hosts, and try again"
     )]
     SplitAborted,
-    /// A move got another target before it was complete.
+    /// A move got another target before it was complete, or a recovery has continued the new group of a split without its parent.
     #[error(
-        "the move got another target, for example because a host was lost. `Placement::report` shows the replicas"
+        "the move got another target, for example because a host was lost, or a recovery has ended the split. `Placement::report` shows the result"
     )]
     Superseded,
     /// A value cannot be encoded or decoded, or the state machine has failed to answer.

@@ -158,7 +158,7 @@ impl ClusterView {
         let refuse = |reason| Err(PlacementError::Group(record.about.name.clone(), reason));
         Ok(match order {
             GroupOrder::Delete if record.child.is_some() => {
-                let reason = "is being split. Try again afterwards, or delete the new group first";
+                let reason = "is being split. Try again afterwards. If it has no copy, recover the new group first, which may have its data";
                 return refuse(reason);
             }
             GroupOrder::Delete => Some(GroupChange::Delete),

@@ -7,11 +7,12 @@
 //! A *mark* in the log names the *incarnation* of a group on this host. It is written first and removed last, so a restart finds all
 //! data, and repeats an interrupted destruction. The next incarnation begins only when the mark is gone.
 //!
-//! The life cycle of groups does the opening, the closing and the clearing. `seeds` prepares the first states, and `duties` completes
-//! the moves and the splits of running replicas.
+//! The life cycle of groups does the opening, the closing and the clearing. `seeds` prepares the first states. `duties` completes
+//! the moves of running replicas, and `splits` their splits.
 
 mod duties;
 mod seeds;
+mod splits;
 #[cfg(test)]
 mod tests;
 
@@ -97,8 +98,14 @@ struct Incarnation {
     stage: Stage,
     /// Whether the state machine has data that belongs to no log.
     has_leftovers: bool,
+    /// Whether the last opening has needed a damaged snapshot.
+    lacks_state: bool,
     /// The tick from which the time limit of a split counts.
     frozen_since: Option<u64>,
+    /// The tick since which the command of a split waits for the copy on this host.
+    awaits_child_since: Option<u64>,
+    /// The group on this host that was last seen frozen with the first state of this one.
+    parent: Option<GroupId>,
 }
 
 /// Why a replica does not work, since which tick, and the tick of the next attempt.
@@ -139,7 +146,10 @@ impl Reconciler {
             mark,
             stage,
             has_leftovers: false,
+            lacks_state: false,
             frozen_since: None,
+            awaits_child_since: None,
+            parent: None,
         };
         self.incarnations.insert(id, incarnation);
     }
@@ -157,6 +167,12 @@ impl Reconciler {
             stage,
             Some(Stage::Condemning | Stage::Condemned | Stage::Clearing | Stage::Forgetting)
         )
+    }
+
+    /// Returns the groups whose last opening has needed a damaged snapshot.
+    pub(crate) fn without_state(&self) -> impl Iterator<Item = GroupId> {
+        let all = self.incarnations.iter();
+        all.filter(|it| it.1.lacks_state).map(|it| *it.0)
     }
 
     pub(crate) fn mark_of(&self, id: GroupId) -> Option<&Mark> {

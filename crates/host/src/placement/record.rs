@@ -66,6 +66,8 @@ pub(crate) enum Seed {
     Backup(u64),
     /// The parent until it has completed the split, and the commands for the parent and for the child.
     Split(Option<u64>, [Bytes; 2]),
+    /// A split that cannot end, because its commands or its parent are lost. The child keeps all data of the parent.
+    LostSplit,
 }
 
 pub(super) fn hosts_of(replicas: &[u64]) -> Vec<u64> {
@@ -120,8 +122,20 @@ impl Record {
     pub(crate) fn parent(&self) -> Option<u64> {
         match self.seed.as_deref()? {
             Seed::Split(parent, _) => *parent,
-            Seed::Backup(_) => None,
+            Seed::Backup(_) | Seed::LostSplit => None,
         }
+    }
+
+    pub(crate) fn has_lost_split(&self) -> bool {
+        self.seed.as_deref() == Some(&Seed::LostSplit)
+    }
+
+    /// Returns whether the replica on a host begins with the state that the group had at its creation.
+    pub(super) fn begins_on(&self, host: u64) -> bool {
+        let is_founder = |it| self.founders.contains(&it);
+        self.recovery.is_none()
+            && self.recovered_from.is_none()
+            && self.replica_on(host).is_some_and(is_founder)
     }
 
     /// Both groups of a split have to stay on the same hosts.
@@ -137,8 +151,13 @@ impl Record {
         self.moving.is_none() && self.seed.is_none() && self.child.is_none()
     }
 
+    /// Returns 0 if the group never had a replica on the host.
+    fn last_incarnation(&self, host: u64) -> u16 {
+        self.incarnations.get(&host).copied().unwrap_or(0)
+    }
+
     pub(super) fn next_incarnation(&self, host: u64) -> Option<u16> {
-        let next = self.incarnations.get(&host).map_or(1, |last| last + 1);
+        let next = self.last_incarnation(host) + 1;
         (next < ROUTE).then_some(if self.is_adopting { 0 } else { next })
     }
 
@@ -224,19 +243,14 @@ impl Record {
 
     /// Returns whether a replica has left the group, so that its host may have begun to destroy it.
     pub(crate) fn has_dropped(&self, replica: u64) -> bool {
-        let last = self
-            .incarnations
-            .get(&host_of(replica))
-            .copied()
-            .unwrap_or(0);
+        let last = self.last_incarnation(host_of(replica));
         !self.is_adopting && !self.replicas.contains(&replica) && incarnation_of(replica) <= last
     }
 
     /// Returns the id for a replica that a recovery creates on a host.
     pub(crate) fn next_replica_on(&self, host: u64) -> u64 {
-        let last = self.incarnations.get(&host).copied().unwrap_or(0);
-        self.replica_on(host)
-            .unwrap_or(replica_id(host, (last + 1).min(ROUTE - 1)))
+        let next = (self.last_incarnation(host) + 1).min(ROUTE - 1);
+        self.replica_on(host).unwrap_or(replica_id(host, next))
     }
 
     pub(super) fn continue_as(&mut self, group: Continuation) -> Option<()> {
@@ -254,7 +268,7 @@ impl Record {
             .iter()
             .map(|&it| (host_of(it), incarnation_of(it)));
         for (host, used) in incarnations.chain(barred.into_iter().map(|it| (it, ROUTE - 1))) {
-            let last = self.incarnations.get(&host).copied().unwrap_or(0);
+            let last = self.last_incarnation(host);
             self.incarnations.insert(host, last.max(used));
         }
         (self.voters, self.leader, self.broken) = (vec![survivor], host_of(survivor), unreadable);
@@ -292,4 +306,6 @@ pub(crate) struct Continuation {
     pub(crate) unreadable: Vec<u64>,
     /// The hosts that keep the data of a state machine, and so can never get the group again.
     pub(crate) barred: Vec<u64>,
+    /// Whether the group is being split off from one that has no copy.
+    pub(crate) has_lost_parent: bool,
 }

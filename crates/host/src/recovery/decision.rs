@@ -7,9 +7,6 @@ use crate::membership::{CATALOG, FIRST_GROUP, RESERVED, era_of, host_of};
 use crate::placement::{Catalog, Record};
 use crate::storage::Reach;
 
-#[cfg(test)]
-mod tests;
-
 /// The inventory of each remaining host.
 pub(super) type Inventories = BTreeMap<u64, Inventory>;
 
@@ -36,6 +33,8 @@ pub(super) struct Case<'a> {
     /// Whether the catalog decides about the replicas, and its record if it still has one.
     pub(super) is_placed: bool,
     pub(super) record: Option<&'a Record>,
+    /// Whether the group has data, and waits for the end of a split whose parent has none.
+    pub(super) has_lost_parent: bool,
 }
 
 fn latest<'a>(copies: &[&'a Stored]) -> Option<&'a Stored> {
@@ -43,6 +42,10 @@ fn latest<'a>(copies: &[&'a Stored]) -> Option<&'a Stored> {
 }
 
 impl Stored {
+    pub(super) const fn has_data(&self) -> bool {
+        self.is_readable() && self.reach.index > 0
+    }
+
     /// Returns whether this log can be completed with the entries of another one.
     pub(super) fn can_follow(&self, donor: &Self) -> bool {
         let (reach, start) = (&self.reach, donor.start());
@@ -136,7 +139,7 @@ impl<'a> Case<'a> {
     pub(super) fn is_affected(&self, hosts: &Inventories) -> bool {
         let ended = latest(&self.with_logs()).map_or(0, |it| era_of(it.reach.last().term.0));
         let is_unknown = self.is_placed && self.record.is_none();
-        ended < self.era() || is_unknown || !self.has_majority(hosts)
+        ended < self.era() || is_unknown || self.has_lost_parent || !self.has_majority(hosts)
     }
 
     /// Returns whether an earlier recovery has continued without this replica, which therefore belongs to another history.
@@ -240,6 +243,18 @@ pub(super) fn cases<'a>(hosts: &'a Inventories, catalog: &'a Catalog) -> BTreeMa
         deleted.extend((case.record.is_none() && is_known).then_some(id));
     }
     cases.retain(|id, _| !deleted.contains(id));
+    for (id, parent) in catalog
+        .groups()
+        .filter_map(|(id, it)| Some((id, it.parent()?)))
+    {
+        let has_data = |id| {
+            cases
+                .get(&id)
+                .is_some_and(|it| it.copies.iter().any(|it| it.has_data()))
+        };
+        let has_lost_parent = has_data(id) && !has_data(parent);
+        cases.entry(id).or_default().has_lost_parent = has_lost_parent;
+    }
     cases
 }
 

@@ -1,15 +1,13 @@
 //! Reads what a host has stored. This changes nothing, and needs no state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 
 use almadia::{ConfState, LogIndex, Membership, NodeId, Payload, Snapshot, StorageError};
 use bytes::Bytes;
 
 use super::protocol::{Failure, Inventory, Lineup, Stored, failed};
-use crate::api::error::replica::is_permanent;
-use crate::machine::{first_voters, reset_in};
+use crate::machine::{child_in, first_voters, reset_in};
 use crate::membership::{FIRST_GROUP, Member, Members, era_of};
 use crate::placement::read_mark;
 use crate::storage::files::AnyFiles;
@@ -33,6 +31,7 @@ pub(super) struct Open {
     /// The members after the entry at this index.
     pub(super) members: (LogIndex, ConfState),
     pub(super) commit: LogIndex,
+    pub(super) applied: LogIndex,
     pub(super) has_disk: bool,
     pub(super) is_working: bool,
 }
@@ -47,6 +46,8 @@ pub(super) struct Knowledge {
     pub(super) listed: BTreeMap<GroupId, Bytes>,
     /// The groups whose data is being removed.
     pub(super) leaving: BTreeSet<GroupId>,
+    /// The groups whose last opening has needed a damaged snapshot.
+    pub(super) without_state: BTreeSet<GroupId>,
 }
 
 fn ids(nodes: &[NodeId]) -> Vec<u64> {
@@ -70,6 +71,8 @@ pub(super) fn last_snapshot(log: &GroupLog<AnyFiles>) -> Result<Option<Snapshot>
 struct Scan {
     lineups: Vec<Lineup>,
     names: Members,
+    /// The index of each command that completes a split, and its child.
+    splits: Vec<(LogIndex, u64)>,
     is_intact: bool,
 }
 
@@ -85,6 +88,7 @@ fn scan(
     let mut scan = Scan {
         lineups: Vec::from_iter(members.as_ref().map(lineup)),
         names: Members::default(),
+        splits: Vec::new(),
         is_intact: true,
     };
     for entries in entries_from(log, first) {
@@ -95,6 +99,11 @@ fn scan(
             }
             entries => entries?,
         };
+        let splits = entries.iter().filter_map(|it| match &it.payload {
+            Payload::Data(data) => Some((it.id.index, child_in(data)?)),
+            Payload::Change(_) => None,
+        });
+        scan.splits.extend(splits);
         for entry in entries.iter().filter(|it| it.id.index > after) {
             members = match &entry.payload {
                 Payload::Change(change) => {
@@ -125,22 +134,11 @@ impl Disk {
         is_open: bool,
     ) -> Result<Option<u64>, Failure> {
         let last = snapshot.last_included;
-        let size = match is_open {
-            true => {
-                return Ok(Some(
-                    self.snapshots.open_file(id, last).map_or(0, |it| it.0),
-                ));
-            }
-            false => self
-                .snapshots
-                .read(id, last)
-                .and_then(|mut it| io::copy(&mut it, &mut io::sink())),
-        };
-        match size {
-            Err(error) if is_permanent(&error) || error.kind() == io::ErrorKind::UnexpectedEof => {
-                Ok(None)
-            }
-            size => size.map(Some).map_err(failed),
+        match is_open {
+            true => Ok(Some(
+                self.snapshots.open_file(id, last).map_or(0, |it| it.0),
+            )),
+            false => Ok(self.snapshots.check(id, last).map_err(failed)?.ok()),
         }
     }
 
@@ -163,7 +161,10 @@ impl Disk {
         // A state machine has applied only committed entries.
         let known = open.map_or(base.0, |it| it.commit).0;
         reach.committed = reach.committed.max(known.min(reach.index));
-        let from = open.map_or(start.index, |_| base.0.max(start.index)).next();
+        let applied = open.map_or(base.0, |it| it.applied);
+        let from = open
+            .map_or(start.index, |_| applied.max(start.index))
+            .next();
         let scan = scan(&log, Some(base), (from, LogIndex(reach.committed))).map_err(failed)?;
 
         let file = snapshot
@@ -178,6 +179,7 @@ impl Disk {
         let (is_damaged, is_diverged) = (file == Some(None), read_diverged(&log).is_some());
         let mark = read_mark(&log);
         let hold = read_hold(&log).map_or(0, |it| it.term);
+        let unapplied = scan.splits.iter().filter(|it| it.0 > applied);
         let stored = Stored {
             host: self.me,
             replica: mark.as_ref().map_or(self.me, |it| it.replica),
@@ -187,8 +189,9 @@ impl Disk {
             begins_after: (start.term.0, start.index.0),
             era: hold.max(era_of(log.hard_state().current_term.0)),
             lineups: scan.lineups,
+            children: Vec::from_iter(unapplied.map(|it| it.1).filter(|&it| it != id.0)),
             has_log: scan.is_intact,
-            has_state: has_disk || !is_damaged,
+            has_state: !is_damaged || has_disk && !knowledge.without_state.contains(&id),
             is_doubtful: is_diverged || is_damaged && !is_restored,
             has_disk,
             is_running: open.is_some(),

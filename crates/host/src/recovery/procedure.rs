@@ -15,7 +15,7 @@ use crate::membership::{
 };
 use crate::node::tuning::ELECTION_TICKS;
 use crate::placement::machine::{encode, restore_catalog};
-use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Policy};
+use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Orphan, Policy};
 
 /// The number of groups in one command for the catalog.
 const AMENDED_GROUPS: usize = 1000;
@@ -247,6 +247,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
                 );
                 self.change(holds).await?;
             } else if !behind.is_empty() {
+                // If a donor has removed the entries, the next survey makes it the survivor.
                 for (group, donor, survivor, after) in behind {
                     self.copy_entries(group, (donor, survivor), after).await?;
                 }
@@ -433,8 +434,8 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             placed.map(|(id, choice)| cases[&id].continuation(choice, self.term_of(id))),
         );
         let mut amendments = Vec::from_iter(all.chunks(AMENDED_GROUPS).map(|it| Amendment {
-            unaffected: None,
             groups: it.to_vec(),
+            ..Amendment::default()
         }));
         if matches!(self.fates.get(&CATALOG.0), Some(Fate::Continues(_))) {
             let unaffected = self
@@ -446,10 +447,27 @@ impl<'h, H: Hosts> Recovery<'h, H> {
                 Amendment {
                     unaffected: Some(unaffected.map(|it| *it.0).collect()),
                     groups: Vec::new(),
+                    orphans: self.orphans(&cases),
                 },
             );
         }
         amendments
+    }
+
+    fn orphans(&self, cases: &BTreeMap<u64, Case<'_>>) -> Vec<Orphan> {
+        let is_orphan = |id: &u64| !self.catalog.has_issued(*id) && !cases.contains_key(id);
+        let mut orphans = Vec::new();
+        for (parent, Choice { survivor, .. }) in self.choices() {
+            let children = survivor.children.iter().copied().filter(is_orphan);
+            orphans.extend(BTreeSet::from_iter(children).into_iter().filter_map(|id| {
+                Some(Orphan {
+                    id,
+                    about: cases[&parent].description()?,
+                    host: survivor.host,
+                })
+            }));
+        }
+        orphans
     }
 }
 
@@ -479,30 +497,25 @@ impl Case<'_> {
             .collect()
     }
 
+    fn description(&self) -> Option<Description> {
+        if let Some(record) = self.record {
+            return Some(record.about.clone());
+        }
+        let (name, kind) = self.copies.iter().find_map(|it| it.mark.clone())?;
+        // The policy is lost with the record.
+        let voters = self.lineups().into_iter().map(|it| it.voters.len());
+        let policy = Policy::replicas(voters.fold(self.copies.len(), usize::max));
+        Some(Description { name, kind, policy })
+    }
+
     fn continuation(&self, choice: &Choice, term: u64) -> Continuation {
         let unreadable = || self.copies.iter().filter(|it| !it.is_readable());
-        let mark = self
-            .copies
-            .iter()
-            .find_map(|it| it.mark.clone())
-            .filter(|_| self.record.is_none());
-        // The policy is lost with the record.
-        let replicas = self
-            .lineups()
-            .iter()
-            .map(|it| it.voters.len())
-            .max()
-            .unwrap_or(0)
-            .max(self.copies.len());
         Continuation {
             id: choice.survivor.group(),
             term,
-            about: mark.map(|(name, kind)| Description {
-                name,
-                kind,
-                policy: Policy::replicas(replicas),
-            }),
+            about: self.description().filter(|_| self.record.is_none()),
             target: self.target(choice),
+            has_lost_parent: self.has_lost_parent,
             unreadable: unreadable().map(|it| it.replica).collect(),
             barred: unreadable()
                 .filter(|it| it.has_disk && it.is_later_than(&choice.donor.reach))

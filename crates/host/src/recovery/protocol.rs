@@ -205,6 +205,8 @@ pub(crate) struct Stored {
     pub(super) era: u64,
     /// The members at the commit index, and after each later change. Empty if only a closed state machine knows them.
     pub(super) lineups: Vec<Lineup>,
+    /// The children of the splits whose commands the log contains, and the state does not.
+    pub(super) children: Vec<u64>,
     /// Whether the entries, and the state before them, are undamaged.
     pub(super) has_log: bool,
     pub(super) has_state: bool,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::decision::Fate;
 use super::procedure::Recovery;
-use super::protocol::{Failure, Hosts};
+use super::protocol::{Failure, Hosts, Stored};
 use super::survey::Survey;
 use crate::api::error::recovery::RecoveryError;
 use crate::membership::host_of;
@@ -28,7 +28,7 @@ pub(crate) async fn recover_group(
     let mut asked = Vec::from_iter(record.replicas.iter().copied().map(host_of));
     asked.retain(|it| members.contains_key(it));
     if let Some(parent) = record.parent() {
-        // A parent without data can be deleted only after this group.
+        // Only the log of the parent can end the split.
         if may_have_data(hosts, parent, &asked, is_listed).await? {
             return Err(refuse("is being split off. Recover its parent first"));
         }
@@ -78,7 +78,7 @@ pub(crate) async fn recover_group(
     Ok(recovery.finish().await?)
 }
 
-/// Returns whether one of these hosts has an entry of a group, or neither answers nor is listed as lost.
+/// Returns whether one of these hosts has readable data of a group, or neither answers nor is listed as lost.
 async fn may_have_data(
     hosts: &mut impl Hosts,
     group: u64,
@@ -89,7 +89,7 @@ async fn may_have_data(
     survey.require(vec![survey.hosts.me()]).await?;
     let failures = survey.collect(asked.iter().copied()).await;
     let mut copies = survey.inventories.values().flat_map(|it| &it.replicas);
-    Ok(!failures.keys().all(is_listed) || copies.any(|it| it.reach.index > 0))
+    Ok(!failures.keys().all(is_listed) || copies.any(Stored::has_data))
 }
 
 fn check_hosts(

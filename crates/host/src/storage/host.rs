@@ -151,19 +151,34 @@ impl HostDirectory {
     }
 }
 
-fn put(batch: &mut Batch, key: u8, value: &impl Serialize) {
-    let json = serde_json::to_vec(value).expect("all keys are text");
-    batch.put(HOST, key, &json);
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("all keys are text")
 }
 
-/// Adds what this host knows about the other hosts to a batch.
-pub(super) fn write_others(
-    batch: &mut Batch,
-    starts: &Starts,
-    features: &BTreeMap<ReplicaId, Features>,
-) {
-    put(batch, STARTS, starts);
-    put(batch, FEATURES, features);
+fn put(batch: &mut Batch, key: u8, value: &impl Serialize) {
+    batch.put(HOST, key, &encode(value));
+}
+
+/// The starts and the features of the other hosts, as this run has last written them.
+#[derive(Default)]
+pub(super) struct Others([Vec<u8>; 2]);
+
+impl Others {
+    /// Adds only what has changed. No limit holds these writes back, and each restart of another host asks for them.
+    pub(super) fn write(
+        &mut self,
+        batch: &mut Batch,
+        starts: &Starts,
+        features: &BTreeMap<ReplicaId, Features>,
+    ) {
+        let values = [(STARTS, encode(starts)), (FEATURES, encode(features))];
+        for ((key, value), last) in values.into_iter().zip(&mut self.0) {
+            if value != *last {
+                batch.put(HOST, key, &value);
+                *last = value;
+            }
+        }
+    }
 }
 
 /// Adds a change to `batch` that marks this directory as an old copy. A host does not start with a marked directory.

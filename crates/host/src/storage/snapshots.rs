@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 
 use super::files::{is_disk_full, remove_if_exists};
 use super::log::{Directory, File, Files, GroupId};
+use crate::api::error::replica::is_permanent;
 
 /// The file extension of a complete snapshot.
 const COMPLETE: &str = ".snapshot";
@@ -136,6 +137,17 @@ impl<F: Files> Snapshots<F> {
             name,
             ..Checked::new(file, bytes)
         })
+    }
+
+    /// Reads a whole snapshot. Returns its size, or the inner error if it is missing or damaged.
+    pub(crate) fn check(&self, group: GroupId, id: LogId) -> io::Result<io::Result<u64>> {
+        let content = self.read(group, id);
+        match content.and_then(|mut it| io::copy(&mut it, &mut io::sink())) {
+            Err(error) if is_permanent(&error) || error.kind() == io::ErrorKind::UnexpectedEof => {
+                Ok(Err(error))
+            }
+            size => size.map(Ok),
+        }
     }
 
     /// Opens the file of a snapshot, to send it to another host. Returns the size of the content, and a reader for the content

@@ -194,6 +194,9 @@ pub(super) fn check_refusal(
         }
         (PlacementError::UnknownKind(_), _) => cluster.climate.without_kinds.is_some(),
         (PlacementError::NotEnabled, _) => is_recovered,
+        (PlacementError::Superseded, "split") => {
+            is_recovered || !view.operator.placed.lost.is_empty()
+        }
         // A host may not have heard all members yet.
         (PlacementError::NeedsUpgrade, "enable")
         | (PlacementError::Stopped, _)

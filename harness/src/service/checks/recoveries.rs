@@ -289,7 +289,9 @@ impl Recoveries {
 pub(super) fn end_group(view: View<'_, '_>, group: u64, result: &Result<(), PlacementError>) {
     let mut facts = view.cluster.history.lock();
     let order = facts.group(group);
-    if matches!(result, Err(PlacementError::NoData(_))) {
+    // A deletion can remove the replicas during the call.
+    if matches!(result, Err(PlacementError::NoData(name)) if !view.operator.placed.doomed.contains(name))
+    {
         check_no_data(group, order, "`Placement::recover` advises to delete");
     }
     order.end_recovery(!matches!(

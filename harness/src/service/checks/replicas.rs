@@ -127,7 +127,10 @@ impl Replicas {
             .names
             .entry(group.id)
             .or_insert_with(|| group.name.clone());
-        assert_eq!(*first, group.name, "two groups have the same id");
+        // A recovered catalog can lack the name.
+        if group.name != format!("recovered-{}", group.id) {
+            assert_eq!(*first, group.name, "two groups have the same id");
+        }
         let key = (group.id, group.replica);
         if *is_removal {
             totals.replicas_destroyed += u64::from(self.destroyed.insert(key));
@@ -263,6 +266,7 @@ impl Replicas {
                 && !machine.is_damaged
                 && !cluster.climate.has_old_software()
                 && operator.changes.is_empty()
+                && !operator.has_excluded(at)
         };
         let sound = before
             .voters

@@ -50,6 +50,8 @@ pub(crate) enum Errand {
     Restore(Vec<u8>),
     /// The first part of `HostBuilder::cluster_restore`.
     RestoreCluster(Rc<Archive>),
+    /// Its repetition after a crash.
+    RepeatRestore(Rc<Archive>),
 }
 
 /// The state of a further group in a process.

@@ -73,7 +73,7 @@ impl Workshop {
         self.breakdown.call(hook, group.id)?;
         let mut facts = self.history.lock();
         facts.inherit(group.id, &group.name);
-        facts.group(group.id).is_copy = group.name.starts_with(COPY);
+        facts.group(group.id).is_copy |= group.name.starts_with(COPY);
         // The operator may still try to open an adopted group, with a state machine of its own.
         if group.id > u32::MAX.into() && self.breakdown.has_machine(group.id) {
             facts.violate(format!(

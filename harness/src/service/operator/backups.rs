@@ -222,6 +222,18 @@ impl Operator {
         });
     }
 
+    /// Follows the remedy of `OpenError::IncompleteRestore`.
+    pub(super) fn repeat_restore(&self, console: &mut Console<'_, '_>, at: usize) {
+        let Some(Procedure::RestoreCluster(restore)) = &self.procedure else {
+            panic!(
+                "{} takes a restore that has returned for incomplete",
+                name(at)
+            );
+        };
+        let archive = Rc::clone(&restore.backup.archive);
+        console.signal(Signal::Errand(at, Errand::RepeatRestore(archive)));
+    }
+
     fn cluster_restored(&mut self, console: &mut Console<'_, '_>, report: Option<PlacementReport>) {
         let Some(Procedure::RestoreCluster(restore)) = self.procedure.take() else {
             return;

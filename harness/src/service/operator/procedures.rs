@@ -46,6 +46,15 @@ impl Operator {
         matches!(&self.procedure, Some(Procedure::Recovered(directories, _)) if directories.get(&at) == Some(&console.directory(at)))
     }
 
+    /// Returns whether a machine may still have a directory that the current recovery excludes.
+    pub(crate) fn has_excluded(&self, at: usize) -> bool {
+        match &self.procedure {
+            Some(Procedure::Recovery(recovery)) => recovery.excluded.contains(&at),
+            Some(Procedure::Recovered(directories, _)) => directories.contains_key(&at),
+            Some(_) | None => false,
+        }
+    }
+
     pub(super) fn may_recover_groups_on(&self, console: &Console<'_, '_>, at: usize) -> bool {
         !matches!(self.procedure, Some(Procedure::Recovery(_))) && !self.is_excluded(console, at)
     }

@@ -19,7 +19,9 @@ const OLD_HOSTS_TIME: Time = 10 * SECOND;
 pub(super) struct Recovery {
     /// The machines that the operator lists as lost, and all that it has ever listed.
     lost: BTreeSet<usize>,
-    excluded: BTreeSet<usize>,
+    pub(super) excluded: BTreeSet<usize>,
+    /// The machines that it has listed at the beginning.
+    suspected: BTreeSet<usize>,
     /// The stopped machine on which the operator calls `HostBuilder::recover`.
     stopped: Option<usize>,
     /// The time of the next attempt. `None` while a stopped host recovers.
@@ -68,6 +70,7 @@ impl Operator {
             excluded: BTreeSet::new(),
             has_begun: false,
             result: None,
+            suspected: lost.clone(),
             lost,
         })));
     }
@@ -256,8 +259,10 @@ impl Operator {
         } else if let RecoveryError::DoesNotAnswer(host) = error {
             let was_emptied =
                 |at: &usize| recovery.directories.get(at) != Some(&Some(console.directory(*at)));
-            let emptied = machine(console, host).filter(was_emptied);
-            recovery.lost.extend(emptied);
+            // A host that has paused can have heard a lost one only just now.
+            let is_lost = |at: &usize| was_emptied(at) || recovery.suspected.contains(at);
+            let silent = machine(console, host).filter(is_lost);
+            recovery.lost.extend(silent);
         }
     }
 

@@ -79,6 +79,14 @@ fn move_now(world: &mut World<'_>, id: u64, from: usize, to: usize) {
     assert!(world.totals().manual_moves > moves, "a move has failed");
 }
 
+/// Returns the id of the child.
+fn split_now(world: &mut World<'_>, id: u64) -> u64 {
+    world.split_placed(0, id);
+    world.wait_for_calls("split");
+    let last = world.operator.placed.known.keys().next_back().copied();
+    last.filter(|&it| it != id).expect("a split has failed")
+}
+
 fn leader_of(world: &World<'_>, id: u64) -> Option<usize> {
     running_replicas(&world.cluster, Some(id))
         .iter()
@@ -224,16 +232,7 @@ pub(super) fn a_lagging_parent_splits(world: &mut World<'_>) {
         true => world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX,
         false => world.stop_for_long(late),
     }
-    world.split_placed(0, id);
-    world.wait_for_calls("split");
-    let child = *world
-        .operator
-        .placed
-        .known
-        .keys()
-        .next_back()
-        .expect("there are groups");
-    assert_ne!(child, id, "a split needs more than a majority");
+    let child = split_now(world, id);
     [id, child]
         .into_iter()
         .for_each(|it| use_group(world, 0, it));
@@ -269,6 +268,54 @@ pub(super) fn a_split_without_its_child_is_aborted(world: &mut World<'_>) {
     world.cluster.machines[0].starts_at = Some(world.cluster.now);
     world.wait_for_calls("split");
     assert_eq!(world.totals().splits_aborted, 1);
+}
+
+/// The remaining host has the whole split in the log of the parent, but has not copied it when the others are lost.
+pub(super) fn the_survivor_of_a_split_has_both_halves(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, other, late] = cast(world, id);
+    break_kinds(world, late);
+    world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX;
+    let child = split_now(world, id);
+    (0..2).for_each(|_| use_group(world, 0, id));
+    world.pass(SECOND / 2);
+    [leader, other]
+        .into_iter()
+        .for_each(|at| world.stop_for_long(at));
+    let machine = &mut world.cluster.machines[late];
+    (machine.hanging_jobs, machine.broken_until) = (0..0, world.cluster.now);
+    restart(world, late);
+    world.pass(3 * SECOND);
+    for group in [id, child] {
+        assert_eq!(recover_placed(world, 0, group, &[leader, other]), Ok(()));
+        use_group(world, 0, group);
+    }
+}
+
+/// The remaining host has heard the leader of the parent, but not that of the catalog.
+pub(super) fn a_split_that_the_catalog_has_lost_keeps_its_data(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, other, late] = cast(world, id);
+    world.cluster.network.cut_until[0][late] = FOREVER;
+    let child = split_now(world, id);
+    use_group(world, leader, id);
+    world.pass(SECOND / 2);
+    let (mut known, lost) = (
+        world.operator.placed.known[&child].clone(),
+        [0, leader, other],
+    );
+    world
+        .faults
+        .lose_machines(&mut world.cluster, Fault::LostMajority, lost);
+    world.cluster.network.reset_all(late);
+    let is_offline = world.dice.chance(500);
+    world.operate(|operator, console| operator.recover(console, lost.into(), is_offline));
+    world.heal();
+    known.name = format!("recovered-{child}");
+    world.operator.placed.known.insert(child, known);
+    [id, child]
+        .into_iter()
+        .for_each(|it| use_group(world, late, it));
 }
 
 /// The state machine panics after the read was granted, but before it is answered.
@@ -390,15 +437,7 @@ pub(super) fn the_operator_chooses_the_leader(world: &mut World<'_>) {
 /// Moves a replica from machine 1 to machine 0. The group is split off from another one, so this needs a snapshot.
 fn move_by_snapshot(world: &mut World<'_>) -> u64 {
     let parent = begin_with_group(world, 4);
-    world.split_placed(0, parent);
-    world.wait_for_calls("split");
-    let id = *world
-        .operator
-        .placed
-        .known
-        .keys()
-        .next_back()
-        .expect("there are groups");
+    let id = split_now(world, parent);
     move_now(world, id, 1, 0);
     id
 }

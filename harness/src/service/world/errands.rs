@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use almadia_host::host_engine::{self, Effect, Environment, Event, Process};
-use almadia_host::{OpenError, RecoveredGroup};
+use almadia_host::host_engine::{self, Archive, Effect, Environment, Event, Process};
+use almadia_host::{BackupError, OpenError, RecoveredGroup};
 
 use super::World;
 use crate::service::checks::Record;
 use crate::service::cluster::{Errand, ProcessId, SECOND, backup_reader, either, name, wrapped};
-use crate::service::operator::has_outside_cause;
+use crate::service::operator::{Operator, has_outside_cause};
 
 /// The surroundings of such a program on a machine.
 pub(crate) struct Tool<'w, 'a>(pub(crate) &'w mut World<'a>, pub(crate) usize);
@@ -85,6 +85,14 @@ pub(crate) fn restore(world: &mut World<'_>, at: usize, backup: Vec<u8>) -> Resu
     Ok(())
 }
 
+/// Calls the first part of `HostBuilder::cluster_restore` on a machine, and lets the host run.
+fn restore_cluster(world: &mut World<'_>, at: usize, archive: &Archive) -> Result<(), BackupError> {
+    let (settings, files, machine) = world.cluster.equipment(at);
+    let started = wrapped!(machine, it => host_engine::restore_cluster(settings, files, (archive, it), &mut Tool(world, at)))?;
+    world.cluster.launch(at, started);
+    Ok(())
+}
+
 pub(super) fn run(world: &mut World<'_>, at: usize, errand: Errand) {
     match errand {
         Errand::Recover(lost) => {
@@ -94,16 +102,20 @@ pub(super) fn run(world: &mut World<'_>, at: usize, errand: Errand) {
             let result = recover(world, at, names);
             world.operate(|operator, console| operator.recovery_returned(console, result));
         }
-        Errand::RestoreCluster(archive) => loop {
-            let (settings, files, machine) = world.cluster.equipment(at);
-            match wrapped!(machine, it => host_engine::restore_cluster(settings, files, (&archive, it), &mut Tool(world, at)))
-            {
-                Ok(started) => break world.cluster.launch(at, started),
-                Err(error) => assert!(
+        Errand::RestoreCluster(archive) => {
+            while let Err(error) = restore_cluster(world, at, &archive) {
+                assert!(
                     has_outside_cause(&error.to_string()),
                     "a backup cannot be restored: {error}"
-                ),
+                );
             }
+        }
+        Errand::RepeatRestore(archive) => match restore_cluster(world, at, &archive) {
+            Ok(()) => {}
+            Err(BackupError::Open(error)) => {
+                world.operate(|_, console| Operator::cannot_open(console, at, error))
+            }
+            Err(error) => panic!("a restore cannot be repeated: {error}"),
         },
         // The disk of a simulated state machine is sometimes full.
         Errand::Restore(backup) => {

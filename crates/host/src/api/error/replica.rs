@@ -78,6 +78,21 @@ pub enum ReplicaError {
     GroupFile(#[source] io::Error),
 }
 
+/// A snapshot that a replica has to restore is missing or damaged.
+#[derive(Debug, Error)]
+#[error(transparent)]
+struct LostState(io::Error);
+
+impl ReplicaError {
+    pub(crate) fn of_lost_state(error: io::Error) -> Self {
+        Self::Io(io::Error::new(error.kind(), LostState(error)))
+    }
+
+    pub(crate) fn is_lost_state(&self) -> bool {
+        matches!(self, Self::Io(error) if error.get_ref().is_some_and(|it| it.is::<LostState>()))
+    }
+}
+
 /// Returns whether another attempt to read a snapshot would end with this error too.
 pub(crate) fn is_permanent(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, NotFound};

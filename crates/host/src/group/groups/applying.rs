@@ -95,6 +95,14 @@ impl Groups {
         }
     }
 
+    /// Lets the replica of a parent complete the split with this child.
+    pub(crate) fn release_child(&mut self, id: GroupId, child: u64) {
+        let applier = self.running.get(&id).map(|it| &it.applier);
+        if let Some(applier) = applier.filter(|it| it.release_child(child)) {
+            self.jobs.push(apply_job(applier, false));
+        }
+    }
+
     /// Processes the result of a job. Returns the outcome if a state machine has finished a task.
     pub(crate) fn done(
         &mut self,

@@ -2,9 +2,13 @@
 
 use std::io;
 
+use almadia::Snapshot;
+use almadia_proto::Decode;
+
 use super::Replica;
 use crate::api::error::replica::ReplicaError;
 use crate::machine::Machine;
+use crate::machine::state::State;
 
 impl<M: Machine> Replica<M> {
     /// Returns whether the position on the disk of the state machine lacks applied entries. Only commands update this position.
@@ -30,11 +34,25 @@ impl<M: Machine> Replica<M> {
         }
     }
 
+    /// Returns whether the stored position needs the file `groups`.
+    fn refers_to_file(&self) -> Result<bool, ReplicaError> {
+        let Some(position) = self.machine.stored_position()? else {
+            return Ok(false);
+        };
+        let position = Snapshot::decode(position).map_err(|_| ReplicaError::UnknownSnapshot)?;
+        let mark = State::default().read_position(&mut &*position.data)?;
+        Ok(mark.is_some())
+    }
+
     fn file_groups(&mut self) -> io::Result<()> {
         let Some(file) = &self.group_file else {
             return Ok(());
         };
         if !self.state.groups.has_file() && file.is_wanted_for(self.state.groups.count()) {
+            // A recovery ends the use of the file, before the next position is stored.
+            if self.refers_to_file().map_err(io::Error::other)? {
+                return Ok(());
+            }
             // The stored position has its own list. But a crash could bring back an earlier one, which refers to the old file.
             self.machine.make_durable()?;
             self.state.groups.begin_file(file)?;
@@ -75,7 +93,7 @@ mod tests {
         }
 
         fn position(&self) -> io::Result<Option<Bytes>> {
-            Ok(Some(self.position.clone()))
+            Ok(Some(self.position.clone()).filter(|it| !it.is_empty()))
         }
 
         fn flush(&self) -> io::Result<()> {
@@ -110,6 +128,14 @@ mod tests {
         assert!(!is_short(&mut replica));
         assert!(!path.exists(), "an old file is replaced without a flush");
         replica.machine.0.can_flush = true;
+        assert!(is_short(&mut replica));
+        let content = std::fs::read(&path).unwrap();
+        replica.state.groups.forget(3);
+        assert!(!is_short(&mut replica));
+        assert!(
+            std::fs::read(&path).unwrap() == content,
+            "a file is replaced while a position needs it"
+        );
         assert!(is_short(&mut replica));
         crate::storage::files::Files::remove(&files, "groups").unwrap();
         assert!(replica.state.delete_group(GroupId(2)));

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Catalog;
 use crate::membership::RESERVED;
 use crate::placement::MoveReason;
-use crate::placement::record::{Continuation, Record, hosts_of};
+use crate::placement::record::{Continuation, Description, Record, Seed, hosts_of};
 
 /// A recovered catalog skips this number of ids, and of epochs of each group, because the lost hosts may have issued them.
 const GAP: u64 = 1 << 22;
@@ -17,11 +17,29 @@ pub(crate) struct Amendment {
     /// Only if the catalog itself is recovered: the groups that still have a majority. They may have begun moves that it has lost.
     pub(crate) unaffected: Option<Vec<u64>>,
     pub(crate) groups: Vec<Continuation>,
+    pub(crate) orphans: Vec<Orphan>,
+}
+
+/// The child of a split that neither the catalog nor any remaining host has. Its parent has not dropped its data yet.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Orphan {
+    pub(crate) id: u64,
+    /// The description of the parent, and its host.
+    pub(crate) about: Description,
+    pub(crate) host: u64,
+}
+
+fn substitute_name(id: u64) -> String {
+    format!("recovered-{id}")
 }
 
 impl Catalog {
     /// A repetition, and an amendment of an earlier recovery, change no group.
-    pub(super) fn amend(&mut self, amendment: Amendment) {
+    pub(super) fn amend(&mut self, mut amendment: Amendment) {
+        amendment.orphans.retain(|it| !self.has_issued(it.id));
+        for orphan in amendment.orphans {
+            self.add_orphan(orphan);
+        }
         if let Some(unaffected) = amendment.unaffected {
             self.head.created += GAP;
             // The first group can continue with a lower index.
@@ -33,6 +51,21 @@ impl Catalog {
         for group in amendment.groups {
             self.continue_group(group);
         }
+    }
+
+    fn skip_ids_until(&mut self, id: u64) {
+        if RESERVED.contains(&id) {
+            self.head.created = self.head.created.max(id - RESERVED.start);
+        }
+    }
+
+    fn add_orphan(&mut self, Orphan { id, about, host }: Orphan) -> Option<()> {
+        let name = substitute_name(id);
+        let mut record = Record::new(Description { name, ..about }, &[host], false)?;
+        record.seed = Some(Box::new(Seed::LostSplit));
+        self.skip_ids_until(id);
+        self.set(id, Some(Arc::new(record)));
+        Some(())
     }
 
     /// Gives a group its target again, with an epoch that overrides each lost one.
@@ -60,13 +93,18 @@ impl Catalog {
             (None, about) => {
                 let mut about = about?;
                 if self.names.contains_key(&about.name) {
-                    about.name = format!("recovered-{id}");
+                    about.name = substitute_name(id);
                 }
-                let created = RESERVED.contains(&id).then(|| id - RESERVED.start);
-                self.head.created = self.head.created.max(created.unwrap_or(0));
+                self.skip_ids_until(id);
                 Record::new(about, &hosts_of(group.target.get(..1)?), false)?
             }
         };
+        if let Some(parent) = record.parent().filter(|_| group.has_lost_parent) {
+            let mut alone = Record::clone(self.get(parent)?);
+            (alone.child, alone.epoch) = (None, alone.epoch + 1);
+            self.set(parent, Some(Arc::new(alone)));
+            record.seed = Some(Box::new(Seed::LostSplit));
+        }
         record.continue_as(group)?;
         self.set(id, Some(Arc::new(record)));
         Some(())

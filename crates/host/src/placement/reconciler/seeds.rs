@@ -64,9 +64,8 @@ impl Reconciler {
             restorer: None,
         });
         let is_founder = record.founders.contains(&group.replica) && !local.storage.has_entries(id);
-        let seed = record.seed.as_deref().filter(|_| is_founder);
-        let first_state = |it| self.first_state(id, it, &mut attempt, local);
-        let Some(copy) = seed.map_or(Some(None), first_state) else {
+        let first_state = is_founder.then(|| self.first_state(id, record, &mut attempt, local));
+        let Some(copy) = first_state.unwrap_or(Some(None)) else {
             return;
         };
         let ((replica, open), own) = ((kind.instance)(group.clone()), group.replica);
@@ -100,13 +99,28 @@ impl Reconciler {
     fn first_state(
         &mut self,
         id: GroupId,
-        seed: &Seed,
+        record: &Record,
         attempt: &mut Attempt,
         local: &mut Local<'_>,
     ) -> Option<Option<Backup>> {
-        match *seed {
-            Seed::Backup(ticket) => {
-                let Some((backup, restorer)) = self.backups.remove(&ticket) else {
+        let offered = self.incarnations[&id].parent;
+        let offered = offered.filter(|_| record.begins_on(local.storage.me()));
+        let parent = record.parent().map(GroupId).or(offered);
+        let parent = parent.and_then(|it| local.groups.get(it));
+        let split = parent.and_then(|it| it.raft.split().filter(|it| it.child == id.0));
+        let stage = split.map(|it| it.stage);
+        if let Some(parent) = parent.filter(|_| stage == Some(SplitStage::Frozen)) {
+            let (parent, replica) = (parent.id(), Arc::clone(&parent.applier.replica));
+            attempt.parent = Some(parent);
+            local.groups.pin(parent);
+            return Some(Some(Box::new(move || {
+                let (_, content) = replica.copy().map_err(|it| OpenError::State(it.into()))?;
+                Ok(content as Box<dyn Read>)
+            })));
+        }
+        match record.seed.as_deref() {
+            Some(Seed::Backup(ticket)) => {
+                let Some((backup, restorer)) = self.backups.remove(ticket) else {
                     // The backup has failed, or this host has restarted.
                     local.catalog.propose_for(id, GroupChange::Delete);
                     return None;
@@ -114,22 +128,10 @@ impl Reconciler {
                 attempt.restorer = Some(restorer);
                 Some(Some(backup))
             }
-            // A majority has the first state, so no replica without it can be elected.
-            Seed::Split(None, _) => Some(None),
-            Seed::Split(Some(parent), _) => {
-                let parent = local.groups.get(GroupId(parent))?;
-                let stage = parent.raft.split().filter(|it| it.child == id.0)?.stage;
-                if stage != SplitStage::Frozen {
-                    return (stage == SplitStage::Done).then_some(None);
-                }
-                let (parent, replica) = (parent.id(), Arc::clone(&parent.applier.replica));
-                attempt.parent = Some(parent);
-                local.groups.pin(parent);
-                Some(Some(Box::new(move || {
-                    let (_, content) = replica.copy().map_err(|it| OpenError::State(it.into()))?;
-                    Ok(content as Box<dyn Read>)
-                })))
-            }
+            // If the group has a first state, a majority has it. So no replica without it can be elected.
+            None | Some(Seed::Split(None, _)) => Some(None),
+            Some(Seed::Split(Some(_), _)) => (stage == Some(SplitStage::Done)).then_some(None),
+            Some(Seed::LostSplit) => None,
         }
     }
 
@@ -147,6 +149,8 @@ impl Reconciler {
         };
         let (parent, restorer) = (attempt.parent, attempt.restorer.take());
         *stage = error.as_ref().map_or(Stage::Running, |_| Stage::Closed);
+        incarnation.lacks_state =
+            matches!(&error, Some(OpenError::State(it)) if it.is_lost_state());
         // The data names this cluster and this group. It is from a lost directory, or from an interrupted copy.
         let is_other = matches!(
             error,

@@ -213,10 +213,14 @@ fn a_replica_that_a_recovery_has_given_up_stays_while_the_group_lacks_voters() {
         target: vec![replica_id(7, 1)],
         unreadable: Vec::new(),
         barred: Vec::new(),
+        has_lost_parent: false,
     }];
-    let unaffected = None;
+    let amendment = Amendment {
+        groups,
+        ..Amendment::default()
+    };
     let catalog = &mut subject.catalog.view.catalog;
-    catalog.apply(Change::Amend(Amendment { unaffected, groups }));
+    catalog.apply(Change::Amend(amendment));
     subject.reconciler.due.insert(id);
     subject.run(30);
     assert!(subject.removals() == 0 && subject.is_marked(id) && !subject.parts.groups.contains(id));

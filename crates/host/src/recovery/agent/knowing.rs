@@ -17,6 +17,7 @@ fn open(group: &RunningGroup) -> Open {
             node.membership().to_conf_state(),
         ),
         commit: node.commit_index(),
+        applied: group.applied,
         has_disk: group.applier.replica.has_disk(),
         is_working: !group.is_machine_stuck(),
     }
@@ -69,6 +70,7 @@ impl Surroundings<'_> {
                 .into_iter()
                 .filter(|&it| self.is_leaving(it))
                 .collect(),
+            without_state: self.reconciler.without_state().collect(),
             ..Knowledge::default()
         };
         if only.is_none() {

@@ -172,6 +172,7 @@ impl<'n> Stopped<'n> {
         let open = Open {
             members: first.replicas.clone(),
             commit: first.replicas.0,
+            applied: first.replicas.0,
             has_disk: first.has_disk,
             is_working: true,
         };
@@ -185,6 +186,7 @@ impl<'n> Stopped<'n> {
                 .collect(),
             listed: first.listed.clone(),
             leaving: first.deleted.iter().copied().collect(),
+            ..Knowledge::default()
         }
     }
 

@@ -1,5 +1,13 @@
-use super::*;
-use crate::recovery::protocol::Lineup;
+use std::collections::BTreeSet;
+
+use super::decision::{Fate, Inventories, cases, decide};
+use super::procedure::plan;
+use super::protocol::{Failure, Hosts, Inventory, Lineup, Outcome, Question, Reply, Stored};
+use crate::api::error::recovery::RecoveryError;
+use crate::membership::{FIRST_GROUP, Member, next_era};
+use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Policy};
+use crate::runtime::block_on;
+use crate::storage::Reach;
 
 const GROUP: u64 = 7;
 
@@ -22,6 +30,7 @@ fn copy(host: u64, term: u64, index: u64) -> Stored {
             voters: vec![1, 2, 3],
             ..Lineup::default()
         }],
+        children: Vec::new(),
         has_log: true,
         has_state: true,
         is_doubtful: false,
@@ -34,6 +43,14 @@ fn copy(host: u64, term: u64, index: u64) -> Stored {
 }
 
 fn fate(copies: impl IntoIterator<Item = Stored>, gatherer: Option<u64>) -> Fate {
+    fate_in(&Catalog::default(), copies, gatherer)
+}
+
+fn fate_in(
+    catalog: &Catalog,
+    copies: impl IntoIterator<Item = Stored>,
+    gatherer: Option<u64>,
+) -> Fate {
     let inventory = |it: Stored| {
         (
             it.host,
@@ -44,8 +61,7 @@ fn fate(copies: impl IntoIterator<Item = Stored>, gatherer: Option<u64>) -> Fate
         )
     };
     let hosts: Inventories = copies.into_iter().map(inventory).collect();
-    let catalog = Catalog::default();
-    decide(&hosts, &cases(&hosts, &catalog), gatherer)
+    decide(&hosts, &cases(&hosts, catalog), gatherer)
         .remove(&GROUP)
         .unwrap()
 }
@@ -151,4 +167,87 @@ fn an_interrupted_recovery_is_completed() {
         ..copy(1, 2, 5)
     };
     assert_eq!(chosen([held, copy(2, 2, 9)], None), (2, 2));
+}
+
+#[test]
+fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
+    let (mut catalog, term) = (Catalog::default(), next_era(0));
+    let about = Description {
+        name: "group".to_owned(),
+        kind: "kind".to_owned(),
+        policy: Policy::replicas(3),
+    };
+    catalog.apply(Change::Amend(Amendment {
+        groups: vec![Continuation {
+            id: GROUP,
+            term,
+            about: Some(about),
+            target: vec![1, 2],
+            unreadable: Vec::new(),
+            barred: Vec::new(),
+            has_lost_parent: false,
+        }],
+        ..Amendment::default()
+    }));
+    let survivor = |copies: Vec<Stored>| match fate_in(&catalog, copies, None) {
+        Fate::Continues(choice) => choice.survivor.host,
+        other @ (Fate::Unaffected | Fate::NoCopy(_)) => panic!("{other:?}"),
+    };
+    let (follower, given_up) = (copy(2, 2, 5), copy(3, 2, 9));
+    assert_eq!(survivor(vec![follower, given_up.clone()]), 2);
+    assert_eq!(survivor(vec![given_up]), 3);
+}
+
+/// A host that reaches no other one.
+struct Alone(Inventory);
+
+impl Hosts for Alone {
+    fn me(&self) -> u64 {
+        self.0.replicas[0].host
+    }
+
+    async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome> {
+        let answer = |it: &Question| match it.to == self.me() {
+            true => Ok(Reply::Inventory(Box::new(self.0.clone()))),
+            false => Err(Failure::Silence),
+        };
+        questions.iter().map(answer).collect()
+    }
+
+    async fn pause(&mut self, _: u64) {}
+
+    async fn amend(&mut self, _: Amendment) -> bool {
+        unreachable!("a plan changes nothing")
+    }
+}
+
+/// It would continue with its empty log, and exclude the members that it does not know.
+#[test]
+fn a_host_that_waits_to_join_makes_no_plan() {
+    let plan_on = |host: u64, reach: Reach| {
+        let member = |id: u64| Member {
+            name: id.to_string(),
+            address: String::new(),
+        };
+        let mut hosts = Alone(Inventory {
+            names: (1..=4).map(|id| (id, member(id))).collect(),
+            replicas: vec![Stored {
+                reach,
+                ..copy(host, 2, 5)
+            }],
+            ..Inventory::default()
+        });
+        let lost = BTreeSet::from(["1", "2", "3"].map(String::from));
+        block_on(plan(&mut hosts, &lost)).map(|it| it.is_needed())
+    };
+    let group = FIRST_GROUP.0;
+    let of_learner = Reach {
+        group,
+        ..copy(4, 2, 5).reach
+    };
+    assert_eq!(plan_on(4, of_learner), Ok(true));
+    assert_eq!(
+        plan_on(4, Reach::nothing(group)),
+        Err(RecoveryError::Stopped)
+    );
 }
