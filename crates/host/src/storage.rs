@@ -232,8 +232,14 @@ impl Storage {
         starts: &Starts,
         features: &BTreeMap<ReplicaId, Features>,
     ) {
-        self.others.write(&mut self.batch, starts, features);
+        self.others
+            .write((&mut self.batch, self.now), starts, features);
         self.report(Written::Nothing);
+    }
+
+    /// Returns whether [`store_others`](Self::store_others) has to be called again.
+    pub(crate) const fn has_unstored_others(&self) -> bool {
+        self.others.is_due
     }
 
     /// Returns a job for the writer. Its result contains the time that it has taken.

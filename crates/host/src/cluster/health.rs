@@ -112,7 +112,9 @@ impl Neighbors {
             }
         }
         // On a full disk, the remaining space is reserved for votes.
-        if !storage.is_disk_full() && transport.starts.is_to_store() {
+        if storage.has_unstored_others()
+            || !storage.is_disk_full() && transport.starts.is_to_store()
+        {
             storage.store_others(&transport.starts, &transport.features);
         }
     }

@@ -159,20 +159,30 @@ fn put(batch: &mut Batch, key: u8, value: &impl Serialize) {
     batch.put(HOST, key, &encode(value));
 }
 
-/// The starts and the features of the other hosts, as this run has last written them.
+/// Stores the starts and the features of the other hosts. No limit holds these writes back, and many hosts can start at once.
 #[derive(Default)]
-pub(super) struct Others([Vec<u8>; 2]);
+pub(super) struct Others {
+    written: [Vec<u8>; 2],
+    next_tick: u64,
+    /// Whether a change waits for the next tick.
+    pub(super) is_due: bool,
+}
 
 impl Others {
-    /// Adds only what has changed. No limit holds these writes back, and each restart of another host asks for them.
+    /// Adds only what has changed, and at most once in a tick.
     pub(super) fn write(
         &mut self,
-        batch: &mut Batch,
+        (batch, now): (&mut Batch, u64),
         starts: &Starts,
         features: &BTreeMap<ReplicaId, Features>,
     ) {
+        self.is_due = now < self.next_tick;
+        if self.is_due {
+            return;
+        }
+        self.next_tick = now + 1;
         let values = [(STARTS, encode(starts)), (FEATURES, encode(features))];
-        for ((key, value), last) in values.into_iter().zip(&mut self.0) {
+        for ((key, value), last) in values.into_iter().zip(&mut self.written) {
             if value != *last {
                 batch.put(HOST, key, &value);
                 *last = value;

@@ -84,20 +84,19 @@ impl Calls {
         replicas: &Replicas,
     ) {
         let (cluster, placed) = (view.cluster, replicas.name(ticket.group));
-        let mut machines = cluster.machines.iter().enumerate();
-        // The disks of other hosts can end a write to a placed group.
-        let was_full = machines.any(|(at, it)| {
-            (at == ticket.at || placed.is_some()) && it.full_until.max(it.fails_until) > 0
-        });
         let known = view
             .operator
             .placed
             .known
             .get(&ticket.group)
             .map(|it| &it.name);
-        let is_doomed = placed
-            .or(known)
-            .is_some_and(|it| view.operator.placed.doomed.contains(it))
+        let placed = placed.or(known);
+        let mut machines = cluster.machines.iter().enumerate();
+        // The disks of other hosts can end a write to a placed group.
+        let was_full = machines.any(|(at, it)| {
+            (at == ticket.at || placed.is_some()) && it.full_until.max(it.fails_until) > 0
+        });
+        let is_doomed = placed.is_some_and(|it| view.operator.placed.doomed.contains(it))
             || view.operator.sort_of(ticket.group).is_none();
         let may_pause = cluster.climate.upgrade != Upgrade::None
             || cluster.machines[ticket.at].breakdown.skew_in(ticket.group) != Skew::None;

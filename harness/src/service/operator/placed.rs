@@ -461,6 +461,8 @@ impl Operator {
             };
             on_success(("backup", original), content, move |_, console, content| {
                 console.totals().backups += 1;
+                // The new group begins with one voter, whose clock no other one corrects.
+                console.synchronize_clocks();
                 ask(console, at, ("restore", id), |it| async move {
                     let backup = || backup_reader(content.clone());
                     let restored = match sort {

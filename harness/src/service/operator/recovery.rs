@@ -24,6 +24,8 @@ pub(super) struct Recovery {
     suspected: BTreeSet<usize>,
     /// The stopped machine on which the operator calls `HostBuilder::recover`.
     stopped: Option<usize>,
+    /// The directory of each machine at the beginning of that call.
+    at_call: Vec<u64>,
     /// The time of the next attempt. `None` while a stopped host recovers.
     due: Option<Time>,
     /// The directory of each member at the beginning.
@@ -70,6 +72,7 @@ impl Operator {
             excluded: BTreeSet::new(),
             has_begun: false,
             result: None,
+            at_call: Vec::new(),
             suspected: lost.clone(),
             lost,
         })));
@@ -108,6 +111,15 @@ impl Operator {
         if !self.is_busy() && !is_running && self.dice.chance(100) {
             self.recover(console, BTreeSet::new(), false);
         }
+    }
+
+    /// A recovery closes a group on all hosts of which it finds no data. The operator opens it again afterwards.
+    pub(super) fn may_be_forgotten(&self, group: u64) -> bool {
+        let is_wanted = self.groups.get(&group).is_some_and(|it| !it.is_to_delete);
+        self.has_begun_recovery
+            && self.procedure.is_none()
+            && is_wanted
+            && !self.placed.adopting.contains(&group)
     }
 
     /// A learner becomes a voter if the first group continues with its copy.
@@ -170,6 +182,7 @@ impl Operator {
                 name(at)
             ));
             (recovery.due, recovery.excluded) = (None, &recovery.excluded | &lost);
+            recovery.at_call = console.machines().map(|it| console.directory(it)).collect();
             console.switch_off(at);
             console.synchronize_clocks();
             console.signal(Signal::Errand(at, Errand::Recover(lost)));
@@ -281,7 +294,10 @@ impl Operator {
         };
         let error = match result {
             Ok(groups) => {
-                let others = console.machines().filter(|&it| it != at).collect();
+                // A host that has got a new directory meanwhile keeps it.
+                let is_old =
+                    |&it: &usize| it != at && recovery.at_call[it] == console.directory(it);
+                let others = console.machines().filter(is_old).collect();
                 let kept = groups
                     .iter()
                     .filter(|it| it.last_entry > 0)
@@ -433,8 +449,22 @@ impl Operator {
         console: &mut Console<'_, '_>,
         directories: &BTreeMap<usize, u64>,
     ) {
+        let status = |console: &Console<'_, '_>, at| Some(console.handle(at, FIRST)?.status());
+        let remaining = self
+            .members
+            .iter()
+            .filter(|it| !directories.contains_key(it));
+        let remaining = Vec::from_iter(remaining.filter_map(|&it| status(console, it)));
         for (&other, &directory) in directories {
-            if console.directory(other) == directory {
+            // A recovery does not exclude a host that waits to join.
+            let has_joined = status(console, other).is_some_and(|own| {
+                own.state == State::Running
+                    && own.leader.is_some()
+                    && remaining
+                        .iter()
+                        .any(|it| (it.term, it.leader) == (own.term, own.leader))
+            });
+            if console.directory(other) == directory && !has_joined {
                 console.erase(other);
             }
             if self.members.contains(&other) {

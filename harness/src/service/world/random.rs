@@ -142,7 +142,8 @@ pub(super) fn storm(world: &mut World<'_>, duration: Time) {
         let is_outvoted = world.operator.voters() > 2
             && least > 2
             && world.whole_since.is_some()
-            && !world.operator.is_busy();
+            && !world.operator.is_busy()
+            && !world.cluster.is_calling("restore");
         world.faults.disturb_clocks(&mut world.cluster, is_outvoted);
         give_tasks(world);
         if world.whole_since.is_some() && world.dice.chance(100) {
