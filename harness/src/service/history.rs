@@ -116,6 +116,8 @@ pub(crate) struct Order {
     least: u64,
     recoveries: Vec<Recovery>,
     closed: usize,
+    /// The end of a branch that the last recovery has cut, as long as no further command has begun a new one.
+    dropped_tip: Option<Point>,
     pub(crate) is_service: bool,
     /// Whether the group begins with a copy of another one, and the number of commands in this copy.
     pub(crate) is_copy: bool,
@@ -130,6 +132,7 @@ impl Default for Order {
             least: 0,
             recoveries: Vec::new(),
             closed: 0,
+            dropped_tip: None,
             is_service: false,
             is_copy: false,
             inherited: None,
@@ -328,7 +331,13 @@ impl Order {
 
     /// Returns the first state of the current branch, and its commands.
     pub(crate) fn steps(&self) -> (Point, &[Step]) {
-        (self.current().base, &self.current().steps)
+        let branch = self.current();
+        let is_cut = self.dropped_tip == Some(branch.tip());
+        let is_kept = |it: &Step| !is_cut || it.after.count <= self.seen.count;
+        (
+            branch.base,
+            &branch.steps[..branch.steps.partition_point(is_kept)],
+        )
     }
 
     /// Returns the number of commands that at least one host has applied.
@@ -445,6 +454,7 @@ impl Order {
                 return Err(floor.missing(point.count));
             }
             (self.closed, self.seen, self.least) = (self.recoveries.len(), point, 0);
+            self.dropped_tip = Some(self.current().tip());
             return Ok(());
         }
         match (order, self.lowest_floor(before.closed)) {

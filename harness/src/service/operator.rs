@@ -139,6 +139,8 @@ pub(crate) struct Operator {
     pub(crate) rollout: Rollout,
     procedure: Option<Procedure>,
     has_begun_recovery: bool,
+    /// The directories that a recovery has not surveyed. It excludes those that have joined during its call.
+    pub(crate) unsurveyed: BTreeSet<u64>,
     /// Whether closed groups stay closed for their whole time, and failed ones often wait.
     pub(crate) is_patient: bool,
     /// Whether hosts often open their groups late.
@@ -179,6 +181,7 @@ impl Operator {
             placed: Placing::new(plan),
             procedure: None,
             has_begun_recovery: false,
+            unsurveyed: BTreeSet::new(),
             is_patient: false,
             is_distracted: false,
             corrects_programs: false,

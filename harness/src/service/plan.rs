@@ -210,6 +210,10 @@ impl Plan {
         let climate = &mut plan.climate;
         (climate.upgrade, climate.is_compared) = (upgrade, sorts.contains(&Sort::Service));
         climate.forgets_keys = dice.chance(150);
+        // Votes and changes of the members never wait for room. With many hosts, they alone would fill half of the small log.
+        if hosts > 5 {
+            climate.max_log_bytes = climate.max_log_bytes.map(|it| 2 * it);
+        }
         if dice.chance(200) {
             climate.lower_limits(dice, plan.machines);
         }

@@ -172,10 +172,7 @@ impl<M: Machine> Replica<M> {
         }
         let snapshot = storage.last_snapshot()?;
         if let Some(snapshot) = snapshot.filter(|it| it.last_included > self.last_applied()) {
-            let content = snapshots.read(storage.id(), snapshot.last_included);
-            let restored = content.map(|it| self.restore(&snapshot, it));
-            let restored = restored.unwrap_or_else(|error| Err(error.into()));
-            restored.map_err(|it| true_cause(it, &snapshot, (storage.id(), snapshots)))?;
+            self.restore_file(&snapshot, (storage.id(), snapshots), ReplicaError::Io)?;
             mark = None;
         }
         let LogId { index, .. } = self.last_applied();
@@ -282,16 +279,7 @@ impl<M: Machine> Replica<M> {
         match task {
             Task::Apply(runs) => self.apply(runs, report),
             Task::Restore(snapshot) => {
-                // Until the state machine begins to read, another attempt is possible.
-                let file = snapshots.read(group, snapshot.last_included);
-                let file = file.map(BufReader::new);
-                let file = file.and_then(|mut it| it.fill_buf().map(drop).map(|()| it));
-                let file = file.map_err(|error| match is_permanent(&error) {
-                    true => ReplicaError::Io(error),
-                    false => ReplicaError::Disk(error),
-                });
-                let restored = self.restore(snapshot, file?);
-                restored.map_err(|it| true_cause(it, snapshot, (group, snapshots)))
+                self.restore_file(snapshot, (group, snapshots), ReplicaError::Disk)
             }
         }
     }
@@ -526,6 +514,35 @@ impl<M: Machine> Replica<M> {
         self.load(from, &snapshot.conf_state, Some(snapshot.last_included))
     }
 
+    /// Restores a snapshot from its file. `unreadable` makes the error if the state is unchanged, and another attempt can succeed.
+    fn restore_file<F: Files>(
+        &mut self,
+        snapshot: &Snapshot,
+        (group, snapshots): (GroupId, &Snapshots<F>),
+        unreadable: fn(io::Error) -> ReplicaError,
+    ) -> Result<(), ReplicaError> {
+        let check = || snapshots.check(group, snapshot.last_included);
+        if M::HAS_DISK {
+            // The checksum is at the end. A state machine that does not read that far would commit damaged data.
+            check()
+                .map_err(unreadable)?
+                .map_err(ReplicaError::of_lost_state)?;
+        }
+        let file = snapshots.read(group, snapshot.last_included);
+        let file = file.map(BufReader::new);
+        let file = file.and_then(|mut it| it.fill_buf().map(drop).map(|()| it));
+        let file = file.map_err(|error| match is_permanent(&error) {
+            true => ReplicaError::of_lost_state(error),
+            false => unreadable(error),
+        })?;
+        // Damage can look like another format, another owner, or a failing state machine.
+        self.restore(snapshot, file)
+            .map_err(|error| match (!M::HAS_DISK).then(check) {
+                Some(Ok(Err(damage))) => ReplicaError::of_lost_state(damage),
+                Some(Ok(Ok(_)) | Err(_)) | None => error,
+            })
+    }
+
     fn load(
         &mut self,
         mut from: impl Read,
@@ -566,18 +583,6 @@ impl<M: Machine> Replica<M> {
         self.pending.clear();
         self.applying = None;
         Ok(())
-    }
-}
-
-/// The checksum is at the end of a snapshot. Before it, damage can look like another format, another owner, or a failing state machine.
-fn true_cause<F: Files>(
-    error: ReplicaError,
-    snapshot: &Snapshot,
-    (group, snapshots): (GroupId, &Snapshots<F>),
-) -> ReplicaError {
-    match snapshots.check(group, snapshot.last_included) {
-        Ok(Err(damage)) => ReplicaError::of_lost_state(damage),
-        Ok(Ok(_)) | Err(_) => error,
     }
 }
 

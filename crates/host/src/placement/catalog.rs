@@ -116,6 +116,8 @@ pub(crate) enum GroupChange {
     /// The group continues with only the data of this replica. Only earlier releases write this.
     Recover(u64),
     Delete,
+    /// The recovery with this term has ended before the adoption of the group.
+    Recovered(u64),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -314,6 +316,7 @@ impl Catalog {
                 (record.recovered_from, record.is_adopting) = (Some(replica), false);
                 record.found_on(&[host_of(replica)])?;
             }
+            GroupChange::Recovered(term) => record.note_recovery(term)?,
             GroupChange::Delete => {
                 // Only the log of a parent shows whether its child has begun.
                 record.child.is_none().then_some(())?;

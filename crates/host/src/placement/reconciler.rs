@@ -235,6 +235,8 @@ impl Reconciler {
                     self.waiting.insert(id);
                 }
             }
+        } else if local.catalog.is_lost() && local.groups.now() % ELECTION_TICKS == 0 {
+            splits::release_parents(local.groups);
         }
     }
 

@@ -126,8 +126,10 @@ impl Record {
         }
     }
 
+    /// Returns whether a child may have continued without its command.
     pub(crate) fn has_lost_split(&self) -> bool {
-        self.seed.as_deref() == Some(&Seed::LostSplit)
+        let seed = self.seed.as_deref();
+        seed.map_or(self.recovery.is_some(), |it| *it == Seed::LostSplit)
     }
 
     /// Returns whether the replica on a host begins with the state that the group had at its creation.
@@ -235,8 +237,13 @@ impl Record {
         self.recovery.map_or(0, |it| it.term)
     }
 
+    pub(super) fn note_recovery(&mut self, term: u64) -> Option<()> {
+        let is_short = false;
+        (term > self.recovery_term()).then(|| self.recovery = Some(Recovered { term, is_short }))
+    }
+
     /// Returns whether the recovery with this hold has not reached the catalog yet. `last_term` is that of the replica's last entry: the
-    /// catalog knows no recovery from before an adoption.
+    /// catalog learns only later of a recovery from before an adoption.
     pub(super) fn awaits(&self, hold: Option<Hold>, last_term: u64) -> bool {
         !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term().max(last_term))
     }

@@ -166,7 +166,12 @@ impl Offline<'_, '_> {
     /// Refuses before anything has changed, if this host cannot get all data.
     fn check_sources(&self) -> Result<(), OpenError> {
         let (sources, host) = (self.sources(), &self.survey.hosts);
-        if let Some(source) = sources.iter().find(|it| !it.can_send) {
+        // Only the host of a parent can still copy the child of its split.
+        let is_uncopied = |id: &u64| {
+            self.catalog.get(*id).is_some() && matches!(self.fates.get(id), Some(Fate::NoCopy(_)))
+        };
+        let is_needed = |it: &&Stored| !it.can_send || it.children.iter().any(is_uncopied);
+        if let Some(source) = sources.iter().find(is_needed) {
             return Err(OpenError::LaterLog(self.survey.name(source.host)));
         }
         let others = self

@@ -455,7 +455,9 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     }
 
     fn orphans(&self, cases: &BTreeMap<u64, Case<'_>>) -> Vec<Orphan> {
-        let is_orphan = |id: &u64| !self.catalog.has_issued(*id) && !cases.contains_key(id);
+        let is_orphan = |id: &u64| {
+            !self.catalog.has_issued(*id) && !matches!(self.fates.get(id), Some(Fate::Continues(_)))
+        };
         let mut orphans = Vec::new();
         for (parent, Choice { survivor, .. }) in self.choices() {
             let children = survivor.children.iter().copied().filter(is_orphan);

@@ -62,9 +62,11 @@ pub(super) fn check_closed(view: View<'_, '_>, at: usize, group: u64) {
 }
 
 pub(super) fn check_giving_up(view: View<'_, '_>, at: usize, reason: &str) {
-    let is_damaged = view.cluster.machines[at].is_damaged;
+    let machine = &view.cluster.machines[at];
+    let has_joined_too_late = view.operator.unsurveyed.contains(&machine.directory)
+        && reason.contains("a recovery has excluded it");
     assert!(
-        is_damaged,
+        machine.is_damaged || has_joined_too_late,
         "{} has stopped without a cause, and its directory is intact: {reason}",
         name(at)
     );

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
-use almadia_host::{OpenError, ReplicaError};
+use almadia_host::{OpenError, ReplicaError, WriteError};
 
 use super::{Operator, Task};
 use crate::service::checks::{Record, Ticket};
@@ -202,6 +202,10 @@ impl Operator {
                 console.note(format_args!(
                     "the deletion of group {group} returns {result:?}"
                 ));
+                // A recovery forgets a group without data.
+                if result == Err(WriteError::NoSuchGroup) && operator.has_begun_recovery {
+                    return drop(operator.groups.remove(&group));
+                }
                 console.record(Record::Deleted(result));
                 if result.is_ok() {
                     operator.groups.remove(&group);

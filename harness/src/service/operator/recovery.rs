@@ -40,6 +40,11 @@ fn machine(console: &Console<'_, '_>, host: &str) -> Option<usize> {
     console.machines().find(|&it| name(it) == host)
 }
 
+fn is_waiting(console: &Console<'_, '_>, at: usize) -> bool {
+    let state = console.handle(at, FIRST).map(|it| it.status().state);
+    matches!(state, Some(State::Waiting(_)))
+}
+
 impl Operator {
     /// Returns whether the tasks of the run allow a recovery without these machines.
     pub(crate) fn may_recover(&self, lost: &BTreeSet<usize>) -> bool {
@@ -58,10 +63,7 @@ impl Operator {
     ) {
         let remaining = Vec::from_iter(self.members.difference(&lost).copied());
         // The cluster knows only the former directory of a host that waits to join.
-        let is_joining = |at: usize| {
-            let state = console.handle(at, FIRST).map(|it| it.status().state);
-            self.has_begun_recovery && matches!(state, Some(State::Waiting(_)))
-        };
+        let is_joining = |at: usize| self.has_begun_recovery && is_waiting(console, at);
         let directory = |&at: &usize| (at, (!is_joining(at)).then(|| console.directory(at)));
         let directories = self.members.iter().map(directory).collect();
         self.has_begun_recovery = true;
@@ -233,6 +235,11 @@ impl Operator {
             lost,
             Some(affected.map(|it| it.id).collect()),
         ));
+        let others = console
+            .machines()
+            .filter(|&it| !plan.remaining.contains(&name(it)));
+        self.unsurveyed
+            .extend(others.map(|it| console.directory(it)));
         console.synchronize_clocks();
         console.call(at, ("recover cluster", 0), async move {
             let result = host.apply_recovery(plan).await;
@@ -273,7 +280,9 @@ impl Operator {
             let was_emptied =
                 |at: &usize| recovery.directories.get(at) != Some(&Some(console.directory(*at)));
             // A host that has paused can have heard a lost one only just now.
-            let is_lost = |at: &usize| was_emptied(at) || recovery.suspected.contains(at);
+            let is_lost = |at: &usize| {
+                was_emptied(at) || is_waiting(console, *at) || recovery.suspected.contains(at)
+            };
             let silent = machine(console, host).filter(is_lost);
             recovery.lost.extend(silent);
         }
@@ -297,7 +306,9 @@ impl Operator {
                 // A host that has got a new directory meanwhile keeps it.
                 let is_old =
                     |&it: &usize| it != at && recovery.at_call[it] == console.directory(it);
-                let others = console.machines().filter(is_old).collect();
+                let (others, new): (_, BTreeSet<_>) = console.machines().partition(is_old);
+                let new = new.into_iter().filter(|&it| it != at);
+                self.unsurveyed.extend(new.map(|it| console.directory(it)));
                 let kept = groups
                     .iter()
                     .filter(|it| it.last_entry > 0)
@@ -464,9 +475,12 @@ impl Operator {
                         .iter()
                         .any(|it| (it.term, it.leader) == (own.term, own.leader))
             });
-            if console.directory(other) == directory && !has_joined {
-                console.erase(other);
-            }
+            // The checks first have to see what the host has just reported.
+            console.signal(Signal::then(move |_, console| {
+                if console.directory(other) == directory && !has_joined {
+                    console.erase(other);
+                }
+            }));
             if self.members.contains(&other) {
                 console.put_into_service(other);
             }

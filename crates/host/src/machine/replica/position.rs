@@ -70,9 +70,10 @@ mod tests {
 
     use super::*;
     use crate::machine::group_file::GroupFile;
-    use crate::machine::{Command, DiskStateMachine, OnDisk};
+    use crate::machine::{Command, DiskStateMachine, OnDisk, Task};
     use crate::storage::files::AnyFiles;
     use crate::storage::log::{Directory, GroupId};
+    use crate::storage::snapshots::Snapshots;
 
     #[derive(Default)]
     struct Stored {
@@ -103,12 +104,42 @@ mod tests {
         }
 
         fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-            Err(io::ErrorKind::Unsupported.into())
+            Ok(Box::new(&b"state"[..]))
         }
 
-        fn restore(&mut self, _: &mut dyn Read, _: &[u8]) -> io::Result<()> {
-            Err(io::ErrorKind::Unsupported.into())
+        fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
+            from.read_exact(&mut [0; 5])?;
+            self.position = Bytes::copy_from_slice(position);
+            Ok(())
         }
+    }
+
+    #[test]
+    fn a_damaged_snapshot_gives_no_position_to_a_state_machine_that_skips_its_end() {
+        let directory = tempfile::tempdir().unwrap();
+        let snapshots = Snapshots::open(Directory::open(directory.path()).unwrap()).unwrap();
+        let [mut sender, mut receiver] = [(); 2].map(|()| Replica::new(OnDisk(Stored::default())));
+        sender.continue_with(almadia::ConfState::default());
+        let ((snapshot, mut content), group) = (sender.snapshot().unwrap(), GroupId(2));
+        snapshots
+            .write(group, snapshot.last_included, &mut content)
+            .unwrap();
+        let mut paths = std::fs::read_dir(directory.path())
+            .unwrap()
+            .map(|it| it.unwrap().path());
+        let path = paths
+            .find(|it| it.extension().is_some_and(|it| it == "snapshot"))
+            .unwrap();
+        let mut bytes = std::fs::read(&path).unwrap();
+        // The checksum follows the state.
+        *bytes.iter_mut().nth_back(4).unwrap() ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+        let task = Task::Restore(Box::new(snapshot));
+        let error = receiver
+            .perform(&task, (group, &snapshots), drop)
+            .unwrap_err();
+        assert!(error.is_lost_state(), "{error}");
+        assert!(receiver.machine.position.is_empty());
     }
 
     #[test]

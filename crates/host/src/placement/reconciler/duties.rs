@@ -2,6 +2,7 @@
 
 use super::{Local, Reconciler};
 use crate::group::RunningGroup;
+use crate::membership::RESERVED;
 use crate::placement::catalog::GroupChange;
 use crate::placement::record::Record;
 use crate::storage::log::GroupId;
@@ -17,6 +18,12 @@ impl Reconciler {
         let Some(group) = local.groups.get_mut(id) else {
             return true;
         };
+        // A replica that has missed the end of this recovery would otherwise wait for it forever.
+        let era = group.raft.era();
+        let is_unrecorded = !RESERVED.contains(&id.0) && era > record.recovery_term();
+        if is_unrecorded && group.is_current() {
+            local.catalog.propose_for(id, GroupChange::Recovered(era));
+        }
         let (is_leader, raft) = (group.is_leader(), &mut group.raft);
         let (own, moving) = (raft.node().id().get(), record.moving.as_deref());
         let is_frozen = raft.frozen().is_some();
@@ -33,7 +40,11 @@ impl Reconciler {
             local.groups.line_up(id);
         }
         self.advance_split(id, record, local);
-        unconfirmed.is_some() || is_frozen || record.seed.is_some() || record.child.is_some()
+        is_unrecorded
+            || unconfirmed.is_some()
+            || is_frozen
+            || record.seed.is_some()
+            || record.child.is_some()
     }
 
     /// Reports a replica that has not worked for as long as a lost host, or that works again. Returns whether it has to be watched.

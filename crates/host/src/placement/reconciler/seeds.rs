@@ -13,7 +13,7 @@ use crate::api::error::replica::ReplicaError;
 use crate::group::{OpenRequest, Opened};
 use crate::jobs::reply;
 use crate::machine::{Backup, Beginning, Create, PlacedBeginning};
-use crate::membership::SplitStage;
+use crate::membership::{Split, SplitStage};
 use crate::placement::GroupInfo;
 use crate::placement::catalog::GroupChange;
 use crate::placement::error::PlacementError;
@@ -131,7 +131,19 @@ impl Reconciler {
             // If the group has a first state, a majority has it. So no replica without it can be elected.
             None | Some(Seed::Split(None, _)) => Some(None),
             Some(Seed::Split(Some(_), _)) => (stage == Some(SplitStage::Done)).then_some(None),
-            Some(Seed::LostSplit) => None,
+            Some(Seed::LostSplit) => {
+                // A recovery cannot see what a closed state machine has applied.
+                let is_over = |it: Split| it.child == id.0 && it.stage != SplitStage::Frozen;
+                let has_parent_continued = local
+                    .groups
+                    .all()
+                    .filter_map(|it| it.raft.split())
+                    .any(is_over);
+                if has_parent_continued && record.recovery_term() == 0 {
+                    local.catalog.propose_for(id, GroupChange::Delete);
+                }
+                None
+            }
         }
     }
 

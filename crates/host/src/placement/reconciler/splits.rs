@@ -50,6 +50,17 @@ fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut L
     }
 }
 
+/// A host without the catalog can create no child. So its parents continue, if other hosts have their data.
+pub(super) fn release_parents(groups: &mut Groups) {
+    let waiting = groups
+        .awake()
+        .filter(|it| it.applier.awaits_child() && it.other_leader().is_some());
+    let splits = waiting.filter_map(|it| Some((it.id(), it.raft.frozen()?.child)));
+    for (id, child) in Vec::from_iter(splits) {
+        groups.release_child(id, child);
+    }
+}
+
 impl Reconciler {
     pub(super) fn advance_split(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
         let Some(group) = local.groups.get(id) else {

@@ -27,6 +27,13 @@ pub(super) struct Changing {
 }
 
 impl Surroundings<'_> {
+    /// Returns whether a host has joined since the survey. The fence would exclude it.
+    fn has_member_beyond(&self, fence: &Fence) -> bool {
+        let (members, mut running) = (self.groups.member_ids(), self.hosts.running());
+        let is_known = |id: &u64| fence.remaining.contains(id) || fence.lost.contains(id);
+        running.any(|it| members.contains(&it) && !is_known(&it.get()))
+    }
+
     /// Returns whether a replica is gone, so that a step would only leave garbage.
     fn lacks(&self, id: GroupId) -> bool {
         let is_placed =
@@ -42,7 +49,7 @@ impl Changing {
         host: &mut Surroundings<'_>,
     ) -> Result<Self, Failure> {
         if let Some(fence) = fence.filter(|it| host.transport.fence() != Some(it)) {
-            if !fence.follows(host.transport.fence()) {
+            if !fence.follows(host.transport.fence()) || host.has_member_beyond(&fence) {
                 return Err(Failure::Superseded);
             }
             tracing::warn!(lost = ?fence.lost, "a recovery excludes the lost hosts");
