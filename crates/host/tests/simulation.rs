@@ -106,9 +106,9 @@ fn each_seed_gives_the_same_run_twice() {
 
 /// Each known fault with a seed whose run with placement finds it, and with words from the failure.
 const FINDINGS: [(&str, u64, &str); 5] = [
-    ("B1", 923, "is not replaced"),
-    ("B2", 1994, "itself healthy"),
-    ("B3", 5206, "stops group"),
+    ("B1", 19, "is not replaced"),
+    ("B2", 66, "itself healthy"),
+    ("B3", 5213, "stops group"),
     ("B4", 768, "a call never returns: remove member"),
     ("S2", 104, "this program cannot use"),
 ];
