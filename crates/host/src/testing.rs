@@ -206,7 +206,7 @@ impl Parts {
             Written::Compaction(..) | Written::Incarnation(_) | Written::Recovery(_) => {
                 self.written.push(written)
             }
-            Written::Identity | Written::Nothing => {}
+            Written::Identity | Written::Restored | Written::Nothing => {}
         }
     }
 }

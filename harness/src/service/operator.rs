@@ -371,9 +371,9 @@ impl Operator {
                 self.open_when_due(console, at, group);
                 continue;
             };
-            if matches!(&status.state, State::Failed(reason) if has_outside_cause(reason)) {
-                self.start_again(console, at, group);
-            } else if status.state == State::Closed && self.may_be_forgotten(group) {
+            if matches!(&status.state, State::Failed(reason) if has_outside_cause(reason))
+                || status.state == State::Closed && self.may_be_forgotten(group)
+            {
                 self.start_again(console, at, group);
             } else if matches!(status.state, State::Failed(_) | State::Outdated) {
                 return Self::give_up_directory(console, at, status.state.to_string());

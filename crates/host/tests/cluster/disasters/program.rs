@@ -191,14 +191,13 @@ fn answer(host: &Replicated<()>, request: Request) -> Result<Value, Failure> {
                 account.to_string(),
                 path.with_extension("one"),
             );
-            backup.extract(
-                backup
-                    .summary()
-                    .group(&name)
-                    .ok_or("the backup lacks this group")?
-                    .id,
-                &file,
-            )?;
+            let saved = backup.summary().group(&name);
+            let id = saved.ok_or("the backup lacks this group")?.id;
+            assert!(
+                backup.extract(id, &path).is_err(),
+                "a group replaces its own backup"
+            );
+            backup.extract(id, &file)?;
             // An attempt with too few hosts has deleted it already.
             if block_on(placement.names())?.contains(&name) {
                 block_on(placement.delete(&name))?;
