@@ -20,13 +20,13 @@ use super::replica::{Applied, Replica, Task};
 use super::results::Origin;
 use super::{Agenda, Machine, Rules};
 use crate::api::error::OpenError;
-use crate::api::error::replica::{ReplicaError, is_permanent};
+use crate::api::error::replica::ReplicaError;
 use crate::membership::{Directed, Members, Roles, Split, is_route};
 use crate::runtime::lock::StateLock;
 use crate::storage::GroupStorage;
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
-use crate::storage::snapshots::Snapshots;
+use crate::storage::snapshots::{Snapshots, is_permanent};
 
 /// A copy of a state: its position, and a reader for its content.
 pub(crate) type StateCopy = (Snapshot, Box<dyn Read + Send>);

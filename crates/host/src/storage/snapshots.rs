@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 
 use super::files::{is_disk_full, remove_if_exists};
 use super::log::{Directory, File, Files, GroupId};
-use crate::api::error::replica::is_permanent;
 
 /// The file extension of a complete snapshot.
 const COMPLETE: &str = ".snapshot";
@@ -369,6 +368,12 @@ pub(crate) fn write_checked(
         write(&piece)?;
     }
     Ok(())
+}
+
+/// Returns whether another attempt to read a snapshot would end with this error too.
+pub(crate) fn is_permanent(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, NotFound};
+    matches!(error.kind(), NotFound | InvalidData)
 }
 
 fn named(name: &str, error: &io::Error) -> io::Error {

@@ -93,12 +93,6 @@ impl ReplicaError {
     }
 }
 
-/// Returns whether another attempt to read a snapshot would end with this error too.
-pub(crate) fn is_permanent(error: &io::Error) -> bool {
-    use io::ErrorKind::{InvalidData, NotFound};
-    matches!(error.kind(), NotFound | InvalidData)
-}
-
 /// Returns whether a state machine reports that it does not know the format of a snapshot.
 pub(crate) fn is_unknown(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none()
