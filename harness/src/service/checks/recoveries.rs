@@ -209,8 +209,10 @@ impl Recoveries {
         }
         self.listed.clear();
         self.fenced_at = view.cluster.now;
-        self.former
-            .extend(lost.iter().map(|&it| view.cluster.machines[it].directory));
+        // An excluded host can have got its empty directory just now.
+        let machines = lost.iter().map(|&it| &view.cluster.machines[it]);
+        let old = machines.filter(|it| !it.file_names().is_empty());
+        self.former.extend(old.map(|it| it.directory));
         (self.recovered, self.servers, self.has_happened) = (Some(at), BTreeMap::new(), true);
     }
 
