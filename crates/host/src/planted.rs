@@ -90,6 +90,7 @@ pub(crate) enum Fault {
     PlacedFrozenWrites,
     PlacedEarlyThaw,
     PlacedUncopiedChild,
+    PlacedEarlySnapshot,
     ServiceUnknownField,
     ServiceEarlyCommand,
     ServiceEarlyVersion,

@@ -13,6 +13,7 @@ pub(crate) mod group;
 mod hold;
 mod host;
 pub mod log;
+pub(crate) mod pieces;
 pub(crate) mod reach;
 pub mod snapshots;
 mod writer;

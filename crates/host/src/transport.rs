@@ -57,6 +57,7 @@ use crate::storage::log::GroupId;
 
 pub(crate) use self::asking::NoReply;
 pub(crate) use self::net::{ConnectionId, Link, NetEffect, NetEvent};
+pub(crate) use self::receiving::{Accepts, Announcement};
 pub(crate) use self::sending::{SendError, Transferred};
 pub(crate) use self::survey::Survey;
 pub(crate) use self::wire::{Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts};
@@ -301,12 +302,19 @@ impl Transport {
         }
     }
 
-    /// Sends an `InstallSnapshot` message together with the snapshot file. A [`Report::SnapshotSent`] follows.
-    pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message) {
+    /// Sends an `InstallSnapshot` message together with the snapshot file. A [`Report::SnapshotSent`] follows. The receiver gets
+    /// `last_child` in its [`Announcement`].
+    pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message, last_child: u64) {
         self.failed
             .retain(|(_, it)| (it.key, it.to) != (key, message.to));
-        self.sending
-            .offer(Offer { key, message }, &mut self.connections);
+        self.sending.offer(
+            Offer {
+                key,
+                message,
+                last_child,
+            },
+            &mut self.connections,
+        );
     }
 
     /// Stops sending the snapshots of a group.
@@ -366,8 +374,8 @@ impl Transport {
         }
     }
 
-    /// Returns the next report. `is_open` returns whether a group runs on this host.
-    pub(crate) fn next_report(&mut self, is_open: &dyn Fn(GroupId) -> bool) -> Option<Report> {
+    /// Returns the next report.
+    pub(crate) fn next_report(&mut self, accepts: Accepts<'_>) -> Option<Report> {
         loop {
             self.collect_outcomes();
             if let Some(report) = self.reports.pop_front() {
@@ -376,7 +384,7 @@ impl Transport {
             match self.connections.notices.pop_front()? {
                 Notice::Called(link, hello) => self.called(link, &hello),
                 Notice::Answered(link, address, answer) => self.answered(link, address, *answer),
-                Notice::Received(link) => self.received(link, is_open),
+                Notice::Received(link) => self.received(link, accepts),
                 Notice::Sent(link) => self.sent(link),
                 Notice::Ended(link) => self.ended(link),
             }
@@ -410,7 +418,7 @@ impl Transport {
         }
     }
 
-    fn received(&mut self, link: Link, is_open: &dyn Fn(GroupId) -> bool) {
+    fn received(&mut self, link: Link, accepts: Accepts<'_>) {
         let connections = &mut self.connections;
         match self.roles.get(&link) {
             Some(Role::Inbound(_)) => self.receive_frames(link),
@@ -419,7 +427,7 @@ impl Transport {
                 self.lane(peer, kind).confirmed();
             }
             Some(Role::Sending(_)) => self.sending.received(link, connections),
-            Some(Role::Receiving) => self.receiving.received(link, is_open, connections),
+            Some(Role::Receiving) => self.receiving.received(link, accepts, connections),
             Some(Role::Comparing) => self.comparing.received(link, connections),
             Some(Role::Asking(..) | Role::Asked(_)) => self.receive_exchange(link),
             Some(Role::Greeting(_)) | None => {}

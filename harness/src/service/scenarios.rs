@@ -14,6 +14,7 @@ mod placement;
 mod services;
 mod sleep;
 mod snapshots;
+mod splits;
 mod starts;
 mod steps;
 mod storage;
@@ -48,6 +49,7 @@ enum Setting {
     Services(Upgrade),
 }
 
+const ALL: &[Sort] = &[Sort::Service, Sort::Memory, Sort::Disk];
 const BOTH: &[Sort] = &[Sort::Memory, Sort::Disk];
 const MEMORY: &[Sort] = &[Sort::Memory];
 const DISK: &[Sort] = &[Sort::Disk];
@@ -150,13 +152,9 @@ scenarios! {
     placement::old_replicas_stay_until_all_voters_know: Placement, BOTH;
     placement::an_old_plan_is_refused: Placement, BOTH;
     placement::idle_followers_notice_a_failed_replica: Placement, BOTH;
-    placement::a_lagging_parent_splits: Placement, BOTH;
-    placement::a_split_without_its_child_is_aborted: Placement, BOTH;
-    placement::the_survivor_of_a_split_has_both_halves: Placement, BOTH;
-    placement::a_split_that_the_catalog_has_lost_keeps_its_data: Placement, BOTH;
     placement::a_granted_read_outlasts_its_replica: Placement, BOTH;
-    placement::a_group_is_recovered: Placement, BOTH;
-    placement::a_cluster_is_recovered: Placement, BOTH;
+    placement::a_group_is_recovered: Placement, ALL;
+    placement::a_cluster_is_recovered: Placement, ALL;
     placement::a_nearly_full_host_receives_nothing: Placement, BOTH;
     placement::late_jobs_miss_the_next_incarnation: Placement, BOTH;
     placement::a_lost_host_is_replaced: Placement, BOTH;
@@ -164,6 +162,14 @@ scenarios! {
     placement::a_move_leaves_no_second_copy: Placement, BOTH;
     placement::impossible_requests_change_nothing: Placement, BOTH;
     placement::the_log_is_cut_right_after_a_restart: Placement, BOTH;
+    splits::a_lagging_parent_splits: Placement, ALL;
+    splits::a_split_without_its_child_is_aborted: Placement, ALL;
+    splits::the_survivor_of_a_split_has_both_halves: Placement, ALL;
+    splits::a_split_that_the_catalog_has_lost_keeps_its_data: Placement, ALL;
+    splits::a_stopped_host_takes_no_half_of_a_split: Placement, ALL;
+    splits::a_host_that_catches_up_takes_the_child_first: Placement, ALL;
+    splits::a_parent_does_not_wait_forever_for_its_command: Placement, ALL;
+    splits::a_parent_does_not_wait_forever_for_its_snapshot: Placement, ALL;
     services::a_replica_with_other_replies_stops: Services(Upgrade::None), SERVICE;
     services::a_replica_with_another_state_stops: Services(Upgrade::None), SERVICE;
     services::one_of_two_witnesses_stops_no_replica: Services(Upgrade::None), SERVICE;

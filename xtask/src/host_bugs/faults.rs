@@ -89,6 +89,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("placed-frozen-writes", "a frozen group applies writes", Runs(PLACEMENT, 0)),
     ("placed-early-thaw", "a parent continues before a majority has its copy", Scenario("a_split_without_its_child_is_aborted")),
     ("placed-uncopied-child", "a parent drops its other half before its host has copied it", Scenario("the_survivor_of_a_split_has_both_halves")),
+    ("placed-early-snapshot", "a snapshot of a parent replaces its other half before its host has the child", Scenario("a_host_that_catches_up_takes_the_child_first")),
     // The replicas of a service agree, or the one that differs stops.
     ("service-unknown-field", "an unknown field is ignored without a declared version", Runs(SERVICES, 0)),
     ("service-early-command", "a command is applied before its version", Runs(SERVICES, 0)),

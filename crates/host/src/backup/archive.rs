@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use super::format::{BackupSummary, Item, Parts, read_item, scan};
 use crate::api::error::OpenError;
 use crate::api::error::backup::BackupError;
 use crate::machine::{Backup, ReplicaBackup};
+use crate::storage::pieces::Joined;
 
 /// The bytes of a backup.
 pub trait Source: Read + Seek + Send {}
@@ -23,21 +24,6 @@ pub struct Archive {
     open: Arc<Open>,
     pub(crate) summary: BackupSummary,
     groups: BTreeMap<u64, Parts>,
-}
-
-/// Reads one piece after the other.
-pub(crate) struct Joined<I>(Bytes, I);
-
-impl<I: Iterator<Item = io::Result<Bytes>>> Read for Joined<I> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.0.is_empty() {
-            match self.1.next() {
-                Some(piece) => self.0 = piece?,
-                None => return Ok(0),
-            }
-        }
-        (&mut self.0).reader().read(buffer)
-    }
 }
 
 impl Archive {
@@ -90,7 +76,7 @@ impl Archive {
     }
 
     pub(super) fn state(&self, parts: &Parts) -> impl Read + Send + use<> {
-        Joined(Bytes::new(), self.pieces(parts.state.clone()))
+        Joined::new(self.pieces(parts.state.clone()))
     }
 
     /// Returns the content of a backup of one group.
@@ -100,7 +86,7 @@ impl Archive {
             .pieces(parts.entries.clone())
             .map(|it| it.map(|it| ReplicaBackup::entries(&it)));
         let header = io::Cursor::new(ReplicaBackup::header(parts.state_bytes));
-        Ok(Read::chain(header, self.state(parts)).chain(Joined(Bytes::new(), entries)))
+        Ok(Read::chain(header, self.state(parts)).chain(Joined::new(entries)))
     }
 
     /// Returns the backup of one group.

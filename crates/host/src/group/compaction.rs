@@ -124,7 +124,7 @@ impl Compaction {
                 group.retain_for(message.to, snapshot.last_included.index);
                 self.retaining.insert(id);
             }
-            transport.send_snapshot(group.key(), message);
+            transport.send_snapshot(group.key(), message, group.raft.last_child());
         }
     }
 

@@ -150,6 +150,14 @@ impl RunningGroup {
         self.raft.node().role() == RoleKind::Leader
     }
 
+    /// Returns the group for which this one is frozen.
+    pub(crate) fn child(&self) -> Option<GroupId> {
+        let frozen = self.raft.frozen();
+        frozen
+            .map(|it| GroupId(it.child))
+            .filter(|&it| it != self.id())
+    }
+
     /// Returns whether the status has the current term and leader.
     pub(crate) fn shows_leader(&self) -> bool {
         let node = self.raft.node();

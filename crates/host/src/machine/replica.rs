@@ -162,8 +162,7 @@ impl<M: Machine> Replica<M> {
         self.state.replicas.clone_from(storage.first_members());
         self.state.members = members;
         let mut mark = None;
-        if let Some(position) = self.machine.stored_position()? {
-            let position = Snapshot::decode(position).map_err(|_| ReplicaError::UnknownSnapshot)?;
+        if let Some(position) = self.stored_position()? {
             mark = self.state.read_position(&mut &*position.data)?;
             self.check_owner(self.state.owner)?;
             self.state.owner = self.owner;

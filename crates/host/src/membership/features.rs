@@ -22,7 +22,7 @@ impl Features {
     pub(crate) const SLEEP: Self = Self(32);
     /// Learners, placed groups and `Frame::Relay`.
     pub(crate) const PLACEMENT: Self = Self(64);
-    /// Fences, the requests of a recovery, and the commands that it writes.
+    /// Fences, the requests of a recovery, and the commands that it writes. The last child in the transfer of a snapshot.
     pub(crate) const RECOVERY: Self = Self(128);
     /// All features of this release.
     pub const ALL: Self = Self(255);

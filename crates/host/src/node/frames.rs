@@ -9,8 +9,15 @@ use crate::storage::{Written, write_fence, write_outdated};
 use crate::transport::{Frame, Report, Sign};
 
 impl Engine {
+    fn next_report(&mut self) -> Option<Report> {
+        let (catalog, reconciler) = (&self.placement.catalog, &mut self.placement.reconciler);
+        let (groups, storage) = (&self.groups, &self.storage);
+        self.transport
+            .next_report(&mut |it| reconciler.accepts_snapshot(it, catalog, groups, storage))
+    }
+
     pub(super) fn take_reports(&mut self) {
-        while let Some(report) = self.transport.next_report(&|id| self.groups.contains(id)) {
+        while let Some(report) = self.next_report() {
             let (groups, storage) = (&mut self.groups, &mut self.storage);
             let transport = &mut self.transport;
             match report {

@@ -188,7 +188,7 @@ impl Engine {
     }
 
     pub(super) fn tick_placement(&mut self) {
-        let (parts, groups, storage) = (&mut self.placement, &self.groups, &mut self.storage);
+        let (parts, groups, storage) = (&mut self.placement, &mut self.groups, &mut self.storage);
         let (catalog, hosts, now) = (&mut parts.catalog, &self.neighbors.hosts, groups.now());
         if catalog.is_enabled() {
             if let Some(request) = catalog.next_opening(now) {
@@ -198,7 +198,7 @@ impl Engine {
             for change in coordinator.tick(catalog, kinds, hosts, groups, storage) {
                 self.members.request_once(change);
             }
-            parts.reconciler.tick(groups);
+            parts.reconciler.tick(groups, storage);
             let is_full = |host| match host == storage.me() {
                 true => storage.is_disk_full(),
                 false => NodeId::new(host).is_some_and(|it| hosts.is_full(it)),

@@ -326,7 +326,8 @@ pub(crate) const LEADERS_PER_MOVE: usize = 8;
 /// The longest pause before a replica that has failed is opened again, in ticks.
 pub(crate) const MAX_REOPEN_TICKS: u64 = 10 * ELECTION_TICKS;
 
-/// The leader of a frozen parent waits for this number of ticks for the child, after its own copy is complete.
+/// The leader of a frozen parent waits for this number of ticks for the child, after its own copy is complete. A host that lacks
+/// the child keeps the old state of the parent for the same time.
 pub(crate) const SPLIT_TICKS: u64 = 10 * ELECTION_TICKS;
 
 /// A route without calls remembers its leader for this number of ticks.

@@ -8,8 +8,9 @@
 //! data, and repeats an interrupted destruction. The next incarnation begins only when the mark is gone.
 //!
 //! The life cycle of groups does the opening, the closing and the clearing. `seeds` prepares the first states. `duties` completes
-//! the moves of running replicas, and `splits` their splits.
+//! the moves of running replicas, and `splits` their splits. `children` keeps both halves of a split on this host.
 
+mod children;
 mod duties;
 mod seeds;
 mod splits;
@@ -24,6 +25,7 @@ use metrics::gauge;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::Sender;
 
+use self::children::Refusals;
 use self::seeds::Attempt;
 use super::GroupInfo;
 use super::catalog::GroupChange;
@@ -102,8 +104,7 @@ struct Incarnation {
     lacks_state: bool,
     /// The tick from which the time limit of a split counts.
     frozen_since: Option<u64>,
-    /// The tick since which the command of a split waits for the copy on this host.
-    awaits_child_since: Option<u64>,
+    refusals: Option<Refusals>,
     /// The group on this host that was last seen frozen with the first state of this one.
     parent: Option<GroupId>,
 }
@@ -123,6 +124,8 @@ pub(crate) struct Reconciler {
     /// The groups that have to be reviewed in this round, and at the next tick.
     pub(crate) due: BTreeSet<GroupId>,
     waiting: BTreeSet<GroupId>,
+    /// The groups that may be frozen for a child, and the tick since which their commands wait for it.
+    parents: BTreeMap<GroupId, Option<u64>>,
     /// The backups from which groups will begin, by their tickets.
     backups: BTreeMap<u64, (Backup, Sender<String>)>,
     /// The commands for the first group.
@@ -148,7 +151,7 @@ impl Reconciler {
             has_leftovers: false,
             lacks_state: false,
             frozen_since: None,
-            awaits_child_since: None,
+            refusals: None,
             parent: None,
         };
         self.incarnations.insert(id, incarnation);
@@ -217,7 +220,8 @@ impl Reconciler {
         self.failures.get(&id).is_none_or(|it| now >= it.retry_at)
     }
 
-    pub(crate) fn tick(&mut self, groups: &Groups) {
+    pub(crate) fn tick(&mut self, groups: &mut Groups, storage: &Storage) {
+        self.limit_waiting_parents(groups, storage);
         if groups.now() % ELECTION_TICKS == 0 {
             for group in groups.awake().filter(|it| it.is_broken()) {
                 self.fail(group.id(), None, groups.now());
@@ -235,8 +239,6 @@ impl Reconciler {
                     self.waiting.insert(id);
                 }
             }
-        } else if local.catalog.is_lost() && local.groups.now() % ELECTION_TICKS == 0 {
-            splits::release_parents(local.groups);
         }
     }
 

@@ -5,13 +5,13 @@
 mod stopped;
 
 use std::collections::BTreeSet;
-use std::io::{self, Read};
+use std::io;
+use std::iter::successors;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use almadia::{HardState, Snapshot, Term};
 use almadia_proto::Decode;
-use bytes::{Buf, Bytes};
 
 use self::stopped::Stopped;
 use super::copies::{PIECE_BYTES, is_last_piece};
@@ -30,6 +30,7 @@ use crate::placement::{Mark, write_mark};
 use crate::storage::files::AnyFiles;
 use crate::storage::group::write;
 use crate::storage::log::{Batch, GroupId};
+use crate::storage::pieces::Joined;
 use crate::storage::{Hold, write_acted, write_diverged, write_first_voters, write_hold};
 
 /// The log position at which a group continues after [`HostBuilder::recover`](crate::HostBuilder::recover).
@@ -272,21 +273,16 @@ impl Offline<'_, '_> {
             .map_err(|_| RecoveryError::NeedsUpgrade(self.survey.name(host)))?;
         let (snapshots, mut number) = (self.survey.hosts.disk.snapshots.clone(), 0);
         let mut failure = None;
-        let next = || {
+        let mut pieces = Joined::new(successors(Some(Ok(first)), |last| {
+            last.as_ref().ok().filter(|it| !is_last_piece(it))?;
             number += 1;
             let piece = complete(
                 self.survey
                     .read(host, Request::State(ticket, group, number)),
             );
-            piece
-                .map(|it| it.1)
-                .map_err(|it| io::Error::other(failure.insert(it).to_string()))
-        };
-        let mut pieces = Pieces {
-            is_last: is_last_piece(&first),
-            piece: first,
-            next,
-        };
+            let piece = piece.map(|it| it.1);
+            Some(piece.map_err(|it| io::Error::other(failure.insert(it).to_string())))
+        }));
         let written = snapshots.write(GroupId(group), snapshot.last_included, &mut pieces);
         failure.map_or(Ok(()), Err)?;
         written.map_err(|it| self.survey.hosts.file_error(it))?;
@@ -359,22 +355,5 @@ impl Offline<'_, '_> {
             written.map_err(|it| self.survey.hosts.file_error(it))?;
         }
         Ok(())
-    }
-}
-
-/// Reads a state from another host.
-struct Pieces<F> {
-    piece: Bytes,
-    is_last: bool,
-    next: F,
-}
-
-impl<F: FnMut() -> io::Result<Bytes>> Read for Pieces<F> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.piece.is_empty() && !self.is_last {
-            self.piece = (self.next)()?;
-            self.is_last = is_last_piece(&self.piece);
-        }
-        (&mut self.piece).reader().read(buffer)
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use almadia::{LogId, Message, NodeId};
+use almadia::{Body, LogId, Message, NodeId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 
@@ -30,6 +30,18 @@ struct Name {
     from: NodeId,
     size: u64,
 }
+
+/// A snapshot that another host is about to send.
+pub(crate) struct Announcement {
+    pub(crate) group: GroupId,
+    /// The snapshot may lack the data of children of this group up to this id.
+    pub(crate) last_child: u64,
+    /// The groups whose snapshots this host is receiving.
+    pub(crate) arriving: Vec<GroupId>,
+}
+
+/// Decides whether a transfer begins.
+pub(crate) type Accepts<'a> = &'a mut dyn FnMut(&Announcement) -> bool;
 
 /// The part of a snapshot that has arrived.
 pub(super) struct Download {
@@ -148,11 +160,11 @@ impl Receiving {
         self.transfers.insert(link, transfer);
     }
 
-    /// Processes new bytes. `is_open` returns whether a group runs on this host.
+    /// Processes new bytes.
     pub(super) fn received(
         &mut self,
         link: Link,
-        is_open: &dyn Fn(GroupId) -> bool,
+        accepts: Accepts<'_>,
         connections: &mut Connections,
     ) {
         let now = connections.now;
@@ -163,11 +175,20 @@ impl Receiving {
         };
         transfer.progressed = now;
         if transfer.name.is_none() {
-            match transfer.read_name(buffer) {
-                Ok(Some(name)) if is_open(name.group) => self.begin(link, name, connections),
+            let name = match transfer.read_name(buffer) {
+                Ok(Some(name)) => name,
                 Ok(None) => return,
-                Ok(Some(_)) | Err(Malformed) => return connections.close(link),
+                Err(Malformed) => return connections.close(link),
+            };
+            let announcement = Announcement {
+                group: name.group,
+                last_child: transfer.take_last_child().unwrap_or(0),
+                arriving: self.describe().map(|it| GroupId(it.group)).collect(),
+            };
+            if !accepts(&announcement) {
+                return connections.close(link);
             }
+            self.begin(link, name, connections);
         }
         self.write(link, connections);
     }
@@ -321,6 +342,13 @@ impl Receiving {
 impl Transfer {
     const fn is_writing(&self) -> bool {
         self.name.is_some() && self.download.is_none()
+    }
+
+    fn take_last_child(&mut self) -> Option<u64> {
+        let Body::InstallSnapshot(snapshot) = &mut self.message.as_mut()?.1.body else {
+            return None;
+        };
+        std::mem::take(&mut snapshot.data).try_get_u64_le().ok()
     }
 
     /// Reads the message and the size with which a transfer begins. Returns `None` if they have not arrived completely.

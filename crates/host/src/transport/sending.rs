@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
-use almadia::{LogId, Message, NodeId};
+use almadia::{Body, LogId, Message, NodeId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 
@@ -26,6 +26,18 @@ use crate::storage::snapshots::{Snapshots, damaged};
 pub(super) struct Offer {
     pub(super) key: ReplicaKey,
     pub(super) message: Message,
+    pub(super) last_child: u64,
+}
+
+impl Offer {
+    /// Returns the first frame of the transfer. The state is in the file, so the data of the message is free for `last_child`.
+    fn frame(&self) -> Frame {
+        let mut message = self.message.clone();
+        if let (Body::InstallSnapshot(snapshot), 1..) = (&mut message.body, self.last_child) {
+            snapshot.data = Bytes::copy_from_slice(&self.last_child.to_le_bytes());
+        }
+        Frame::Message(self.key.group, message)
+    }
 }
 
 /// The end of a transfer.
@@ -37,7 +49,7 @@ pub(crate) struct Transferred {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
-    #[error("the connection has failed, or the other host cannot store the snapshot")]
+    #[error("the connection has failed, or the other host cannot take the snapshot now")]
     Connection,
     /// The file is missing or damaged, so the group has to write it again.
     #[error(transparent)]
@@ -201,6 +213,9 @@ impl Sending {
     pub(super) fn opened(&mut self, link: Link, features: Features) {
         if let Some(transfer) = self.transfers.get_mut(&link) {
             transfer.resumes = features.has(Features::RESUMPTION);
+            if !features.has(Features::RECOVERY) {
+                transfer.offer.last_child = 0;
+            }
             self.read(link, Source::default());
         }
     }
@@ -225,8 +240,7 @@ impl Sending {
         match read {
             Ok(None) => {
                 let mut header = BytesMut::new();
-                let Offer { key, message } = &transfer.offer;
-                Frame::Message(key.group, message.clone()).encode(&mut header);
+                transfer.offer.frame().encode(&mut header);
                 header.put_u64_le(source.size);
                 connections.send(link, header.freeze());
                 transfer.stage = match transfer.resumes {

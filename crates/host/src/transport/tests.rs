@@ -95,7 +95,7 @@ impl Pair {
     fn run(&mut self, ticks: usize) {
         for at in [0, 1].repeat(ticks) {
             self.ends[at].tick(MAX_TRANSPORT_TICK, &|_| true);
-            while let Some(report) = self.ends[at].next_report(&|_| true) {
+            while let Some(report) = self.ends[at].next_report(&mut |_| true) {
                 self.reports[at].push(report);
             }
             for effect in Vec::from_iter(self.ends[at].effects()) {

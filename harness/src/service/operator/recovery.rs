@@ -362,6 +362,17 @@ impl Operator {
         let Some(Procedure::Recovery(recovery)) = self.procedure.take() else {
             return;
         };
+        // A split that the catalog has lost gets another name.
+        for group in &plan.groups {
+            if let Some((known, name)) = self
+                .placed
+                .known
+                .get_mut(&group.id)
+                .zip(group.name.as_ref())
+            {
+                known.name.clone_from(name);
+            }
+        }
         let has_copy = plan
             .groups
             .iter()

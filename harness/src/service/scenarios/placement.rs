@@ -13,7 +13,7 @@ use crate::service::faults::Fault;
 use crate::service::world::World;
 
 /// Begins with a paused planner, and with one group on the machines 1 to 3. Only machine 0 votes in the catalog.
-fn begin_with_group(world: &mut World<'_>, hosts: usize) -> u64 {
+pub(super) fn begin_with_group(world: &mut World<'_>, hosts: usize) -> u64 {
     world.prepare_placement(hosts, hosts, 3..=3);
     world.cluster.climate.zones = 1;
     for at in (0..hosts).filter(|it| !(1..=3).contains(it)) {
@@ -60,7 +60,7 @@ fn set_paused(world: &mut World<'_>, is_paused: bool) {
         .expect("the catalog works");
 }
 
-fn use_group(world: &mut World<'_>, at: usize, id: u64) {
+pub(super) fn use_group(world: &mut World<'_>, at: usize, id: u64) {
     let before = (world.totals().writes, world.totals().reads);
     world.write(at, id, 100);
     world.wait_for_calls("write");
@@ -80,7 +80,7 @@ fn move_now(world: &mut World<'_>, id: u64, from: usize, to: usize) {
 }
 
 /// Returns the id of the child.
-fn split_now(world: &mut World<'_>, id: u64) -> u64 {
+pub(super) fn split_now(world: &mut World<'_>, id: u64) -> u64 {
     world.split_placed(0, id);
     world.wait_for_calls("split");
     let last = world.operator.placed.known.keys().next_back().copied();
@@ -95,7 +95,7 @@ fn leader_of(world: &World<'_>, id: u64) -> Option<usize> {
 }
 
 /// Returns the machines of the first group of a scenario. The first one leads.
-fn cast(world: &mut World<'_>, id: u64) -> [usize; 3] {
+pub(super) fn cast(world: &mut World<'_>, id: u64) -> [usize; 3] {
     while !world.report(0).is_at_rest {
         world.pass(SECOND / 4);
     }
@@ -104,18 +104,18 @@ fn cast(world: &mut World<'_>, id: u64) -> [usize; 3] {
     all
 }
 
-fn restart(world: &mut World<'_>, at: usize) {
+pub(super) fn restart(world: &mut World<'_>, at: usize) {
     world.cluster.crash(at);
     world.start(at);
 }
 
-fn break_kinds(world: &mut World<'_>, at: usize) {
+pub(super) fn break_kinds(world: &mut World<'_>, at: usize) {
     for hook in [Hook::Open, Hook::Remove] {
         world.cluster.machines[at].add_defect(Defect::new(hook, Mishap::Fails, FOREVER));
     }
 }
 
-fn recover_placed(
+pub(super) fn recover_placed(
     world: &mut World<'_>,
     at: usize,
     id: u64,
@@ -222,100 +222,6 @@ pub(super) fn idle_followers_notice_a_failed_replica(world: &mut World<'_>) {
     world.wait_until("a broken replica is not replaced", 30 * SECOND, |world| {
         running_replicas(&world.cluster, Some(id)).len() == 3
     });
-}
-
-/// The host gets the first entry of the split in time, but copies its parent only after the last one.
-pub(super) fn a_lagging_parent_splits(world: &mut World<'_>) {
-    let id = begin_with_group(world, 4);
-    let [_, other, late] = cast(world, id);
-    match world.dice.chance(700) {
-        true => world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX,
-        false => world.stop_for_long(late),
-    }
-    let child = split_now(world, id);
-    [id, child]
-        .into_iter()
-        .for_each(|it| use_group(world, 0, it));
-    let from = if world.dice.chance(300) { late } else { other };
-    world.move_placed(0, child, from, 0);
-    world.pass(SECOND);
-}
-
-pub(super) fn a_split_without_its_child_is_aborted(world: &mut World<'_>) {
-    let id = begin_with_group(world, 4);
-    let [leader, first, second] = cast(world, id);
-    // In the second case, the child has a majority, but the leader of the parent does not see this.
-    let broken = if world.dice.chance(400) {
-        vec![first, second]
-    } else {
-        vec![leader]
-    };
-    broken.iter().for_each(|&at| break_kinds(world, at));
-    world.split_placed(leader, id);
-    world.wait_until("a split does not begin", 10 * SECOND, |world| {
-        running_replicas(&world.cluster, None).len() > 3
-    });
-    if broken.len() > 1 && world.dice.chance(500) {
-        let child = world.checks.calls.splits[0].name.clone();
-        world.operator.placed.doomed.insert(child.clone());
-        assert_eq!(
-            world.complete(0, |it| async move { it.delete(&child).await }),
-            Ok(())
-        );
-    }
-    world.stop_for_long(0);
-    use_group(world, first, id);
-    world.cluster.machines[0].starts_at = Some(world.cluster.now);
-    world.wait_for_calls("split");
-    assert_eq!(world.totals().splits_aborted, 1);
-}
-
-/// The remaining host has the whole split in the log of the parent, but has not copied it when the others are lost.
-pub(super) fn the_survivor_of_a_split_has_both_halves(world: &mut World<'_>) {
-    let id = begin_with_group(world, 4);
-    let [leader, other, late] = cast(world, id);
-    break_kinds(world, late);
-    world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX;
-    let child = split_now(world, id);
-    (0..2).for_each(|_| use_group(world, 0, id));
-    world.pass(SECOND / 2);
-    [leader, other]
-        .into_iter()
-        .for_each(|at| world.stop_for_long(at));
-    let machine = &mut world.cluster.machines[late];
-    (machine.hanging_jobs, machine.broken_until) = (0..0, world.cluster.now);
-    restart(world, late);
-    world.pass(3 * SECOND);
-    for group in [id, child] {
-        assert_eq!(recover_placed(world, 0, group, &[leader, other]), Ok(()));
-        use_group(world, 0, group);
-    }
-}
-
-/// The remaining host has heard the leader of the parent, but not that of the catalog.
-pub(super) fn a_split_that_the_catalog_has_lost_keeps_its_data(world: &mut World<'_>) {
-    let id = begin_with_group(world, 4);
-    let [leader, other, late] = cast(world, id);
-    world.cluster.network.cut_until[0][late] = FOREVER;
-    let child = split_now(world, id);
-    use_group(world, leader, id);
-    world.pass(SECOND / 2);
-    let (mut known, lost) = (
-        world.operator.placed.known[&child].clone(),
-        [0, leader, other],
-    );
-    world
-        .faults
-        .lose_machines(&mut world.cluster, Fault::LostMajority, lost);
-    world.cluster.network.reset_all(late);
-    let is_offline = world.dice.chance(500);
-    world.operate(|operator, console| operator.recover(console, lost.into(), is_offline));
-    world.heal();
-    known.name = format!("recovered-{child}");
-    world.operator.placed.known.insert(child, known);
-    [id, child]
-        .into_iter()
-        .for_each(|it| use_group(world, late, it));
 }
 
 /// The state machine panics after the read was granted, but before it is answered.

@@ -10,7 +10,9 @@ use bytes::Bytes;
 
 use super::Group;
 use crate::machine::LogCommand;
-use crate::membership::{Directed, Directive, Goal, Liveness, Split, Step, Target, host_node};
+use crate::membership::{
+    Directed, Directive, Goal, Liveness, Split, SplitStage, Step, Target, host_node,
+};
 use crate::node::tuning::TRANSFER_TICKS;
 use crate::storage::log::Files;
 
@@ -66,6 +68,14 @@ impl<F: Files> Group<F> {
 
     pub(crate) fn frozen(&self) -> Option<Split> {
         self.placed.as_ref()?.directed.frozen()
+    }
+
+    /// Returns the highest id that a child can have whose data this replica has dropped, or 0.
+    pub(crate) fn last_child(&self) -> u64 {
+        self.split().map_or(0, |it| match it.stage {
+            SplitStage::Done => it.child,
+            SplitStage::Frozen | SplitStage::Aborted => it.child.saturating_sub(1),
+        })
     }
 
     /// Returns the id of the replica that this group has on a host.

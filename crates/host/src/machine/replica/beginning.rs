@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use almadia::{ConfState, LogId, Snapshot};
-use almadia_proto::Decode;
+use almadia::{ConfState, LogId};
 
 use super::Replica;
 use crate::api::error::replica::ReplicaError;
@@ -61,10 +60,9 @@ impl<M: Machine> Replica<M> {
     ///
     /// If the position cannot be read.
     pub fn begins(&self, has_state: bool) -> Result<bool, ReplicaError> {
-        let Some(position) = self.machine.stored_position()? else {
+        let Some(position) = self.stored_position()? else {
             return Ok(has_state);
         };
-        let position = Snapshot::decode(position).map_err(|_| ReplicaError::UnknownSnapshot)?;
         Ok(position.last_included == self.last_applied())
     }
 

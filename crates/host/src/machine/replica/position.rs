@@ -34,12 +34,19 @@ impl<M: Machine> Replica<M> {
         }
     }
 
+    /// Returns the position on the disk of the state machine, if it has one.
+    pub(super) fn stored_position(&self) -> Result<Option<Snapshot>, ReplicaError> {
+        let position = self.machine.stored_position()?.map(Snapshot::decode);
+        position
+            .transpose()
+            .map_err(|_| ReplicaError::UnknownSnapshot)
+    }
+
     /// Returns whether the stored position needs the file `groups`.
     fn refers_to_file(&self) -> Result<bool, ReplicaError> {
-        let Some(position) = self.machine.stored_position()? else {
+        let Some(position) = self.stored_position()? else {
             return Ok(false);
         };
-        let position = Snapshot::decode(position).map_err(|_| ReplicaError::UnknownSnapshot)?;
         let mark = State::default().read_position(&mut &*position.data)?;
         Ok(mark.is_some())
     }

@@ -6,11 +6,10 @@
 //! 2. When the child has committed an entry, a majority has the copy. The parent applies its command, and continues.
 //! 3. The child applies its command, and continues.
 //!
-//! Each leader sees the other group on its own host, so none of these steps needs the catalog. Only the log of the parent decides between
-//! step 2 and an abort. Until then, the child serves no call.
+//! Each leader sees the other group on its own host, and has the commands in its copy of the catalog. So no step needs a leader of the
+//! catalog. Only the log of the parent decides between step 2 and an abort. Until then, the child serves no call.
 //!
-//! The command of the parent usually drops data. So each host applies it only after it has made its own copy, because the hosts with the
-//! other copies can get lost.
+//! The command of the parent usually drops data. `children` decides when a host may apply it.
 
 use super::{Local, Reconciler, Stage};
 use crate::group::Groups;
@@ -50,17 +49,6 @@ fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut L
     }
 }
 
-/// A host without the catalog can create no child. So its parents continue, if other hosts have their data.
-pub(super) fn release_parents(groups: &mut Groups) {
-    let waiting = groups
-        .awake()
-        .filter(|it| it.applier.awaits_child() && it.other_leader().is_some());
-    let splits = waiting.filter_map(|it| Some((it.id(), it.raft.frozen()?.child)));
-    for (id, child) in Vec::from_iter(splits) {
-        groups.release_child(id, child);
-    }
-}
-
 impl Reconciler {
     pub(super) fn advance_split(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
         let Some(group) = local.groups.get(id) else {
@@ -68,10 +56,7 @@ impl Reconciler {
         };
         let (is_leader, split, frozen) =
             (group.is_leader(), group.raft.split(), group.raft.frozen());
-        let child = frozen.map(|it| GroupId(it.child)).filter(|&it| it != id);
-        if let Some(child) = child.filter(|&it| !self.keeps_state_for(it, id, record, local)) {
-            local.groups.release_child(id, child.0);
-        }
+        self.copy_for_child(id, record, local);
         if is_leader {
             begin_group(id, record, split, local);
             self.split_group(id, record, split, local);
@@ -79,60 +64,6 @@ impl Reconciler {
         let incarnation = self.incarnations.get_mut(&id);
         if let Some(incarnation) = incarnation.filter(|_| frozen.is_none() || !is_leader) {
             incarnation.frozen_since = None;
-        }
-    }
-
-    /// Returns whether a frozen parent must not apply its command yet, because this host has not copied it for the child.
-    fn keeps_state_for(
-        &mut self,
-        child: GroupId,
-        id: GroupId,
-        record: &Record,
-        local: &mut Local<'_>,
-    ) -> bool {
-        let Some(group) = local.groups.get(id) else {
-            return false;
-        };
-        let (node, is_due) = (group.raft.node(), group.applier.awaits_child());
-        let recovery = local.storage.hold(id).map(|it| it.term);
-        let term = node.term(group.applied).ok().flatten().map_or(0, |it| it.0);
-        let interruption = recovery.filter(|&it| it > term);
-        let has_other_copies = node.leader().is_some() && interruption.is_none();
-        let lacks_copy = !local.storage.has_entries(child)
-            && match local.catalog.record(child) {
-                Some(new) => new.begins_on(local.storage.me()),
-                // The catalog may not have reached this host yet.
-                None => {
-                    !local.catalog.view.catalog.has_issued(child.0)
-                        && interruption.is_none_or(|it| it > record.recovery_term())
-                }
-            };
-        // A recovery can commit a freeze that the child has never seen. The command of the split rules this out.
-        if lacks_copy && (is_due || recovery.is_none()) {
-            self.offer_state(child, id, local);
-        }
-        let (now, has_failed) = (local.groups.now(), self.failures.contains_key(&child));
-        let is_timed = lacks_copy && is_due && has_other_copies;
-        let gives_up = self.incarnations.get_mut(&id).is_some_and(|it| {
-            it.awaits_child_since = is_timed.then(|| it.awaits_child_since.unwrap_or(now));
-            let is_over = |since| has_failed || now - since > SPLIT_TICKS;
-            it.awaits_child_since.take_if(|it| is_over(*it)).is_some()
-        });
-        lacks_copy && !gives_up
-    }
-
-    /// Lets a child begin with the state of its parent. If it runs without any data, it is opened again.
-    fn offer_state(&mut self, child: GroupId, parent: GroupId, local: &mut Local<'_>) {
-        let Some(incarnation) = self.incarnations.get_mut(&child) else {
-            return;
-        };
-        incarnation.parent = Some(parent);
-        let running = local.groups.get(child);
-        let is_blank = running.is_some_and(|it| it.raft.node().last_log().index.0 == 0);
-        if is_blank && matches!(incarnation.stage, Stage::Running) {
-            local.life_cycle.close_at_once(child, local.groups);
-            incarnation.stage = Stage::Closing;
-            self.due.insert(child);
         }
     }
 
@@ -196,6 +127,7 @@ impl Reconciler {
     /// Reviews both groups of a split that has reached another stage.
     pub(crate) fn split_changed(&mut self, id: GroupId, groups: &Groups) {
         let split = groups.get(id).and_then(|it| it.raft.split());
+        self.parents.entry(id).or_default();
         self.due
             .extend(split.map(|it| GroupId(it.child)).into_iter().chain([id]));
     }

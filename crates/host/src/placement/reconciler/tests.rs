@@ -7,11 +7,11 @@ use tempfile::TempDir;
 
 use super::{Local, Reconciler};
 use crate::group::LifeEvent;
-use crate::membership::{next_era, replica_id};
-use crate::placement::Amendment;
+use crate::membership::{Directed, Split, SplitStage, next_era, replica_id};
 use crate::placement::catalog::{Change, GroupChange, Roster};
-use crate::placement::copy::CatalogCopy;
+use crate::placement::copy::{Author, CatalogCopy};
 use crate::placement::record::{Continuation, Description};
+use crate::placement::{Amendment, Orphan};
 use crate::storage::log::GroupId;
 use crate::storage::{PLACED, Written};
 use crate::testing::{Parts, Probe};
@@ -104,7 +104,8 @@ impl Subject {
     fn run(&mut self, ticks: u64) {
         for _ in 0..ticks {
             self.parts.tick();
-            self.reconciler.tick(&self.parts.groups);
+            self.reconciler
+                .tick(&mut self.parts.groups, &self.parts.storage);
             self.review();
             self.parts.work();
             let Parts {
@@ -228,4 +229,40 @@ fn a_replica_that_a_recovery_has_given_up_stays_while_the_group_lacks_voters() {
     subject.apply(Change::Group(id.0, None, GroupChange::Delete));
     subject.run(30);
     assert_eq!(subject.removals(), 1);
+}
+
+#[test]
+fn a_lost_split_is_deleted_only_if_its_parent_has_dropped_the_data() {
+    let folder = TempDir::new().unwrap();
+    let mut subject = Subject::new(&folder);
+    subject.join();
+    let parent = subject.create();
+    subject.run(3);
+    let child = GroupId(parent.0 + 1);
+    let orphans = vec![Orphan {
+        id: child.0,
+        about: subject.catalog.record(parent).unwrap().about.clone(),
+        host: subject.parts.storage.me(),
+    }];
+    subject.apply(Change::Amend(Amendment {
+        orphans,
+        ..Amendment::default()
+    }));
+    subject.reconciler.due.insert(child);
+    subject.run(30);
+    let has_command = |it: &Subject| it.catalog.authors.contains(&Author::Replica(child));
+    assert!(!has_command(&subject) && !subject.parts.groups.contains(child));
+
+    let split = Some(Split {
+        child: child.0,
+        index: 1,
+        stage: SplitStage::Done,
+    });
+    let raft = &mut subject.parts.groups.get_mut(parent).unwrap().raft;
+    raft.set_directed(Arc::new(Directed {
+        target: None,
+        split,
+    }));
+    subject.run(3);
+    assert!(has_command(&subject) && !subject.parts.groups.contains(child));
 }

@@ -66,7 +66,7 @@ impl Conversation for Exchange<'_> {
             self.transport.tick(self.clock.tick, &|_| false);
         }
         self.until.take_if(|it| *it <= now);
-        while let Some(report) = self.transport.next_report(&|_| false) {
+        while let Some(report) = self.transport.next_report(&mut |_| false) {
             self.is_outdated |= matches!(report, Report::Outdated);
             if let Report::Replied(link, reply) = report {
                 self.replies.insert(link, Some(decode_outcome(reply)));

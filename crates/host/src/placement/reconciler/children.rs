@@ -1,0 +1,133 @@
+//! A host keeps the whole state of a parent until it has the child of its split, because the hosts with the other copies can get lost.
+//!
+//! The other half leaves a replica in two ways: through the command of the split, and through a snapshot from after it. Both wait for the
+//! child. They wait only for a limited time while the group has a leader, because the child may never work on this host.
+
+use super::{Local, Reconciler, Stage};
+use crate::group::{Groups, RunningGroup};
+use crate::membership::RESERVED;
+use crate::node::tuning::{ELECTION_TICKS, SPLIT_TICKS};
+use crate::placement::copy::CatalogCopy;
+use crate::placement::record::Record;
+use crate::storage::Storage;
+use crate::storage::log::GroupId;
+use crate::transport::Announcement;
+
+/// The snapshots that a replica has refused since it has last had all its children.
+#[derive(Clone, Copy)]
+pub(super) struct Refusals {
+    last_tick: u64,
+    waited: u64,
+}
+
+/// Returns the term of a recovery whose end this replica has not applied yet.
+fn interruption(group: &RunningGroup, storage: &Storage) -> Option<u64> {
+    let applied = group.raft.node().term(group.applied).ok().flatten();
+    let recovery = storage.hold(group.id()).map(|it| it.term);
+    recovery.filter(|&it| it > applied.map_or(0, |it| it.0))
+}
+
+impl Reconciler {
+    /// Allows the command of a frozen parent, unless this host has to copy it for the child first.
+    pub(super) fn copy_for_child(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
+        let Some((group, child)) = local.groups.get(id).and_then(|it| Some((it, it.child()?)))
+        else {
+            return;
+        };
+        self.parents.entry(id).or_default();
+        let is_wanted = match local.catalog.record(child) {
+            Some(new) => new.begins_on(local.storage.me()),
+            // The catalog may not have reached this host yet.
+            None => {
+                !local.catalog.view.catalog.has_issued(child.0)
+                    && interruption(group, local.storage)
+                        .is_none_or(|it| it > record.recovery_term())
+            }
+        };
+        if !is_wanted || local.storage.has_entries(child) {
+            local.groups.release_child(id, child.0);
+        } else if group.applier.awaits_child() || local.storage.hold(id).is_none() {
+            // A recovery can commit a freeze that the child has never seen. The command of the split rules this out.
+            self.offer_state(child, id, local);
+        }
+    }
+
+    /// Lets a child begin with the state of its parent. If it runs without any data, it is opened again.
+    fn offer_state(&mut self, child: GroupId, parent: GroupId, local: &mut Local<'_>) {
+        let Some(incarnation) = self.incarnations.get_mut(&child) else {
+            return;
+        };
+        incarnation.parent = Some(parent);
+        let running = local.groups.get(child);
+        let is_blank = running.is_some_and(|it| it.raft.node().last_log().index.0 == 0);
+        if is_blank && matches!(incarnation.stage, Stage::Running) {
+            local.life_cycle.close_at_once(child, local.groups);
+            incarnation.stage = Stage::Closing;
+            self.due.insert(child);
+        }
+    }
+
+    /// Allows the commands that have waited too long, if other hosts have the data. This also works without the catalog.
+    pub(super) fn limit_waiting_parents(&mut self, groups: &mut Groups, storage: &Storage) {
+        let (now, failures) = (groups.now(), &self.failures);
+        self.parents.retain(|&id, since| {
+            let Some((group, child)) = groups.get(id).and_then(|it| Some((it, it.child()?))) else {
+                return false;
+            };
+            let has_other_copies =
+                group.raft.node().leader().is_some() && interruption(group, storage).is_none();
+            *since =
+                (group.applier.awaits_child() && has_other_copies).then(|| since.unwrap_or(now));
+            if since.is_some_and(|it| failures.contains_key(&child) || now - it > SPLIT_TICKS) {
+                groups.release_child(id, child.0);
+            }
+            true
+        });
+    }
+
+    /// Returns whether a transfer may begin. The sender repeats a refused one.
+    pub(crate) fn accepts_snapshot(
+        &mut self,
+        snapshot: &Announcement,
+        catalog: &CatalogCopy,
+        groups: &Groups,
+        storage: &Storage,
+    ) -> bool {
+        let (id, now) = (snapshot.group, groups.now());
+        let Some(group) = groups.get(id) else {
+            return false;
+        };
+        // A child has a higher id than its parent, so no two snapshots wait for each other.
+        let own = Some(id.0).filter(|it| RESERVED.contains(it));
+        let known = group.raft.last_child().max(own.unwrap_or(RESERVED.start));
+        let begins_here = |it: &Record| it.begins_on(storage.me());
+        let is_missing = |child: GroupId| {
+            catalog.record(child).is_some_and(begins_here)
+                && !storage.has_entries(child)
+                && !self.failures.contains_key(&child)
+        };
+        // An empty founder stands for its own parent, which has waited for it.
+        let waits = snapshot.last_child > known
+            && (storage.has_entries(id) || catalog.record(id).is_some_and(begins_here))
+            && (!catalog.view.catalog.has_issued(snapshot.last_child)
+                || (catalog.view.catalog.records)
+                    .range(known + 1..=snapshot.last_child)
+                    .any(|(&it, _)| is_missing(GroupId(it))));
+        let is_child_arriving = snapshot.arriving.iter().any(|it| it.0 > known);
+        let Some(incarnation) = self.incarnations.get_mut(&id) else {
+            return true;
+        };
+        let waited = incarnation
+            .refusals
+            .map_or(0, |it| match is_child_arriving {
+                true => it.waited,
+                // Without a sender for this snapshot, there may have been none for the child.
+                false => it.waited + (now - it.last_tick).min(ELECTION_TICKS),
+            });
+        incarnation.refusals = waits.then_some(Refusals {
+            last_tick: now,
+            waited,
+        });
+        !waits || waited > SPLIT_TICKS || planted!(PlacedEarlySnapshot)
+    }
+}

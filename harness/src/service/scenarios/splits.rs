@@ -1,0 +1,174 @@
+//! The scenarios about splits: with slow hosts, with failing ones, and in a disaster.
+
+use almadia_host::OpenError;
+
+use super::placement::{
+    begin_with_group, break_kinds, cast, recover_placed, restart, split_now, use_group,
+};
+use crate::service::checks::running_replicas;
+use crate::service::cluster::{FOREVER, SECOND, SMALL_LOG_BYTES, name};
+use crate::service::faults::Fault;
+use crate::service::world::{World, recover};
+
+/// The host gets the first entry of the split in time, but copies its parent only after the last one.
+pub(super) fn a_lagging_parent_splits(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [_, other, late] = cast(world, id);
+    match world.dice.chance(700) {
+        true => world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX,
+        false => world.stop_for_long(late),
+    }
+    let child = split_now(world, id);
+    [id, child]
+        .into_iter()
+        .for_each(|it| use_group(world, 0, it));
+    let from = if world.dice.chance(300) { late } else { other };
+    world.move_placed(0, child, from, 0);
+    world.pass(SECOND);
+}
+
+pub(super) fn a_split_without_its_child_is_aborted(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, first, second] = cast(world, id);
+    // In the second case, the child has a majority, but the leader of the parent does not see this.
+    let broken = if world.dice.chance(400) {
+        vec![first, second]
+    } else {
+        vec![leader]
+    };
+    broken.iter().for_each(|&at| break_kinds(world, at));
+    world.split_placed(leader, id);
+    world.wait_until("a split does not begin", 10 * SECOND, |world| {
+        running_replicas(&world.cluster, None).len() > 3
+    });
+    if broken.len() > 1 && world.dice.chance(500) {
+        let child = world.checks.calls.splits[0].name.clone();
+        world.operator.placed.doomed.insert(child.clone());
+        assert_eq!(
+            world.complete(0, |it| async move { it.delete(&child).await }),
+            Ok(())
+        );
+    }
+    world.stop_for_long(0);
+    use_group(world, first, id);
+    world.cluster.machines[0].starts_at = Some(world.cluster.now);
+    world.wait_for_calls("split");
+    assert_eq!(world.totals().splits_aborted, 1);
+}
+
+/// Returns a parent, its child, and their hosts. Only the last one remains. It has the whole split in the log of the parent, but no copy.
+fn lose_all_copies_of_a_child(world: &mut World<'_>, hosts: usize) -> ([u64; 2], [usize; 3]) {
+    let id = begin_with_group(world, hosts);
+    let [leader, other, late] = cast(world, id);
+    break_kinds(world, late);
+    world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX;
+    let child = split_now(world, id);
+    (0..2).for_each(|_| use_group(world, 0, id));
+    world.pass(SECOND / 2);
+    [leader, other]
+        .into_iter()
+        .for_each(|at| world.stop_for_long(at));
+    ([id, child], [leader, other, late])
+}
+
+fn repair(world: &mut World<'_>, at: usize) {
+    let machine = &mut world.cluster.machines[at];
+    (machine.hanging_jobs, machine.broken_until) = (0..0, world.cluster.now);
+    restart(world, at);
+    world.pass(3 * SECOND);
+}
+
+fn recover_both(world: &mut World<'_>, groups: [u64; 2], lost: &[usize]) {
+    for group in groups {
+        assert_eq!(recover_placed(world, 0, group, lost), Ok(()));
+        use_group(world, 0, group);
+    }
+}
+
+pub(super) fn the_survivor_of_a_split_has_both_halves(world: &mut World<'_>) {
+    let (groups, [leader, other, late]) = lose_all_copies_of_a_child(world, 4);
+    repair(world, late);
+    recover_both(world, groups, &[leader, other]);
+}
+
+/// The stopped host would take only the parent, and exclude the host that can still copy the child.
+pub(super) fn a_stopped_host_takes_no_half_of_a_split(world: &mut World<'_>) {
+    let (_, [leader, other, late]) = lose_all_copies_of_a_child(world, 5);
+    [0, 4].into_iter().for_each(|at| world.stop_for_long(at));
+    restart(world, late);
+    world.cluster.machines[late].hanging_jobs = 0..0;
+    world.pass(5 * SECOND);
+    let error = recover(world, 4, [0, leader, other].map(name).into()).err();
+    assert!(matches!(error, Some(OpenError::LaterLog(_))), "{error:?}");
+}
+
+/// Returns a parent, its child, and their hosts. The last one has missed the split, and hears nothing from the catalog.
+fn miss_a_split(world: &mut World<'_>, needs_snapshot: bool) -> ([u64; 2], [usize; 3]) {
+    world.cluster.climate.max_log_bytes = needs_snapshot.then_some(SMALL_LOG_BYTES);
+    let id = begin_with_group(world, 4);
+    let [leader, other, late] = cast(world, id);
+    world.stop_for_long(late);
+    let child = split_now(world, id);
+    match needs_snapshot {
+        true => world.fill_log(0, id),
+        false => use_group(world, 0, id),
+    }
+    world.cluster.network.cut_until[0][late] = FOREVER;
+    world.start(late);
+    ([id, child], [leader, other, late])
+}
+
+fn wait_for_parent(world: &mut World<'_>, id: u64, [leader, _, late]: [usize; 3]) {
+    let wanted = world.view().progress(leader, id);
+    world.wait_until("a parent does not catch up", 30 * SECOND, |world| {
+        world.view().progress(late, id) >= wanted
+    });
+}
+
+pub(super) fn a_host_that_catches_up_takes_the_child_first(world: &mut World<'_>) {
+    let (groups, hosts @ [leader, other, late]) = miss_a_split(world, true);
+    world.pass(4 * SECOND);
+    world.cluster.network.cut_until[0][late] = 0;
+    wait_for_parent(world, groups[0], hosts);
+    [leader, other]
+        .into_iter()
+        .for_each(|at| world.stop_for_long(at));
+    world.pass(3 * SECOND);
+    recover_both(world, groups, &[leader, other]);
+}
+
+pub(super) fn a_parent_does_not_wait_forever_for_its_command(world: &mut World<'_>) {
+    let ([id, _], hosts) = miss_a_split(world, false);
+    wait_for_parent(world, id, hosts);
+}
+
+pub(super) fn a_parent_does_not_wait_forever_for_its_snapshot(world: &mut World<'_>) {
+    let ([id, _], hosts) = miss_a_split(world, true);
+    wait_for_parent(world, id, hosts);
+}
+
+/// The remaining host has heard the leader of the parent, but not that of the catalog.
+pub(super) fn a_split_that_the_catalog_has_lost_keeps_its_data(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, other, late] = cast(world, id);
+    world.cluster.network.cut_until[0][late] = FOREVER;
+    let child = split_now(world, id);
+    use_group(world, leader, id);
+    world.pass(SECOND / 2);
+    let (mut known, lost) = (
+        world.operator.placed.known[&child].clone(),
+        [0, leader, other],
+    );
+    world
+        .faults
+        .lose_machines(&mut world.cluster, Fault::LostMajority, lost);
+    world.cluster.network.reset_all(late);
+    let is_offline = world.dice.chance(500);
+    world.operate(|operator, console| operator.recover(console, lost.into(), is_offline));
+    world.heal();
+    known.name = format!("recovered-{child}");
+    world.operator.placed.known.insert(child, known);
+    [id, child]
+        .into_iter()
+        .for_each(|it| use_group(world, late, it));
+}
