@@ -99,18 +99,17 @@ impl Hunt {
             hunt.simulator = program::build("almadia-harness", &mut build)?;
         }
         if finders.any(|it| matches!(it, Finder::Test(_))) {
-            let mut build = cargo(&[
-                "test",
-                "--no-run",
-                "-p",
-                "almadia-host-tests",
-                "--test",
-                "all",
-            ]);
-            let program = program::build("all", &mut build)?;
-            let list = step::quietly(Command::new(&program).arg("--list"))?;
-            let names = list.lines().filter_map(|it| it.strip_suffix(": test"));
-            hunt.tests = names.map(|it| (program.clone(), it.to_owned())).collect();
+            let targets: [(_, &[_]); 2] = [
+                ("all", &["-p", "almadia-host-tests", "--test", "all"]),
+                ("almadia_host", &["-p", "almadia-host", "--lib"]),
+            ];
+            for (name, target) in targets {
+                let program = program::build(name, cargo(&["test", "--no-run"]).args(target))?;
+                let list = step::quietly(Command::new(&program).arg("--list"))?;
+                let names = list.lines().filter_map(|it| it.strip_suffix(": test"));
+                hunt.tests
+                    .extend(names.map(|it| (program.clone(), it.to_owned())));
+            }
         }
         Ok(hunt)
     }

@@ -11,6 +11,7 @@ mod leaders;
 mod measures;
 mod members;
 mod placement;
+mod recoveries;
 mod services;
 mod sleep;
 mod snapshots;
@@ -162,6 +163,10 @@ scenarios! {
     placement::a_move_leaves_no_second_copy: Placement, BOTH;
     placement::impossible_requests_change_nothing: Placement, BOTH;
     placement::the_log_is_cut_right_after_a_restart: Placement, BOTH;
+    placement::a_member_is_removed_only_when_it_is_drained: Placement, BOTH;
+    recoveries::a_held_replica_waits_for_its_recovery: Placement, ALL;
+    recoveries::a_recovery_keeps_the_other_copies: Placement, ALL;
+    recoveries::a_backup_with_a_late_host_shows_one_moment: Placement, ALL;
     splits::a_lagging_parent_splits: Placement, ALL;
     splits::a_split_without_its_child_is_aborted: Placement, ALL;
     splits::the_survivor_of_a_split_has_both_halves: Placement, ALL;

@@ -9,7 +9,7 @@ pub(super) enum Finder {
     Runs(&'static [&'static str], u64),
     /// The scenario of `almadia-harness host` with this name, with one seed after the other.
     Scenario(&'static str),
-    /// The test of `almadia-host` with this name, without its modules.
+    /// The test of `almadia-host` or `almadia-host-tests` with this name, without its modules.
     Test(&'static str),
 }
 
@@ -24,7 +24,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     // Each acknowledged write is applied once.
     ("repeated-write", "a repeated write is applied again", Runs(GROUPS, 0)),
     ("same-batch", "a write is applied again if both attempts are committed together", Runs(GROUPS, 0)),
-    ("old-process", "writes of an ended process are applied", Runs(GROUPS, 0)),
+    ("old-process", "writes of an ended process are applied", Test("writes_of_an_ended_process_are_not_applied")),
     ("new-process", "the results of an ended process count for the next one", Runs(GROUPS, 0)),
     ("other-origin", "the result of another host's write counts for a write of this one", Runs(GROUPS, 0)),
     ("oldest-write", "a write says that all before it are finished", Runs(GROUPS, 0)),
@@ -50,7 +50,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("list-unsynced", "a position refers to groups that are not durable", Scenario("the_list_of_groups_survives_crashes")),
     ("snapshot-unsynced", "a snapshot has its name before it is durable", Runs(GROUPS, 0)),
     ("snapshot-log", "the old log stays when a snapshot replaces it", Runs(GROUPS, 0)),
-    ("kept-unsynced", "a kept file has its name before it is durable", Runs(GROUPS, 0)),
+    ("kept-unsynced", "a kept file has its name before it is durable", Scenario("a_closed_group_stops_no_other")),
     ("copy-outdated", "a kept file restores entries that were replaced during the copy", Scenario("entries_are_replaced_during_their_copy")),
     ("damaged-end", "damage of the last write goes unnoticed after a normal stop", Scenario("lost_files_are_noticed")),
     ("transfer-unchecked", "a received snapshot is not checked", Scenario("a_damaged_snapshot_is_replaced")),
@@ -65,13 +65,13 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("second-cluster", "a backup starts a second cluster", Scenario("a_backup_starts_no_second_cluster")),
     ("recovery-of-majority", "a cluster is recovered although a majority runs", Scenario("a_living_cluster_is_not_recovered")),
     ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", Runs(RECOVERY, 0)),
-    ("held-campaigns", "a replica that waits for a recovery elects a leader", Runs(RECOVERY, 0)),
-    ("old-era", "a recovered replica accepts messages from before the recovery", Runs(RECOVERY, 0)),
-    ("unfenced", "a host that a recovery has excluded is admitted", Runs(RECOVERY, 0)),
-    ("copies-dropped", "a recovery drops the other copies of a group at once", Runs(RECOVERY, 0)),
+    ("held-campaigns", "a replica that waits for a recovery elects a leader", Scenario("a_held_replica_waits_for_its_recovery")),
+    ("old-era", "a recovered replica accepts messages from before the recovery", Scenario("a_held_replica_waits_for_its_recovery")),
+    ("unfenced", "a host that a recovery has excluded is admitted", Test("a_host_that_a_recovery_has_excluded_is_refused_and_learns_it")),
+    ("copies-dropped", "a recovery drops the other copies of a group at once", Scenario("a_recovery_keeps_the_other_copies")),
     // A backup shows one moment.
-    ("cut-unpaused", "writes continue while a backup chooses its moment", Runs(PLACEMENT, 0)),
-    ("cut-unsteady", "a backup trusts a leader that was elected during its pause", Runs(PLACEMENT, 0)),
+    ("cut-unpaused", "writes continue while a backup chooses its moment", Scenario("a_backup_with_a_late_host_shows_one_moment")),
+    ("cut-unsteady", "a backup trusts a leader that was elected during its pause", Test("a_cut_needs_a_steady_leader_with_a_majority")),
     // A member leaves only when no group needs it.
     ("snapshot-replicas", "a snapshot has the first replicas, and not the present ones", Runs(GROUPS, 0)),
     ("removal-unconfirmed", "a host reports its own removal before the others know it", Test("a_host_reports_its_own_removal_only_after_the_confirmation")),
@@ -85,13 +85,13 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("placed-old-plan", "a planner with an old view removes healthy replicas", Scenario("an_old_plan_is_refused")),
     ("placed-first-confirms", "a voter is destroyed while a follower still needs it", Scenario("old_replicas_stay_until_all_voters_know")),
     ("placed-early-confirm", "a voter confirms a move before the members have changed", Runs(PLACEMENT, 0)),
-    ("placed-undrained", "a member is removed before it is drained", Runs(PLACEMENT, 0)),
+    ("placed-undrained", "a member is removed before it is drained", Scenario("a_member_is_removed_only_when_it_is_drained")),
     ("placed-frozen-writes", "a frozen group applies writes", Runs(PLACEMENT, 0)),
     ("placed-early-thaw", "a parent continues before a majority has its copy", Scenario("a_split_without_its_child_is_aborted")),
     ("placed-uncopied-child", "a parent drops its other half before its host has copied it", Scenario("the_survivor_of_a_split_has_both_halves")),
     ("placed-early-snapshot", "a snapshot of a parent replaces its other half before its host has the child", Scenario("a_host_that_catches_up_takes_the_child_first")),
     // The replicas of a service agree, or the one that differs stops.
-    ("service-unknown-field", "an unknown field is ignored without a declared version", Runs(SERVICES, 0)),
+    ("service-unknown-field", "an unknown field is ignored without a declared version", Test("a_new_field_without_a_version_pauses_an_old_host_that_still_votes")),
     ("service-early-command", "a command is applied before its version", Runs(SERVICES, 0)),
     ("service-early-version", "the version rises before all members have it", Runs(SERVICES, 0)),
     ("service-old-starts", "an old program starts after the version has risen", Scenario("old_program_is_refused")),

@@ -6,7 +6,7 @@ use super::net::{ConnectionId, NetEffect, NetEvent};
 use super::wire::{Frame, Sign};
 use super::{Report, Transport};
 use crate::log::GroupId;
-use crate::membership::{ClusterId, Features, Member, Members};
+use crate::membership::{ClusterId, Features, Fence, Member, Members};
 use crate::node::tuning::MAX_TRANSPORT_TICK;
 use crate::testing::directory;
 
@@ -139,6 +139,32 @@ fn a_host_of_another_cluster_gets_no_frames() {
     let mut pair = Pair::new([1, 2], [Features::ALL; 2]);
     assert_eq!(pair.send(&commands()), []);
     assert!(pair.ends[0].problems().count() > 0);
+}
+
+#[test]
+fn a_host_that_a_recovery_has_excluded_is_refused_and_learns_it() {
+    let mut pair = Pair::new([1, 1], [Features::ALL; 2]);
+    assert_eq!(pair.send(&commands()), commands());
+    pair.ends[1].set_fence(Fence {
+        id: 7,
+        earlier: [].into(),
+        remaining: [pair.ids[1].get()].into(),
+        lost: [pair.ids[0].get()].into(),
+    });
+    // Without an address, the remaining host cannot pass its fence on.
+    pair.ends[1].peers.clear();
+    pair.run(4);
+    pair.reports[1].clear();
+    assert_eq!(pair.send(&commands()), []);
+    assert!(
+        pair.reports[0]
+            .iter()
+            .any(|it| matches!(it, Report::Outdated))
+    );
+    assert!(
+        pair.ends[1].address(pair.ids[0]).is_none(),
+        "it was admitted"
+    );
 }
 
 #[test]

@@ -231,10 +231,13 @@ impl Operator {
             .groups
             .iter()
             .filter(|it| it.outcome != RecoveryOutcome::Unaffected);
-        console.record(Record::Recovering(
-            lost,
-            Some(affected.map(|it| it.id).collect()),
-        ));
+        let mut affected = Vec::from_iter(affected.map(|it| it.id));
+        if affected.contains(&CATALOG) {
+            // The child of a split can appear although the plan does not list it.
+            let is_unlisted = |id: &u64| plan.groups.iter().all(|it| it.id != *id);
+            affected.extend(self.placed.known.keys().copied().filter(is_unlisted));
+        }
+        console.record(Record::Recovering(lost, Some(affected)));
         let others = console
             .machines()
             .filter(|&it| !plan.remaining.contains(&name(it)));

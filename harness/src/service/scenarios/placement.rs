@@ -406,6 +406,18 @@ pub(super) fn impossible_requests_change_nothing(world: &mut World<'_>) {
     use_group(world, 2, id);
 }
 
+pub(super) fn a_member_is_removed_only_when_it_is_drained(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    world.begin_change(None, Some(1));
+    // The planner is paused.
+    world.pass(8 * SECOND);
+    assert!(
+        world.status(0, FIRST).learners.contains(&name(1)),
+        "a host is removed although a group needs it"
+    );
+    use_group(world, 0, id);
+}
+
 pub(super) fn a_lost_host_is_replaced(world: &mut World<'_>) {
     world.prepare_placement(9, 9, 3..=3);
     world.begin_placement(5);

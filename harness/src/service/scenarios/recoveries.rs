@@ -1,0 +1,116 @@
+//! The scenarios about recoveries and backups. Each shows a rule that other safeguards hide in random runs.
+
+use std::collections::BTreeSet;
+
+use almadia_host::Policy;
+
+use super::placement::{begin_with_group, cast, recover_placed, use_group};
+use crate::service::checks::{Record, running_replicas};
+use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, Signal, name};
+use crate::service::faults::Fault;
+use crate::service::operator::Operator;
+use crate::service::world::World;
+
+/// The term of the first recovery of a group.
+const ERA: u64 = 1_000_000_000;
+
+fn term_of(world: &World<'_>, at: usize, id: u64) -> u64 {
+    let replicas = running_replicas(&world.cluster, Some(id));
+    let own = replicas.iter().find(|it| it.0 == at);
+    own.map_or(0, |it| it.1.hard_state.current_term.0)
+}
+
+/// Returns a group and its hosts. Only the last one still runs.
+fn lose_two_replicas(world: &mut World<'_>) -> (u64, [usize; 3]) {
+    let id = begin_with_group(world, 4);
+    let hosts = cast(world, id);
+    world.pass(SECOND / 2);
+    hosts[..2].iter().for_each(|&at| world.stop_for_long(at));
+    world.pass(5 * SECOND);
+    (id, hosts)
+}
+
+/// The recovery may already have chosen another replica. An election with a lost one would then give the group two leaders.
+pub(super) fn a_held_replica_waits_for_its_recovery(world: &mut World<'_>) {
+    let (id, [first, second, held]) = lose_two_replicas(world);
+    let group = world.operator.placed.known[&id].name.clone();
+    let host = world.cluster.handle(0, FIRST).expect("the host runs");
+    let (placement, lost) = (host.placement(), [first, second].map(name));
+    world.operator.placed.lost = lost.clone().into();
+    world.check(|checks, view| checks.process(view, Record::RecoveringGroup(id)));
+    world.cluster.call(0, ("complete", 0), async move {
+        drop(placement.recover(&group, lost).await);
+        Signal::Nothing
+    });
+    let limit = world.now() + 30 * SECOND;
+    while term_of(world, held, id) < ERA {
+        assert!(world.step(limit), "the recovery does not begin");
+    }
+    world.stop_for_long(0);
+    world.start(first);
+    world.pass(4 * SECOND);
+    let terms = [first, held].map(|at| term_of(world, at, id));
+    assert_eq!(terms[1], ERA, "a held replica has begun an election");
+    assert!(terms[0] < ERA, "a lost replica has learned the new term");
+    world.stop_for_long(first);
+    world.start(0);
+    world.pass(3 * SECOND);
+    assert_eq!(recover_placed(world, 0, id, &[first, second]), Ok(()));
+    use_group(world, 0, id);
+}
+
+/// The chosen replica can fail too, before new ones have its data.
+pub(super) fn a_recovery_keeps_the_other_copies(world: &mut World<'_>) {
+    world.prepare_placement(5, 5, 5..=5);
+    world.begin_placement(5);
+    world.heal();
+    let sort = world.cluster.climate.first;
+    world.operate(|_, console| Operator::create_placed(console, 0, sort, Policy::replicas(5)));
+    world.wait_for_calls("create");
+    let known = world.operator.placed.known.keys().next_back();
+    let id = *known.expect("the group is created");
+    use_group(world, 0, id);
+    world.heal();
+    let replicas = |world: &World<'_>| {
+        let running = running_replicas(&world.cluster, Some(id));
+        BTreeSet::from_iter(running.iter().map(|it| it.1.replica))
+    };
+    world
+        .faults
+        .lose_machines(&mut world.cluster, Fault::LostMajority, 2..5);
+    let remaining = replicas(world);
+    world.operate(|operator, console| operator.recover(console, (2..5).collect(), false));
+    world.heal();
+    assert!(
+        remaining.len() == 2 && remaining.is_subset(&replicas(world)),
+        "a remaining copy is gone"
+    );
+}
+
+/// Each backup is delayed at another step on the way to one leader. Meanwhile, a client writes to two groups in turns.
+pub(super) fn a_backup_with_a_late_host_shows_one_moment(world: &mut World<'_>) {
+    (
+        world.cluster.climate.job_time,
+        world.cluster.network.latency,
+    ) = (MILLISECOND, 2 * MILLISECOND);
+    let id = begin_with_group(world, 4);
+    let [leader, ..] = cast(world, id);
+    for delay in 0..30 {
+        let mut cut_at = world.now() + 2 * delay * MILLISECOND;
+        world.operate(|operator, console| operator.back_up_cluster(console, 0));
+        let (mut turns, limit) = ([(0, FIRST), (leader, id)], world.now() + 60 * SECOND);
+        while world.is_calling("back up cluster") {
+            if !world.is_calling("write") {
+                world.write(turns[0].0, turns[0].1, 0);
+                turns.reverse();
+            }
+            if world.now() >= cut_at {
+                world.cluster.network.cut_until[0][leader] = world.now() + 4 * MILLISECOND;
+                cut_at = FOREVER;
+            }
+            assert!(world.step(limit), "a backup does not end");
+        }
+        world.pass(SECOND / 4);
+    }
+    assert_eq!(world.totals().cluster_backups, 30);
+}
