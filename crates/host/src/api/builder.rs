@@ -31,6 +31,8 @@ pub struct HostBuilder {
     tls: Option<tls::Files>,
     is_insecure: bool,
     has_incomplete_tls: bool,
+    /// Whether a `Config` lists addresses that are all empty.
+    has_blank_list: bool,
     kinds: Kinds,
 }
 
@@ -44,6 +46,7 @@ impl Host {
             is_insecure: false,
             kinds: Kinds::default(),
             has_incomplete_tls: false,
+            has_blank_list: false,
         }
     }
 }
@@ -69,6 +72,7 @@ impl HostBuilder {
     /// Without a list, this host forms a cluster with only itself, unless [`join`](Self::join) is set.
     pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.settings.cluster = addresses.into_iter().map(Into::into).collect();
+        self.has_blank_list = false;
         self
     }
 
@@ -274,7 +278,8 @@ impl HostBuilder {
     /// certificates that `authority` has signed. All files have the PEM format.
     ///
     /// The host reads the files again every two seconds, so renewed certificates need no restart. It keeps a working
-    /// certificate while `authority` refuses the new one, and reports [`Problem::Certificates`](crate::Problem::Certificates).
+    /// certificate while other hosts would refuse the new one. [`Problem::Certificates`](crate::Problem::Certificates) reports this, a
+    /// current certificate that they would refuse, and one with less than 14 days and less than a sixth of its lifetime left.
     pub fn tls(
         self,
         certificate: impl Into<PathBuf>,
@@ -292,6 +297,11 @@ impl HostBuilder {
             has_incomplete_tls: false,
             ..self
         }
+    }
+
+    pub(super) fn with_blank_list(mut self) -> Self {
+        self.has_blank_list = true;
+        self
     }
 
     pub(super) fn with_incomplete_tls(mut self) -> Self {
@@ -337,6 +347,9 @@ impl HostBuilder {
             }
             None => None,
         };
+        if self.has_blank_list && listening.is_some() && !self.settings.only_joins {
+            return Err(OpenError::BlankAddresses);
+        }
         let is_safe = self.is_insecure || self.tls.is_some();
         if let Some(address) = listening.filter(|it| !it.ip().is_loopback() && !is_safe) {
             return Err(OpenError::Insecure(address));
@@ -364,7 +377,13 @@ impl HostBuilder {
     }
 
     pub(super) fn environment(&self) -> Result<Blocking, OpenError> {
-        Ok(Blocking(self.tls.as_ref().map(Tls::open).transpose()?))
+        let socket = self.listener.as_ref().and_then(|it| it.as_ref().ok());
+        let settings = Settings {
+            listening: socket.and_then(|it| it.local_addr().ok()),
+            ..self.settings.clone()
+        };
+        let open = |files| Tls::open(files, &settings.possible_addresses());
+        Ok(Blocking(self.tls.as_ref().map(open).transpose()?))
     }
 
     /// Checks all settings, and only then creates and locks the directory.

@@ -1,9 +1,11 @@
 //! The settings of a host as data, for configuration files.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde::de::Error;
+use bytesize::ByteSize;
+use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::Host;
@@ -13,6 +15,7 @@ use super::settings::Divergence;
 /// The settings of a host, for any format of serde. [`Host::from_config`] uses them.
 ///
 /// Each field sets the method of [`HostBuilder`] with the same name, and has its default. Durations are texts such as `30s` or `1h 30m`.
+/// Sizes are numbers of bytes, or texts such as `256MiB` or `1.5 GB`.
 /// All fields are on one level, so a crate such as `envy` can read them from the environment. An unknown field is an error.
 ///
 /// ```
@@ -53,8 +56,10 @@ pub struct Config {
     #[serde(default, deserialize_with = "duration")]
     pub replace_after: Option<Duration>,
     /// See [`HostBuilder::max_log_bytes`].
+    #[serde(default, deserialize_with = "size")]
     pub max_log_bytes: Option<u64>,
     /// See [`HostBuilder::snapshot_bytes_per_second`].
+    #[serde(default, deserialize_with = "size")]
     pub snapshot_bytes_per_second: Option<u64>,
     /// See [`HostBuilder::lease_reads`].
     #[serde(default)]
@@ -68,6 +73,7 @@ pub struct Config {
     #[serde(default, deserialize_with = "duration")]
     pub keep_keys: Option<Duration>,
     /// See [`HostBuilder::max_key_bytes`].
+    #[serde(default, deserialize_with = "size")]
     pub max_key_bytes: Option<u64>,
     /// See [`HostBuilder::on_divergence`]: `ignore`, `report` or `stop`.
     pub on_divergence: Option<Divergence>,
@@ -88,6 +94,7 @@ pub struct Config {
     /// See [`HostBuilder::max_moves`].
     pub max_moves: Option<usize>,
     /// See [`HostBuilder::min_free_bytes`].
+    #[serde(default, deserialize_with = "size")]
     pub min_free_bytes: Option<u64>,
 }
 
@@ -99,6 +106,49 @@ fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Err
     let wrong = |error| format!("\"{text}\" is not a duration such as \"30s\": {error}");
     let duration = humantime::parse_duration(text.trim()).map_err(wrong);
     duration.map(Some).map_err(D::Error::custom)
+}
+
+fn size<'a, D: Deserializer<'a>>(from: D) -> Result<Option<u64>, D::Error> {
+    struct Size;
+
+    impl<'a> Visitor<'a> for Size {
+        type Value = Option<u64>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a number of bytes, or a size such as \"256MiB\"")
+        }
+
+        fn visit_none<E>(self) -> Result<Self::Value, E> {
+            Ok(None)
+        }
+
+        fn visit_unit<E>(self) -> Result<Self::Value, E> {
+            Ok(None)
+        }
+
+        fn visit_some<D: Deserializer<'a>>(self, from: D) -> Result<Self::Value, D::Error> {
+            match from.is_human_readable() {
+                true => from.deserialize_any(self),
+                false => from.deserialize_u64(self),
+            }
+        }
+
+        fn visit_u64<E>(self, bytes: u64) -> Result<Self::Value, E> {
+            Ok(Some(bytes))
+        }
+
+        fn visit_i64<E: Error>(self, bytes: i64) -> Result<Self::Value, E> {
+            let wrong = |_| E::invalid_value(Unexpected::Signed(bytes), &self);
+            bytes.try_into().map(Some).map_err(wrong)
+        }
+
+        fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
+            let wrong = |_| E::invalid_value(Unexpected::Str(text), &self);
+            Ok(Some(text.trim().parse::<ByteSize>().map_err(wrong)?.0))
+        }
+    }
+
+    from.deserialize_option(Size)
 }
 
 /// An empty path often comes from a variable that is not set.
@@ -136,11 +186,16 @@ impl Host {
         };
         // In the environment, a list is one text with commas.
         let cluster = config.cluster.iter().map(|it| it.trim());
+        let is_blank = !config.cluster.is_empty() && cluster.clone().all(str::is_empty);
         builder
             .cluster(cluster.filter(|it| !it.is_empty()))
+            .with_flag(is_blank, HostBuilder::with_blank_list)
             .with(config.name, HostBuilder::name)
-            .with(config.listen, HostBuilder::listen)
-            .with(config.advertise, HostBuilder::advertise)
+            .with(config.listen.as_deref().map(str::trim), HostBuilder::listen)
+            .with(
+                config.advertise.as_deref().map(str::trim),
+                HostBuilder::advertise,
+            )
             .with(config.election_timeout, HostBuilder::election_timeout)
             .with(config.replace_after, HostBuilder::replace_after)
             .with(config.max_log_bytes, HostBuilder::max_log_bytes)

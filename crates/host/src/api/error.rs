@@ -161,6 +161,12 @@ pub enum OpenError {
     /// cluster would lack groups.
     #[error("the restore into directory {} is incomplete. Call `cluster_restore` again with the same backup", .0.display())]
     IncompleteRestore(PathBuf),
+    /// All addresses in [`Config::cluster`](crate::Config::cluster) are empty, perhaps because variables are not set. Each host would form
+    /// a cluster of its own.
+    #[error(
+        "`cluster` has only empty addresses. List the addresses of all hosts. For a single host, remove the setting"
+    )]
+    BlankAddresses,
 }
 
 /// Why a write has no result.

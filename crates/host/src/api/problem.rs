@@ -100,7 +100,8 @@ pub enum Problem {
         /// The error of the handshake.
         error: String,
     },
-    /// The TLS files have changed, but cannot be used. The host continues with the old ones.
+    /// The certificate of this host expires soon, or other hosts would refuse it. Or the TLS files have changed, but cannot be used, so
+    /// the host continues with the old ones.
     #[non_exhaustive]
     Certificates {
         /// The file and the reason.
@@ -265,7 +266,7 @@ impl Problem {
             Self::Tls { .. } => {
                 "Give each host a certificate of the same authority that is valid for its address"
             }
-            Self::Certificates { .. } => "Correct the file. The host reads it again",
+            Self::Certificates { .. } => "Renew or correct the file. The host reads it again",
             Self::NeedsUpgrade { .. } => {
                 "Install the program that the other hosts use, and start this host again"
             }
@@ -353,7 +354,7 @@ impl fmt::Display for Problem {
                 f,
                 "a connection with another host has failed in TLS ({address}): {error}"
             ),
-            Self::Certificates { error } => write!(f, "the new TLS files cannot be used: {error}"),
+            Self::Certificates { error } => f.write_str(error),
             Self::Refused { address, reason } => {
                 write!(f, "{address} refuses connections: {reason}")
             }

@@ -190,6 +190,19 @@ impl Settings {
             .or_else(|| listening.map(|it| it.to_string()))
     }
 
+    /// Returns the addresses at which other hosts may reach this one. A listed name can also belong to another host with the same port.
+    pub(crate) fn possible_addresses(&self) -> Vec<String> {
+        let is_possible = |listed: &&String| {
+            self.listening.is_some_and(|own| {
+                let is_name = listed.parse::<SocketAddr>().is_err();
+                (is_name || own.ip().is_unspecified())
+                    && listed.ends_with(&format!(":{}", own.port()))
+            })
+        };
+        let listed = self.cluster.iter().filter(is_possible).cloned();
+        self.address().into_iter().chain(listed).collect()
+    }
+
     /// Returns the listed addresses that are not known to be those of this host.
     pub(crate) fn others(&self) -> impl Iterator<Item = &String> {
         let listening = self.listening.map(|it| it.to_string());

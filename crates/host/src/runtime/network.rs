@@ -215,9 +215,8 @@ impl Network {
             NetEffect::ReloadCertificates => {
                 let (tls, events) = (self.tls.clone(), self.events.clone());
                 self.runtime.spawn_blocking(move || {
-                    let reloaded = tls.as_ref().map_or(Ok(()), Tls::reload);
-                    let reloaded = reloaded.map_err(|it| it.to_string());
-                    report(&events, NetEvent::Certificates(reloaded));
+                    let checked = tls.as_ref().map_or(Ok(()), Tls::check);
+                    report(&events, NetEvent::Certificates(checked));
                 });
             }
         }

@@ -3,23 +3,30 @@
 //! Owns the certificates and the handshakes. Both hosts must show a certificate that the same authority has signed. The
 //! certificate of the host that accepts a connection must be valid for the address to which the other host connects. Does not
 //! know the messages.
+//!
+//! `pem` reads the files, `own` checks the certificate of this host, and `socket` carries the encrypted bytes.
+
+mod own;
+mod pem;
+mod socket;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{
     self, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use self::own::OwnCertificate;
+use self::socket::Quiet;
 use crate::api::error::TlsError;
 
 /// A connection to another host, with or without encryption.
@@ -45,7 +52,7 @@ pub(crate) struct Files {
 pub(crate) struct Tls {
     /// The files with absolute paths, because the process can change its working directory.
     files: Arc<Files>,
-    current: Arc<Mutex<Loaded>>,
+    current: Arc<Mutex<Arc<Loaded>>>,
 }
 
 struct Loaded {
@@ -53,8 +60,9 @@ struct Loaded {
     content: [Vec<u8>; 3],
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-    /// Why a host with the same authority would refuse the certificate.
-    refusal: Option<rustls::Error>,
+    own: OwnCertificate,
+    /// The names at which other hosts may reach this one. If the certificate is valid for some of them, only these remain.
+    names: Vec<ServerName<'static>>,
 }
 
 impl Files {
@@ -69,49 +77,88 @@ impl Files {
 }
 
 impl Loaded {
-    fn new(files: &Files, content: [Vec<u8>; 3]) -> Result<Self, TlsError> {
-        let unfit = |error: rustls::Error| error_in(&files.certificate, error);
+    fn new(
+        files: &Files,
+        content: [Vec<u8>; 3],
+        mut names: Vec<ServerName<'static>>,
+    ) -> Result<Self, TlsError> {
+        let unfit = |error: rustls::Error| match matches!(error, rustls::Error::InconsistentKeys(_))
+        {
+            true => error_in(
+                &files.certificate,
+                format_args!(
+                    "its first certificate does not belong to the key in {}. Put the certificate of this host first",
+                    files.key.display()
+                ),
+            ),
+            false => error_in(&files.certificate, error),
+        };
         let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
         let mut authorities = RootCertStore::empty();
-        for certificate in certificates(&files.authority, &content[0])? {
+        for certificate in
+            pem::certificates(&content[0]).map_err(|it| error_in(&files.authority, it))?
+        {
             let added = authorities.add(certificate);
             added.map_err(|error| error_in(&files.authority, error))?;
         }
         let authorities = Arc::new(authorities);
-        let own = certificates(&files.certificate, &content[1])?;
-        let key = PrivateKeyDer::from_pem_slice(&content[2]);
-        let key = key.map_err(|error| error_in(&files.key, error))?;
+        let chain =
+            pem::certificates(&content[1]).map_err(|it| error_in(&files.certificate, it))?;
+        let key = pem::key(&content[2]).map_err(|it| error_in(&files.key, it))?;
+        if provider
+            .key_provider
+            .load_private_key(key.clone_key())
+            .is_err()
+        {
+            let reason = "this kind of key is not supported. Use RSA with 2,048 to 4,096 bits, P-256, P-384 or Ed25519";
+            return Err(error_in(&files.key, reason));
+        }
 
         let roots = Arc::clone(&authorities);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
         let verifier = verifier.map_err(|error| error_in(&files.authority, error))?;
-        let refusal = verifier
-            .verify_client_cert(&own[0], &own[1..], UnixTime::now())
-            .err();
+        let own = OwnCertificate {
+            chain: chain.clone(),
+            authorities: Arc::clone(&authorities),
+            clients: Arc::clone(&verifier),
+            provider: Arc::clone(&provider),
+            lifetime: OnceLock::new(),
+        };
+        if names.iter().any(|it| own.covers(it)) {
+            names.retain(|it| own.covers(it));
+        }
         let acceptor = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(VERSIONS)
             .map_err(unfit)?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(own.clone(), key.clone_key())
+            .with_single_cert(chain.clone(), key.clone_key())
             .map_err(unfit)?;
         let connector = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(VERSIONS)
             .map_err(unfit)?
             .with_root_certificates(authorities)
-            .with_client_auth_cert(own, key)
+            .with_client_auth_cert(chain, key)
             .map_err(unfit)?;
         Ok(Self {
             content,
             acceptor: TlsAcceptor::from(Arc::new(acceptor)),
             connector: TlsConnector::from(Arc::new(connector)),
-            refusal,
+            own,
+            names,
         })
+    }
+
+    fn verify(&self, now: UnixTime) -> Result<(), rustls::Error> {
+        self.own.verify(&self.names, now)
     }
 }
 
 impl Tls {
-    pub(crate) fn open(files: &Files) -> Result<Self, TlsError> {
-        let current = Arc::new(Mutex::new(Loaded::new(files, files.read()?)?));
+    /// The certificate has to be valid for one of the `addresses`.
+    pub(crate) fn open(files: &Files, addresses: &[String]) -> Result<Self, TlsError> {
+        let names = addresses.iter().filter_map(|it| server_name(it).ok());
+        let loaded = Loaded::new(files, files.read()?, names.collect())?;
+        let current = Arc::new(Mutex::new(Arc::new(loaded)));
         let absolute = |path| std::path::absolute(path).map_err(|error| error_in(path, error));
         let files = Arc::new(Files {
             certificate: absolute(&files.certificate)?,
@@ -121,16 +168,34 @@ impl Tls {
         Ok(Self { files, current })
     }
 
-    /// Reads the files again. If they have changed and can be used, new connections use them.
-    pub(super) fn reload(&self) -> Result<(), TlsError> {
-        let content = self.files.read()?;
-        if self.current.lock().content != content {
-            let (new, mut current) = (Loaded::new(&self.files, content)?, self.current.lock());
-            let replaces_good = current.refusal.is_none() && current.content[1] != new.content[1];
-            if let Some(refusal) = new.refusal.as_ref().filter(|_| replaces_good) {
-                return Err(error_in(&self.files.certificate, refusal));
+    /// Reads the files again, and checks the certificate. Returns what an operator has to correct.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let now = UnixTime::now();
+        let unusable = |error| format!("the new TLS files cannot be used: {error}");
+        self.reload(now).map_err(unusable)?;
+        let (current, path) = (
+            Arc::clone(&self.current.lock()),
+            self.files.certificate.display(),
+        );
+        let refused =
+            |error| format!("other hosts will refuse the TLS certificate {path}: {error}");
+        current.verify(now).map_err(refused)?;
+        match current.own.near_expiry(now) {
+            Some(time) => Err(format!("the TLS certificate {path} expires at {time}")),
+            None => Ok(()),
+        }
+    }
+
+    /// If the files have changed and can be used, new connections use them.
+    fn reload(&self, now: UnixTime) -> Result<(), TlsError> {
+        let (content, old) = (self.files.read()?, Arc::clone(&self.current.lock()));
+        if old.content != content {
+            let new = Loaded::new(&self.files, content, old.names.clone())?;
+            if old.content[1] != new.content[1] && old.verify(now).is_ok() {
+                new.verify(now)
+                    .map_err(|it| error_in(&self.files.certificate, it))?;
             }
-            *current = new;
+            *self.current.lock() = Arc::new(new);
             tracing::info!("new connections use the changed TLS files");
         }
         Ok(())
@@ -138,17 +203,15 @@ impl Tls {
 
     /// Encrypts a connection to the host at this address.
     pub(super) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<Stream> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let name = server_name(address)?;
         let connector = self.current.lock().connector.clone();
-        Ok(Box::new(connector.connect(name, stream).await?))
+        Ok(Box::new(connector.connect(name, Quiet(stream)).await?))
     }
 
     /// Encrypts a connection that another host has made.
     pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
         let acceptor = self.current.lock().acceptor.clone();
-        Ok(Box::new(acceptor.accept(stream).await?))
+        Ok(Box::new(acceptor.accept(Quiet(stream)).await?))
     }
 }
 
@@ -164,12 +227,8 @@ fn error_in(path: &Path, error: impl ToString) -> TlsError {
     }
 }
 
-fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let certificates: Result<_, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let certificates: Vec<_> = certificates.map_err(|error| error_in(path, error))?;
-    let reason = "the file contains no certificate in the PEM format";
-    match certificates.is_empty() {
-        true => Err(error_in(path, reason)),
-        false => Ok(certificates),
-    }
+fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    ServerName::try_from(host.to_owned()).map_err(io::Error::other)
 }

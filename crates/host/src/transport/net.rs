@@ -44,7 +44,7 @@ pub enum NetEffect {
     Read(ConnectionId, bool),
     /// Close the connection. Bytes that the system has not accepted yet are lost.
     Close(ConnectionId),
-    /// Use the TLS files again if they have changed, and report [`NetEvent::Certificates`].
+    /// Use the TLS files again if they have changed, check the own certificate, and report [`NetEvent::Certificates`].
     ReloadCertificates,
 }
 

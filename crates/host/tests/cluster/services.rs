@@ -457,7 +457,7 @@ fn calls_wait_for_conditions_and_end_at_their_time_limit() {
 
 #[test]
 fn settings_come_from_toml_and_from_the_environment() {
-    let text = "\u{feff}directory = 'data'\r\ncluster = ['a:1', 'b:1']\r\nelection_timeout = '1m 30s'\r\njoin = true\r\non_divergence = 'report'";
+    let text = "\u{feff}directory = 'data'\r\ncluster = ['a:1', 'b:1']\r\nelection_timeout = '1m 30s'\r\njoin = true\r\non_divergence = 'report'\r\nmax_log_bytes = ' 256 MiB'\r\nmax_key_bytes = 1000\r\nmin_free_bytes = '1.5GB'";
     let config: Config = toml::from_str(text).unwrap();
     assert_eq!(config.election_timeout, Some(Duration::from_secs(90)));
     let variables = [
@@ -466,6 +466,9 @@ fn settings_come_from_toml_and_from_the_environment() {
         ("ELECTION_TIMEOUT", "90s"),
         ("JOIN", "true"),
         ("ON_DIVERGENCE", "REPORT"),
+        ("MAX_LOG_BYTES", "256mib"),
+        ("MAX_KEY_BYTES", "1000"),
+        ("MIN_FREE_BYTES", "1500000000\r"),
     ];
     assert_eq!(
         envy::from_iter(variables.map(|(name, value)| (name.to_owned(), value.to_owned()))),
@@ -478,6 +481,15 @@ fn settings_come_from_toml_and_from_the_environment() {
     };
     assert!(error("lisen = 'a:1'").contains("unknown field `lisen`"));
     assert!(error("keep_keys = '30'").contains("not a duration such as \"30s\""));
+    for wrong in ["''", "'-1'", "-1", "'256 apples'", "'1,5 GB'"] {
+        assert!(
+            error(&format!("max_log_bytes = {wrong}")).contains("256MiB"),
+            "{wrong}"
+        );
+    }
+    let blank = "directory = 'data'\nlisten = ' 127.0.0.1:0 '\ncluster = ['', ' ']";
+    let blank = Host::from_config(toml::from_str(blank).unwrap()).serve(Old::default());
+    assert!(matches!(blank, Err(OpenError::BlankAddresses)));
     let incomplete =
         Host::from_config(toml::from_str("directory = 'data'\ntls_key = 'key'").unwrap());
     assert!(matches!(

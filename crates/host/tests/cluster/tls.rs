@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
-use almadia_host::{Host, HostBuilder, Problem, State};
+use almadia_host::{Host, HostBuilder, Problem, Replicated, State};
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tempfile::TempDir;
 
@@ -18,12 +20,17 @@ struct Files {
 
 impl Files {
     fn create(directory: &Path, name: &str) -> Self {
+        Self::with(directory, name, |_| ())
+    }
+
+    fn with(directory: &Path, name: &str, change: fn(&mut CertificateParams)) -> Self {
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
         let authority = CertifiedIssuer::self_signed(authority, key).unwrap();
         let key = KeyPair::generate().unwrap();
-        let certificate = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+        let mut certificate = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+        change(&mut certificate);
         let certificate = certificate.signed_by(&key, &authority).unwrap();
         let write = |kind: &str, text: String| {
             let path = directory.join(format!("{name}-{kind}.pem"));
@@ -35,6 +42,12 @@ impl Files {
             key: write("key", key.serialize_pem()),
             authority: write("authority", authority.pem()),
         }
+    }
+
+    fn copy_to(&self, other: &Self) {
+        fs::copy(&self.certificate, &other.certificate).unwrap();
+        fs::copy(&self.key, &other.key).unwrap();
+        fs::copy(&self.authority, &other.authority).unwrap();
     }
 
     fn encrypt(&self, host: HostBuilder) -> HostBuilder {
@@ -96,9 +109,7 @@ fn a_wrong_certificate_is_reported_and_can_be_replaced_without_a_restart() {
             .any(|it| matches!(it, Problem::Tls { .. }))
     });
     let [ours, theirs] = &files;
-    fs::copy(&ours.certificate, &theirs.certificate).unwrap();
-    fs::copy(&ours.key, &theirs.key).unwrap();
-    fs::copy(&ours.authority, &theirs.authority).unwrap();
+    ours.copy_to(theirs);
     wait_until(|| hosts[1].has_leader());
     assert_eq!(hosts[1].write_blocking("x"), Ok(1));
 }
@@ -110,4 +121,85 @@ fn a_missing_certificate_is_named() {
         Host::builder(directory.path()).tls("no/certificate.pem", "no/key.pem", "no/authority.pem");
     let error = host.open(Counter::default()).unwrap_err().to_string();
     assert!(error.starts_with("no/authority.pem: "), "{error}");
+}
+
+/// Lets a certificate be valid from this number of hours ago until that number of hours from now.
+fn set_hours(certificate: &mut CertificateParams, (past, future): (i32, i32)) {
+    let (now, hour) = (SystemTime::now(), Duration::from_secs(3600));
+    let shifted = |hours: i32| match hours < 0 {
+        true => now - hour * hours.unsigned_abs(),
+        false => now + hour * hours.unsigned_abs(),
+    };
+    (certificate.not_before, certificate.not_after) =
+        (shifted(-past).into(), shifted(future).into());
+}
+
+fn complaint(host: &Replicated<Counter>) -> String {
+    let problems = host.status().problems;
+    let own = problems
+        .iter()
+        .filter(|it| matches!(it, Problem::Certificates { .. }));
+    own.map(Problem::to_string).collect()
+}
+
+fn rename(certificate: &mut CertificateParams) {
+    *certificate = CertificateParams::new(vec!["other.test".to_owned()]).unwrap();
+}
+
+#[test]
+fn a_host_reports_the_faults_of_its_own_certificate_before_any_connection() {
+    type Case = (fn(&mut CertificateParams), &'static str);
+    let cases: [Case; 9] = [
+        (|it| set_hours(it, (24 * 70, 24 * 20)), ""),
+        (|it| set_hours(it, (1, 23)), ""),
+        (|it| set_hours(it, (24 * 80, 24 * 10)), "expires at 2"),
+        (|it| set_hours(it, (23, 1)), "expires at 2"),
+        (|it| set_hours(it, (2, -1)), "expired"),
+        (|it| set_hours(it, (-1, 2)), "not valid yet"),
+        (|it| it.extended_key_usages = vec![ServerAuth], "client"),
+        (|it| it.extended_key_usages = vec![ClientAuth], "server"),
+        (rename, "127.0.0.1"),
+    ];
+    let directory = TempDir::new().unwrap();
+    let hosts = Vec::from_iter(cases.iter().enumerate().map(|(at, case)| {
+        let files = Files::with(directory.path(), &at.to_string(), case.0);
+        let host = Host::builder(directory.path().join(at.to_string())).listen("127.0.0.1:0");
+        files.encrypt(host).open(Counter::default()).unwrap()
+    }));
+    // The hosts with faults have started last.
+    for (host, (_, expected)) in hosts.iter().zip(cases).rev() {
+        wait_until(|| expected.is_empty() || !complaint(host).is_empty());
+        let said = complaint(host);
+        assert!(
+            said.contains(expected) && said.is_empty() == expected.is_empty(),
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn a_renewal_for_another_address_is_reported_and_not_used() {
+    let directory = TempDir::new().unwrap();
+    let files = Files::create(directory.path(), "old");
+    let spare = Files {
+        certificate: directory.path().join("spare-certificate"),
+        key: directory.path().join("spare-key"),
+        authority: directory.path().join("spare-authority"),
+    };
+    files.copy_to(&spare);
+    let (sockets, addresses) = sockets(2);
+    let open = |at: usize, files: &Files| {
+        let host = builder(
+            &directory.path().join(at.to_string()),
+            &sockets[at],
+            &addresses,
+        );
+        files.encrypt(host).open(Counter::default()).unwrap()
+    };
+    let first = open(0, &files);
+    Files::with(directory.path(), "new", rename).copy_to(&files);
+    wait_until(|| complaint(&first).contains("127.0.0.1"));
+    assert_eq!(open(1, &spare).write_blocking("x"), Ok(1));
+    spare.copy_to(&files);
+    wait_until(|| complaint(&first).is_empty());
 }

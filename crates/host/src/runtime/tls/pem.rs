@@ -1,0 +1,104 @@
+//! Reads PEM files as editors, templates and `cat` leave them.
+
+use tokio_rustls::rustls::pki_types::pem::{Error, PemObject};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+fn text_of(bytes: &[u8]) -> String {
+    let wide = |unit: fn([u8; 2]) -> u16| {
+        let units = bytes.chunks_exact(2).map(|it| unit([it[0], it[1]]));
+        String::from_utf16_lossy(&Vec::from_iter(units))
+    };
+    match bytes {
+        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => wide(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => wide(u16::from_be_bytes),
+        _ => String::from_utf8_lossy(bytes).into_owned(),
+    }
+}
+
+/// Returns the text in UTF-8, with each marker at the beginning of a line of its own, and without indentation.
+fn tidy(bytes: &[u8]) -> String {
+    let text = text_of(bytes).replace("-----BEGIN ", "\n-----BEGIN ");
+    let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim);
+    lines.flat_map(|it| [it, "\n"]).collect()
+}
+
+fn describe(error: &Error, wanted: &str) -> String {
+    match matches!(error, Error::NoItemsFound) {
+        true => format!(
+            "the file contains no {wanted} in the PEM format, whose first line begins with `-----BEGIN`"
+        ),
+        false => format!("the {wanted} is cut or damaged ({error}). Copy the file again"),
+    }
+}
+
+/// Returns at least one certificate.
+pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(tidy(bytes).as_bytes()).collect();
+    all.and_then(|it| {
+        Some(it)
+            .filter(|it| !it.is_empty())
+            .ok_or(Error::NoItemsFound)
+    })
+    .map_err(|it| describe(&it, "certificate"))
+}
+
+pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+    let text = tidy(bytes);
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
+        match text.contains("ENCRYPTED") {
+            true => "the key is encrypted. Remove its password with `openssl pkey`".to_owned(),
+            false => describe(&error, "private key"),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIRST: &str = "-----BEGIN CERTIFICATE-----\nAQID\nBAUG\n-----END CERTIFICATE-----\n";
+    const SECOND: &str = "-----BEGIN CERTIFICATE-----\nBwgJ\n-----END CERTIFICATE-----\n";
+
+    #[test]
+    fn the_way_of_saving_changes_no_certificate() {
+        let clean = [FIRST, SECOND].concat();
+        let texts = [
+            format!("\u{feff}{FIRST}\u{feff}{SECOND}"),
+            clean.replace('\n', "\r\n"),
+            clean.replace('\n', "\r"),
+            clean.replace('\n', " \n\n\t  "),
+            format!("{}{}", FIRST.trim(), SECOND.trim()),
+            format!("subject=é\n{FIRST}# the next one{SECOND}"),
+            format!("\u{feff}{clean}"),
+            clean,
+        ];
+        for text in texts {
+            let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+            for bytes in [
+                text.clone().into_bytes(),
+                wide(u16::to_le_bytes),
+                wide(u16::to_be_bytes),
+            ] {
+                let read = certificates(&bytes).unwrap();
+                assert!(
+                    read.iter()
+                        .map(|it| &it[..])
+                        .eq([&[1, 2, 3, 4, 5, 6][..], &[7, 8, 9]]),
+                    "{text:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn an_error_names_its_cause() {
+        let error = |text: &str| certificates(text.as_bytes()).unwrap_err();
+        assert!(error("").contains("no certificate"));
+        assert!(error(&[FIRST, &SECOND[..32]].concat()).contains("cut"));
+        let error = |text: &str| key(text.as_bytes()).unwrap_err();
+        assert!(error(FIRST).contains("no private key"));
+        assert!(error(&FIRST.replace("CERTIFICATE", "ENCRYPTED PRIVATE KEY")).contains("password"));
+        let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nAQID\n-----END RSA PRIVATE KEY-----\n";
+        assert!(error(old).contains("password"));
+    }
+}
