@@ -532,6 +532,11 @@ impl Transport {
         self.sending.withdraw(group, before, &mut self.connections)
     }
 
+    /// Returns the groups whose snapshots this host is receiving.
+    pub(crate) fn arriving(&self) -> Vec<GroupId> {
+        self.receiving.groups()
+    }
+
     pub(crate) fn transfers(&self) -> impl Iterator<Item = SnapshotTransfer> {
         self.sending.describe().chain(self.receiving.describe())
     }

@@ -49,12 +49,12 @@ pub(crate) struct Arguments {
     #[arg(long)]
     recovery: bool,
     /// Let each run have 50 hosts and 10,000 groups, and lose a whole zone. It prints its costs.
-    #[arg(long, requires = "placement")]
+    #[arg(long, requires = "placement", conflicts_with_all = ["no_placement", "recovery", "scenario"])]
     large: bool,
     /// Turn on the combinations that fail because of these known faults.
     #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = or_all(KNOWN_FAULTS.iter().map(|it| it.id)))]
     known_faults: Vec<String>,
-    /// Run this scenario with each seed, in place of a random run. `all` runs each scenario.
+    /// Run this scenario with each seed, in place of a random run. `all` runs each scenario. An unknown name lists them.
     #[arg(
         long,
         value_name = "NAME",
@@ -64,7 +64,7 @@ pub(crate) struct Arguments {
     )]
     scenario: Option<String>,
     /// List each pair of a fault and an operation with the number of runs in which they have overlapped.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["scenario", "large"])]
     pairs: bool,
 }
 
@@ -126,6 +126,11 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
 }
 
 fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> {
+    let end = arguments.from.saturating_add(arguments.seeds);
+    if end - arguments.from < arguments.seeds {
+        writeln!(out, "the last seed is {}. Lower `--from`", u64::MAX - 1)?;
+        return Ok(ExitCode::FAILURE);
+    }
     panic::set_hook(Box::new(|info| {
         REASON.with_borrow_mut(|last| *last = info.to_string());
     }));
@@ -134,7 +139,6 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
     let (mut passed, mut failed) = (0_u64, 0_u64);
     let (mut totals, mut pairs) = Summary::default();
     let mut reported = Instant::now();
-    let end = arguments.from.saturating_add(arguments.seeds);
     let mut next = arguments.from;
     while next < end && !(arguments.quick && failed > 0) {
         let block = next..end.min(next.saturating_add(BLOCK));

@@ -62,7 +62,9 @@ impl HostBuilder {
 }
 
 impl<'a> ClusterRestore<'a> {
-    /// Adds the hosts with these names as voters. The call waits for them before it restores the placed groups.
+    /// Adds the hosts with these names as voters. The call waits for them before it restores the placed groups. Meanwhile, the status of each
+    /// host that has joined names the missing ones. After a wrong name, repeat the restore, and pass this name to
+    /// [`remove_member`](Replicated::remove_member).
     pub fn members(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.members
             .extend(names.into_iter().map(|it| (it.into(), false)));

@@ -233,7 +233,7 @@ impl Problem {
         match self {
             Self::DiskFull | Self::DiskNearlyFull => "Free some space on the disk",
             Self::MajorityLost { .. } => {
-                "Start its hosts. If they are lost forever, call `plan_recovery` on any remaining host"
+                "Start its hosts. If they are lost forever, call `plan_recovery` on any remaining host. If the plan shows no copy, delete the group, and restore it from a backup"
             }
             Self::AwaitsRecovery { .. } => {
                 "If the recovery was interrupted, repeat it on any remaining host. Otherwise, check the host from which the group continues"
@@ -255,7 +255,7 @@ impl Problem {
                 "Check the status of these members, and that the group is open there"
             }
             Self::GroupFailed { .. } => {
-                "Remove the cause. Then start the host again. For a group other than the first one, you can instead close and open it"
+                "Remove the cause. Then start the host again. If the first group still runs, you can instead close and open the failed one"
             }
             Self::Transfer { .. } => {
                 "Check the connection, and the disks of both hosts. The host tries again"

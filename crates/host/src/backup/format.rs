@@ -47,7 +47,7 @@ pub struct BackupSummary {
     pub has_placement: bool,
     /// The saved groups, by their ids.
     pub groups: Vec<GroupBackup>,
-    /// The groups that a partial backup lacks.
+    /// What a partial backup lacks, as texts for people. For a single group, ask [`group`](Self::group).
     pub missing: Vec<String>,
 }
 

@@ -198,7 +198,9 @@ impl Engine {
             for change in coordinator.tick(catalog, kinds, hosts, groups, storage) {
                 self.members.request_once(change);
             }
-            parts.reconciler.tick(groups, storage);
+            parts
+                .reconciler
+                .tick(groups, storage, &self.transport.arriving());
             let is_full = |host| match host == storage.me() {
                 true => storage.is_disk_full(),
                 false => NodeId::new(host).is_some_and(|it| hosts.is_full(it)),

@@ -220,8 +220,9 @@ impl Reconciler {
         self.failures.get(&id).is_none_or(|it| now >= it.retry_at)
     }
 
-    pub(crate) fn tick(&mut self, groups: &mut Groups, storage: &Storage) {
-        self.limit_waiting_parents(groups, storage);
+    /// `arriving` are the groups whose snapshots this host is receiving.
+    pub(crate) fn tick(&mut self, groups: &mut Groups, storage: &Storage, arriving: &[GroupId]) {
+        self.limit_waiting_parents(groups, storage, arriving);
         if groups.now() % ELECTION_TICKS == 0 {
             for group in groups.awake().filter(|it| it.is_broken()) {
                 self.fail(group.id(), None, groups.now());

@@ -183,7 +183,7 @@ impl Receiving {
             let announcement = Announcement {
                 group: name.group,
                 last_child: transfer.take_last_child().unwrap_or(0),
-                arriving: self.describe().map(|it| GroupId(it.group)).collect(),
+                arriving: self.groups(),
             };
             if !accepts(&announcement) {
                 return connections.close(link);
@@ -323,6 +323,10 @@ impl Receiving {
             let download = self.interrupted.remove(&group);
             self.jobs.extend(download.map(|it| it.0.discard()));
         }
+    }
+
+    pub(super) fn groups(&self) -> Vec<GroupId> {
+        self.describe().map(|it| GroupId(it.group)).collect()
     }
 
     pub(super) fn describe(&self) -> impl Iterator<Item = SnapshotTransfer> {

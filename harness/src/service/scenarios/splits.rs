@@ -7,6 +7,7 @@ use super::placement::{
 };
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FOREVER, SECOND, SMALL_LOG_BYTES, name};
+use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::Fault;
 use crate::service::world::{World, recover};
 
@@ -135,6 +136,34 @@ pub(super) fn a_host_that_catches_up_takes_the_child_first(world: &mut World<'_>
         .for_each(|at| world.stop_for_long(at));
     world.pass(3 * SECOND);
     recover_both(world, groups, &[leader, other]);
+}
+
+/// The group between the two is deleted. The parent catches up from its log, or from a snapshot.
+pub(super) fn a_host_that_catches_up_takes_the_grandchild_first(world: &mut World<'_>) {
+    let needs_snapshot = world.dice.chance(500);
+    let ([id, child], hosts @ [leader, other, late]) = miss_a_split(world, needs_snapshot);
+    world.stop_for_long(late);
+    let grandchild = split_now(world, child);
+    let known = world.operator.placed.known.remove(&child);
+    let name = known.expect("the child exists").name;
+    world.operator.placed.doomed.insert(name.clone());
+    assert_eq!(
+        world.complete(0, |it| async move { it.delete(&name).await }),
+        Ok(())
+    );
+    let until = world.now() + 5 * SECOND;
+    world.cluster.machines[late].add_defect(Defect {
+        group: Some(grandchild),
+        ..Defect::new(Hook::Open, Mishap::Hangs, until)
+    });
+    world.cluster.network.cut_until[0][late] = 0;
+    world.start(late);
+    wait_for_parent(world, id, hosts);
+    [leader, other]
+        .into_iter()
+        .for_each(|at| world.stop_for_long(at));
+    world.pass(6 * SECOND);
+    recover_both(world, [id, grandchild], &[leader, other]);
 }
 
 pub(super) fn a_parent_does_not_wait_forever_for_its_command(world: &mut World<'_>) {

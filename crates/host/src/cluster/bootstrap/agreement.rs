@@ -50,7 +50,7 @@ impl fmt::Display for Waiting {
         match self {
             Self::Unreachable(addresses) => write!(
                 f,
-                "no host answers at {}. Start it, or correct the list of the cluster",
+                "no host answers at {}. Start it, or correct the list of the cluster. If the cluster exists already, list one of its running hosts",
                 addresses.join(", ")
             ),
             Self::ListsDiffer(addresses) => write!(

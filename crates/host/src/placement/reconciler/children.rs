@@ -2,6 +2,9 @@
 //!
 //! The other half leaves a replica in two ways: through the command of the split, and through a snapshot from after it. Both wait for the
 //! child. They wait only for a limited time while the group has a leader, because the child may never work on this host.
+//!
+//! A child can have split again, and then have left this host. The catalog does not record such descent, but descendants have higher ids.
+//! So a host that has missed a split waits for all later groups that it should have had from their beginning.
 
 use super::{Local, Reconciler, Stage};
 use crate::group::{Groups, RunningGroup};
@@ -28,6 +31,15 @@ fn interruption(group: &RunningGroup, storage: &Storage) -> Option<u64> {
 }
 
 impl Reconciler {
+    /// Returns whether this host still lacks the first data of a group whose id is above `known`, and can get it.
+    fn lacks_descendant(&self, known: u64, catalog: &CatalogCopy, storage: &Storage) -> bool {
+        let later = catalog.view.catalog.records.range(known + 1..);
+        let mut own = later.filter(|it| RESERVED.contains(it.0) && it.1.begins_on(storage.me()));
+        own.any(|(&id, _)| {
+            !storage.has_entries(GroupId(id)) && !self.failures.contains_key(&GroupId(id))
+        })
+    }
+
     /// Allows the command of a frozen parent, unless this host has to copy it for the child first.
     pub(super) fn copy_for_child(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
         let Some((group, child)) = local.groups.get(id).and_then(|it| Some((it, it.child()?)))
@@ -44,9 +56,13 @@ impl Reconciler {
                         .is_none_or(|it| it > record.recovery_term())
             }
         };
-        if !is_wanted || local.storage.has_entries(child) {
+        let is_safe = match is_wanted {
+            true => local.storage.has_entries(child),
+            false => !self.lacks_descendant(child.0, local.catalog, local.storage),
+        };
+        if is_safe {
             local.groups.release_child(id, child.0);
-        } else if group.applier.awaits_child() || local.storage.hold(id).is_none() {
+        } else if is_wanted && (group.applier.awaits_child() || local.storage.hold(id).is_none()) {
             // A recovery can commit a freeze that the child has never seen. The command of the split rules this out.
             self.offer_state(child, id, local);
         }
@@ -68,7 +84,12 @@ impl Reconciler {
     }
 
     /// Allows the commands that have waited too long, if other hosts have the data. This also works without the catalog.
-    pub(super) fn limit_waiting_parents(&mut self, groups: &mut Groups, storage: &Storage) {
+    pub(super) fn limit_waiting_parents(
+        &mut self,
+        groups: &mut Groups,
+        storage: &Storage,
+        arriving: &[GroupId],
+    ) {
         let (now, failures) = (groups.now(), &self.failures);
         self.parents.retain(|&id, since| {
             let Some((group, child)) = groups.get(id).and_then(|it| Some((it, it.child()?))) else {
@@ -76,8 +97,10 @@ impl Reconciler {
             };
             let has_other_copies =
                 group.raft.node().leader().is_some() && interruption(group, storage).is_none();
-            *since =
-                (group.applier.awaits_child() && has_other_copies).then(|| since.unwrap_or(now));
+            let is_timed = group.applier.awaits_child()
+                && has_other_copies
+                && arriving.iter().all(|&it| it < child);
+            *since = is_timed.then(|| since.unwrap_or(now));
             if since.is_some_and(|it| failures.contains_key(&child) || now - it > SPLIT_TICKS) {
                 groups.release_child(id, child.0);
             }
@@ -101,18 +124,11 @@ impl Reconciler {
         let own = Some(id.0).filter(|it| RESERVED.contains(it));
         let known = group.raft.last_child().max(own.unwrap_or(RESERVED.start));
         let begins_here = |it: &Record| it.begins_on(storage.me());
-        let is_missing = |child: GroupId| {
-            catalog.record(child).is_some_and(begins_here)
-                && !storage.has_entries(child)
-                && !self.failures.contains_key(&child)
-        };
         // An empty founder stands for its own parent, which has waited for it.
         let waits = snapshot.last_child > known
             && (storage.has_entries(id) || catalog.record(id).is_some_and(begins_here))
             && (!catalog.view.catalog.has_issued(snapshot.last_child)
-                || (catalog.view.catalog.records)
-                    .range(known + 1..=snapshot.last_child)
-                    .any(|(&it, _)| is_missing(GroupId(it))));
+                || self.lacks_descendant(known, catalog, storage));
         let is_child_arriving = snapshot.arriving.iter().any(|it| it.0 > known);
         let Some(incarnation) = self.incarnations.get_mut(&id) else {
             return true;

@@ -105,7 +105,7 @@ impl Subject {
         for _ in 0..ticks {
             self.parts.tick();
             self.reconciler
-                .tick(&mut self.parts.groups, &self.parts.storage);
+                .tick(&mut self.parts.groups, &self.parts.storage, &[]);
             self.review();
             self.parts.work();
             let Parts {
