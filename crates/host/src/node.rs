@@ -162,7 +162,12 @@ impl Engine {
                     life_cycle.open_first(&plan, now, &self.storage, &mut self.random);
                 }
             }
-            Some(Err(reason)) => self.reporter.publish_waiting(reason),
+            Some(Err(mut reason)) => {
+                if self.settings.listening.is_none() && self.settings.advertised.is_none() {
+                    reason += ". No host can reach this one until you set `listen`";
+                }
+                self.reporter.publish_waiting(reason);
+            }
             Some(Ok(false)) | None => {}
         }
     }

@@ -177,8 +177,10 @@ impl Host {
     /// Returns a builder with these settings. It reports wrong settings when the host is started.
     pub fn from_config(config: Config) -> HostBuilder {
         let builder = Self::builder(config.directory);
-        let builder = match [config.tls_certificate, config.tls_key, config.tls_authority] {
-            [Some(certificate), Some(key), Some(authority)] => {
+        let files = [config.tls_certificate, config.tls_key, config.tls_authority];
+        let has_empty_path = files.iter().flatten().any(|it| it.as_os_str().is_empty());
+        let builder = match files {
+            [Some(certificate), Some(key), Some(authority)] if !has_empty_path => {
                 builder.tls(certificate, key, authority)
             }
             [None, None, None] => builder,

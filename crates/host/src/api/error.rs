@@ -146,7 +146,7 @@ pub enum OpenError {
     /// [`close_group`](crate::Replicated::close_group) was called while the group waited to be opened.
     #[error("group {0} was closed before it had opened. Open it again if you need it")]
     GroupClosed(u64),
-    /// A [`Config`](crate::Config) contains only some of the three files for TLS.
+    /// A [`Config`](crate::Config) contains only some of the three files for TLS, or an empty path.
     #[error(
         "the TLS settings are incomplete. Set `tls_certificate`, `tls_key` and `tls_authority`"
     )]

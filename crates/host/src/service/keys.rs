@@ -57,11 +57,13 @@ impl Keys {
     }
 
     pub(super) fn add(&mut self, key: Key, result: Bytes, now: u64) {
+        // Otherwise it would first push out all other results.
+        let fits = result.len() as u64 <= key.max_bytes / 2;
         self.push(Kept {
             name: key.name,
             until: now.saturating_add(key.keep_milliseconds),
             // The result can be a part of a larger block of memory.
-            result: Some(Bytes::copy_from_slice(&result)),
+            result: fits.then(|| Bytes::copy_from_slice(&result)),
         });
         while self.key_bytes > key.max_bytes / 2 {
             metrics::counter!("almadia_keys_dropped_early").increment(1);
@@ -96,6 +98,21 @@ impl Keys {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reply_that_cannot_be_kept_leaves_the_others() {
+        let mut keys = Keys::default();
+        for (name, reply_bytes) in [("small", 1), ("large", 2001)] {
+            let key = Key {
+                name: name.into(),
+                keep_milliseconds: 50,
+                max_bytes: 4000,
+            };
+            keys.add(key, vec![7; reply_bytes].into(), 0);
+        }
+        assert_eq!(keys.result(b"small").unwrap(), [REPEATED, 7][..]);
+        assert_eq!(keys.result(b"large").unwrap(), [REPEATED][..]);
+    }
 
     #[test]
     fn the_size_of_replies_does_not_decide_which_keys_stay() {

@@ -490,12 +490,14 @@ fn settings_come_from_toml_and_from_the_environment() {
     let blank = "directory = 'data'\nlisten = ' 127.0.0.1:0 '\ncluster = ['', ' ']";
     let blank = Host::from_config(toml::from_str(blank).unwrap()).serve(Old::default());
     assert!(matches!(blank, Err(OpenError::BlankAddresses)));
-    let incomplete =
-        Host::from_config(toml::from_str("directory = 'data'\ntls_key = 'key'").unwrap());
-    assert!(matches!(
-        incomplete.serve(Old::default()),
-        Err(OpenError::IncompleteTls)
-    ));
+    for files in [
+        "tls_key = 'key'",
+        "tls_key = ''\ntls_certificate = ''\ntls_authority = ''",
+    ] {
+        let config = toml::from_str(&format!("directory = 'data'\n{files}")).unwrap();
+        let started = Host::from_config(config).serve(Old::default());
+        assert!(matches!(started, Err(OpenError::IncompleteTls)));
+    }
 }
 
 /// Its timer stays due until a call clears it.

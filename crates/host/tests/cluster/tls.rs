@@ -84,7 +84,7 @@ fn only_hosts_with_a_certificate_of_the_authority_can_connect() {
     let reason = format!("no host answers at {}", sorted(&addresses[..2]).join(", "));
     wait_until(|| {
         let state = stranger.status().state;
-        matches!(state, State::Waiting(waiting) if waiting.starts_with(&reason))
+        matches!(state, State::Waiting(waiting) if waiting.starts_with(&reason) && waiting.ends_with("`listen`"))
     });
 }
 
