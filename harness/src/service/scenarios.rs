@@ -174,6 +174,7 @@ scenarios! {
     splits::a_stopped_host_takes_no_half_of_a_split: Placement, ALL;
     splits::a_host_that_catches_up_takes_the_child_first: Placement, ALL;
     splits::a_host_that_catches_up_takes_the_grandchild_first: Placement, ALL;
+    splits::a_parent_that_waits_in_vain_sets_its_state_aside: Placement, ALL;
     splits::a_parent_does_not_wait_forever_for_its_command: Placement, ALL;
     splits::a_parent_does_not_wait_forever_for_its_snapshot: Placement, ALL;
     services::a_replica_with_other_replies_stops: Services(Upgrade::None), SERVICE;

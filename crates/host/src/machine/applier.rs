@@ -74,6 +74,8 @@ pub(crate) struct Applier {
     /// The children of the last split whose command had to wait, and of the last one whose command may be applied.
     awaited_child: AtomicU64,
     released_child: AtomicU64,
+    /// Whether the state has to be set aside before that command.
+    keeps_state: AtomicBool,
 }
 
 struct Progress {
@@ -109,6 +111,7 @@ impl Applier {
             doubts: AtomicU8::new(1),
             awaited_child: AtomicU64::new(0),
             released_child: AtomicU64::new(0),
+            keeps_state: AtomicBool::new(false),
         }
     }
 
@@ -141,12 +144,28 @@ impl Applier {
 
     /// Returns whether the next entry completes a split, and waits for [`release_child`](Self::release_child).
     pub(crate) fn awaits_child(&self) -> bool {
-        self.awaited_child.load(Ordering::Relaxed) > self.released_child.load(Ordering::Relaxed)
+        self.awaited_child.load(Ordering::Relaxed) > self.released_child.load(Ordering::Acquire)
     }
 
     /// Allows the command with which a parent drops the data of this child. Returns whether that is new. A job has to follow then.
     pub(crate) fn release_child(&self, child: u64) -> bool {
-        self.released_child.fetch_max(child, Ordering::Relaxed) < child
+        self.released_child.fetch_max(child, Ordering::Release) < child
+    }
+
+    /// Makes the command that [waits](Self::awaits_child) write a backup into the directory first.
+    pub(crate) fn set_state_aside_first(&self) {
+        self.keeps_state.store(true, Ordering::Relaxed);
+    }
+
+    fn set_state_aside(&self) -> io::Result<()> {
+        if self.keeps_state.load(Ordering::Relaxed) {
+            let (group, (snapshot, content)) = (self.key.group, self.replica.copy()?);
+            let name = format!("before-split-{group}-{}", snapshot.last_included.index.0);
+            self.snapshots.write_state_aside(&name, content)?;
+            tracing::warn!(%group, name, "a split drops data that no other replica may have. The whole state is set aside");
+            self.keeps_state.store(false, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Returns whether the next task begins with such a command, which is not allowed yet.
@@ -191,6 +210,11 @@ impl Applier {
         {
             if !progress.is_incomplete && self.stops_for_child(&tasks) {
                 return self.put_back(tasks);
+            }
+            if let Err(error) = self.set_state_aside() {
+                progress.is_stuck = true;
+                self.put_back(tasks);
+                return report(MachineReport::Stuck(Operation::Snapshot, error));
             }
             let task = (!progress.is_incomplete)
                 .then(|| self.next_task(&mut tasks, progress.slice))

@@ -44,11 +44,7 @@ pub(super) fn a_split_without_its_child_is_aborted(world: &mut World<'_>) {
     });
     if broken.len() > 1 && world.dice.chance(500) {
         let child = world.checks.calls.splits[0].name.clone();
-        world.operator.placed.doomed.insert(child.clone());
-        assert_eq!(
-            world.complete(0, |it| async move { it.delete(&child).await }),
-            Ok(())
-        );
+        delete(world, child);
     }
     world.stop_for_long(0);
     use_group(world, first, id);
@@ -72,6 +68,14 @@ fn lose_all_copies_of_a_child(world: &mut World<'_>, hosts: usize) -> ([u64; 2],
     ([id, child], [leader, other, late])
 }
 
+fn delete(world: &mut World<'_>, name: String) {
+    world.operator.placed.doomed.insert(name.clone());
+    assert_eq!(
+        world.complete(0, |it| async move { it.delete(&name).await }),
+        Ok(())
+    );
+}
+
 fn repair(world: &mut World<'_>, at: usize) {
     let machine = &mut world.cluster.machines[at];
     (machine.hanging_jobs, machine.broken_until) = (0..0, world.cluster.now);
@@ -79,7 +83,7 @@ fn repair(world: &mut World<'_>, at: usize) {
     world.pass(3 * SECOND);
 }
 
-fn recover_both(world: &mut World<'_>, groups: [u64; 2], lost: &[usize]) {
+fn recover_all<const N: usize>(world: &mut World<'_>, groups: [u64; N], lost: &[usize]) {
     for group in groups {
         assert_eq!(recover_placed(world, 0, group, lost), Ok(()));
         use_group(world, 0, group);
@@ -89,7 +93,7 @@ fn recover_both(world: &mut World<'_>, groups: [u64; 2], lost: &[usize]) {
 pub(super) fn the_survivor_of_a_split_has_both_halves(world: &mut World<'_>) {
     let (groups, [leader, other, late]) = lose_all_copies_of_a_child(world, 4);
     repair(world, late);
-    recover_both(world, groups, &[leader, other]);
+    recover_all(world, groups, &[leader, other]);
 }
 
 /// The stopped host would take only the parent, and exclude the host that can still copy the child.
@@ -135,22 +139,17 @@ pub(super) fn a_host_that_catches_up_takes_the_child_first(world: &mut World<'_>
         .into_iter()
         .for_each(|at| world.stop_for_long(at));
     world.pass(3 * SECOND);
-    recover_both(world, groups, &[leader, other]);
+    recover_all(world, groups, &[leader, other]);
 }
 
-/// The group between the two is deleted. The parent catches up from its log, or from a snapshot.
-pub(super) fn a_host_that_catches_up_takes_the_grandchild_first(world: &mut World<'_>) {
-    let needs_snapshot = world.dice.chance(500);
-    let ([id, child], hosts @ [leader, other, late]) = miss_a_split(world, needs_snapshot);
+/// Returns a parent, its grandchild, and their hosts. The group between the two is deleted. The last host has missed all this, and cannot
+/// open the grandchild for five seconds.
+fn miss_two_splits(world: &mut World<'_>, needs_snapshot: bool) -> ([u64; 2], [usize; 3]) {
+    let ([id, child], hosts @ [.., late]) = miss_a_split(world, needs_snapshot);
     world.stop_for_long(late);
     let grandchild = split_now(world, child);
     let known = world.operator.placed.known.remove(&child);
-    let name = known.expect("the child exists").name;
-    world.operator.placed.doomed.insert(name.clone());
-    assert_eq!(
-        world.complete(0, |it| async move { it.delete(&name).await }),
-        Ok(())
-    );
+    delete(world, known.expect("the child exists").name);
     let until = world.now() + 5 * SECOND;
     world.cluster.machines[late].add_defect(Defect {
         group: Some(grandchild),
@@ -158,12 +157,48 @@ pub(super) fn a_host_that_catches_up_takes_the_grandchild_first(world: &mut Worl
     });
     world.cluster.network.cut_until[0][late] = 0;
     world.start(late);
+    ([id, grandchild], hosts)
+}
+
+/// The parent catches up from its log, or from a snapshot.
+pub(super) fn a_host_that_catches_up_takes_the_grandchild_first(world: &mut World<'_>) {
+    let needs_snapshot = world.dice.chance(500);
+    let ([id, grandchild], hosts @ [leader, other, _]) = miss_two_splits(world, needs_snapshot);
     wait_for_parent(world, id, hosts);
     [leader, other]
         .into_iter()
         .for_each(|at| world.stop_for_long(at));
     world.pass(6 * SECOND);
-    recover_both(world, [id, grandchild], &[leader, other]);
+    recover_all(world, [id, grandchild], &[leader, other]);
+}
+
+pub(super) fn a_parent_that_waits_in_vain_sets_its_state_aside(world: &mut World<'_>) {
+    let ([id, grandchild], [leader, other, late]) = miss_two_splits(world, false);
+    world.pass(3 * SECOND);
+    let before = world.view().progress(late, id);
+    [leader, other]
+        .into_iter()
+        .for_each(|at| world.stop_for_long(at));
+    world.pass(6 * SECOND);
+    recover_all(world, [id], &[leader, other]);
+    let machine = &world.cluster.machines[late];
+    let name = machine
+        .file_names()
+        .into_iter()
+        .find(|it| it.starts_with("before-split"));
+    let file = machine
+        .disk
+        .open(name.expect("the state is set aside"))
+        .expect("it is listed");
+    let mut bytes = vec![0; file.size_bytes().expect("reads do not fail") as usize];
+    file.read_at(0, &mut bytes).expect("reads do not fail");
+    let (content, checksum) = bytes.split_at(bytes.len() - 4);
+    assert_eq!(checksum, crc32fast::hash(content).to_le_bytes());
+    let sort = world.cluster.climate.first;
+    let restored = world.operate(|_, console| console.test_backup(id, sort, content));
+    assert_eq!(restored.ok().map(|it| it.count), before);
+    let known = world.operator.placed.known.remove(&grandchild);
+    delete(world, known.expect("the grandchild exists").name);
 }
 
 pub(super) fn a_parent_does_not_wait_forever_for_its_command(world: &mut World<'_>) {

@@ -4,7 +4,8 @@
 //! child. They wait only for a limited time while the group has a leader, because the child may never work on this host.
 //!
 //! A child can have split again, and then have left this host. The catalog does not record such descent, but descendants have higher ids.
-//! So a host that has missed a split waits for all later groups that it should have had from their beginning.
+//! So a host that has missed a split waits for all later groups that it should have had from their beginning. Unlike a child, such
+//! a group cannot be copied from the parent. If the other hosts get lost meanwhile, the parent sets its whole state aside, and continues.
 
 use super::{Local, Reconciler, Stage};
 use crate::group::{Groups, RunningGroup};
@@ -30,13 +31,27 @@ fn interruption(group: &RunningGroup, storage: &Storage) -> Option<u64> {
     recovery.filter(|&it| it > applied.map_or(0, |it| it.0))
 }
 
+fn has_other_copies(group: &RunningGroup, storage: &Storage) -> bool {
+    group.raft.node().leader().is_some() && interruption(group, storage).is_none()
+}
+
 impl Reconciler {
-    /// Returns whether this host still lacks the first data of a group whose id is above `known`, and can get it.
-    fn lacks_descendant(&self, known: u64, catalog: &CatalogCopy, storage: &Storage) -> bool {
-        let later = catalog.view.catalog.records.range(known + 1..);
-        let mut own = later.filter(|it| RESERVED.contains(it.0) && it.1.begins_on(storage.me()));
-        own.any(|(&id, _)| {
-            !storage.has_entries(GroupId(id)) && !self.failures.contains_key(&GroupId(id))
+    /// Returns whether this host still lacks the first data of a group whose id is above `known`, and can get it. A child of `parent` after
+    /// `last_child` does not count, because it waits for the parent.
+    fn lacks_descendant(
+        &self,
+        parent: GroupId,
+        [known, last_child]: [u64; 2],
+        catalog: &CatalogCopy,
+        storage: &Storage,
+    ) -> bool {
+        let mut later = catalog.view.catalog.records.range(known + 1..);
+        later.any(|(&id, record)| {
+            RESERVED.contains(&id)
+                && record.begins_on(storage.me())
+                && (id <= last_child || record.parent() != Some(parent.0))
+                && !storage.has_entries(GroupId(id))
+                && !self.failures.contains_key(&GroupId(id))
         })
     }
 
@@ -56,13 +71,15 @@ impl Reconciler {
                         .is_none_or(|it| it > record.recovery_term())
             }
         };
-        let is_safe = match is_wanted {
-            true => local.storage.has_entries(child),
-            false => !self.lacks_descendant(child.0, local.catalog, local.storage),
-        };
-        if is_safe {
+        let (storage, is_due) = (&*local.storage, group.applier.awaits_child());
+        if storage.has_entries(child)
+            || !is_wanted && !self.lacks_descendant(id, [child.0; 2], local.catalog, storage)
+        {
             local.groups.release_child(id, child.0);
-        } else if is_wanted && (group.applier.awaits_child() || local.storage.hold(id).is_none()) {
+        } else if !is_wanted && is_due && !has_other_copies(group, storage) {
+            group.applier.set_state_aside_first();
+            local.groups.release_child(id, child.0);
+        } else if is_wanted && (is_due || storage.hold(id).is_none()) {
             // A recovery can commit a freeze that the child has never seen. The command of the split rules this out.
             self.offer_state(child, id, local);
         }
@@ -95,10 +112,8 @@ impl Reconciler {
             let Some((group, child)) = groups.get(id).and_then(|it| Some((it, it.child()?))) else {
                 return false;
             };
-            let has_other_copies =
-                group.raft.node().leader().is_some() && interruption(group, storage).is_none();
             let is_timed = group.applier.awaits_child()
-                && has_other_copies
+                && has_other_copies(group, storage)
                 && arriving.iter().all(|&it| it < child);
             *since = is_timed.then(|| since.unwrap_or(now));
             if since.is_some_and(|it| failures.contains_key(&child) || now - it > SPLIT_TICKS) {
@@ -128,7 +143,7 @@ impl Reconciler {
         let waits = snapshot.last_child > known
             && (storage.has_entries(id) || catalog.record(id).is_some_and(begins_here))
             && (!catalog.view.catalog.has_issued(snapshot.last_child)
-                || self.lacks_descendant(known, catalog, storage));
+                || self.lacks_descendant(id, [known, snapshot.last_child], catalog, storage));
         let is_child_arriving = snapshot.arriving.iter().any(|it| it.0 > known);
         let Some(incarnation) = self.incarnations.get_mut(&id) else {
             return true;

@@ -1,11 +1,12 @@
-//! Files that a recovery has set aside, because they are damaged but may contain the latest data of a group. Nothing removes them.
+//! Files that are set aside, because they may contain the last copy of some data: damaged ones, and states from before a split. Nothing
+//! removes them.
 
-use std::io;
+use std::io::{self, Read};
 
 use almadia::LogId;
 use bytes::Bytes;
 
-use super::{Snapshots, name_of};
+use super::{PIECE_BYTES, Snapshots, WithChecksum, name_of};
 use crate::storage::log::{File, Files, GroupId};
 
 const SET_ASIDE: &str = ".set-aside";
@@ -44,6 +45,22 @@ impl<F: Files> Snapshots<F> {
         }
         partial.name = None;
         self.files.sync_names()
+    }
+
+    /// Like [`write_set_aside`](Self::write_set_aside), in the format of the backup of one group.
+    pub(crate) fn write_state_aside(&self, name: &str, content: impl Read) -> io::Result<()> {
+        let mut content = WithChecksum::new(content);
+        let pieces = std::iter::from_fn(|| {
+            (!content.is_finished()).then(|| {
+                let mut piece = Vec::new();
+                content
+                    .by_ref()
+                    .take(PIECE_BYTES as u64)
+                    .read_to_end(&mut piece)?;
+                Ok(piece.into())
+            })
+        });
+        self.write_set_aside(name, pieces)
     }
 
     /// Returns the names without their common ending, and the sizes.
