@@ -8,7 +8,8 @@
 //! Each run checks that reads and writes are linearizable, that each write is applied once, and that everything heals when the
 //! faults end. [`check_world`] tests `almadia-host` itself in this way.
 //!
-//! Use [`simulate_service`] and [`simulate_upgrade`] to test a `Service`, and [`simulate`] to test a `StateMachine`:
+//! Use [`simulate_service`] and [`simulate_upgrade`] to test a `Service`, and [`simulate_placed`] and [`simulate_placed_upgrade`] if it
+//! is placed. Use [`simulate`] to test a `StateMachine`:
 //!
 //! ```
 //! use std::io::{self, Read};
@@ -68,10 +69,11 @@ mod world;
 use std::fmt::Debug;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
-use almadia_host::{DiskStateMachine, OnDisk, Service, StateMachine};
+use almadia_host::{DiskStateMachine, OnDisk, Placeable, Service, StateMachine};
 
-use self::code::{Code, Program, Sort, Subject, Upgrade};
+use self::code::{Code, Placeably, PlacedProgram, Sort, Subject, Upgrade};
 pub use self::known::{KNOWN_FAULTS, KnownFault};
 pub use self::pairs::Pairs;
 use self::plan::Plan;
@@ -155,7 +157,7 @@ pub fn simulate_on_disk<M: DiskStateMachine>(
 ///
 /// # Panics
 ///
-/// Panics if two hosts have different states or replies, or if a timer stays due. The message contains the seed, the last commands and
+/// Panics if two hosts have different states or replies, if a timer stays due, or if clones of the state share memory. The message contains the seed, the last commands and
 /// the events of the run. To repeat a run, pass only this seed.
 pub fn simulate_service<S: Service<Command: Debug>>(
     seeds: Range<u64>,
@@ -163,7 +165,7 @@ pub fn simulate_service<S: Service<Command: Debug>>(
     command: impl Fn(&S, &mut Dice) -> S::Command,
 ) -> Totals {
     let program = (new, command);
-    run_service(seeds, Upgrade::None, [&program, &program])
+    run_service(seeds, Upgrade::None, Code::Service([&program, &program]))
 }
 
 /// Tests the rolling upgrade of a [`Service`], with one random run for each seed.
@@ -180,13 +182,103 @@ pub fn simulate_upgrade<Old: Service<Command: Debug>, New: Service<Command: Debu
     (old, old_command): (impl Fn() -> Old, impl Fn(&Old, &mut Dice) -> Old::Command),
     (new, new_command): (impl Fn() -> New, impl Fn(&New, &mut Dice) -> New::Command),
 ) -> Totals {
-    assert!(Old::VERSION <= New::VERSION, "pass the old program first");
-    let upgrade = if Old::VERSION < New::VERSION {
-        Upgrade::Declared
-    } else {
-        Upgrade::Undeclared
-    };
-    run_service(seeds, upgrade, [&(old, old_command), &(new, new_command)])
+    let programs = Code::Service([&(old, old_command), &(new, new_command)]);
+    run_service(seeds, upgrade_of(Old::VERSION, New::VERSION), programs)
+}
+
+/// Tests a [`Service`] in placed groups, with one random run for each seed.
+///
+/// `new` and `command` are the functions of [`simulate_service`]. `question` creates a random question. Both receive a recent state of the
+/// group. In addition to the faults of [`simulate_service`], groups are created, moved, split, restored and deleted. A split applies two
+/// random commands.
+///
+/// ```
+/// use almadia_harness::service::simulate_placed;
+/// use almadia_host::{Context, Placeable, Service};
+///
+/// #[derive(Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+/// struct Counter(u64);
+///
+/// impl Service for Counter {
+///     type Command = u64;
+///     type Reply = ();
+///
+///     fn apply(&mut self, amount: u64, _: &Context) {
+///         self.0 += amount;
+///     }
+/// }
+///
+/// impl Placeable for Counter {
+///     type Question = u64;
+///     type Answer = bool;
+///
+///     fn answer(&self, limit: u64) -> bool {
+///         self.0 > limit
+///     }
+/// }
+///
+/// simulate_placed(0..1, Counter::default, |_, dice| dice.below(10), |_, dice| dice.below(100));
+/// ```
+///
+/// # Panics
+///
+/// Panics in the same cases as [`simulate_service`], and if a query fails.
+pub fn simulate_placed<S: Service<Command: Debug> + Placeable>(
+    seeds: Range<u64>,
+    new: impl Fn() -> S + Send + Sync + 'static,
+    command: impl Fn(&S, &mut Dice) -> S::Command + Send + Sync + 'static,
+    question: impl Fn(&S, &mut Dice) -> S::Question + Send + Sync + 'static,
+) -> Totals {
+    let program: Arc<dyn PlacedProgram> = Arc::new(Placeably((new, command), question, true));
+    run_service(
+        seeds,
+        Upgrade::None,
+        Code::Placed(&[Arc::clone(&program), program]),
+    )
+}
+
+/// Tests the rolling upgrade of a [`Service`] in placed groups, with one random run for each seed.
+///
+/// `old` and `new` each have the three functions of [`simulate_placed`]. Hosts change between the two programs while groups move. In some
+/// runs, all hosts go back before they are upgraded for good.
+///
+/// # Panics
+///
+/// Panics in the same cases as [`simulate_upgrade`] and [`simulate_placed`]. A program may refuse the question of the other one.
+pub fn simulate_placed_upgrade<Old, New>(
+    seeds: Range<u64>,
+    old: (
+        impl Fn() -> Old + Send + Sync + 'static,
+        impl Fn(&Old, &mut Dice) -> Old::Command + Send + Sync + 'static,
+        impl Fn(&Old, &mut Dice) -> Old::Question + Send + Sync + 'static,
+    ),
+    new: (
+        impl Fn() -> New + Send + Sync + 'static,
+        impl Fn(&New, &mut Dice) -> New::Command + Send + Sync + 'static,
+        impl Fn(&New, &mut Dice) -> New::Question + Send + Sync + 'static,
+    ),
+) -> Totals
+where
+    Old: Service<Command: Debug> + Placeable,
+    New: Service<Command: Debug> + Placeable,
+{
+    let programs: [Arc<dyn PlacedProgram>; 2] = [
+        Arc::new(Placeably((old.0, old.1), old.2, false)),
+        Arc::new(Placeably((new.0, new.1), new.2, true)),
+    ];
+    run_service(
+        seeds,
+        upgrade_of(Old::VERSION, New::VERSION),
+        Code::Placed(&programs),
+    )
+}
+
+fn upgrade_of(old: u32, new: u32) -> Upgrade {
+    assert!(old <= new, "pass the old program first");
+    match old < new {
+        true => Upgrade::Declared,
+        false => Upgrade::Undeclared,
+    }
 }
 
 type Open<'a> = &'a dyn Fn(u64) -> Box<dyn Subject>;
@@ -213,22 +305,17 @@ fn run_machine(
     totals
 }
 
-fn run_service(seeds: Range<u64>, upgrade: Upgrade, programs: [&dyn Program; 2]) -> Totals {
+fn run_service(seeds: Range<u64>, upgrade: Upgrade, code: Code<'_>) -> Totals {
     let mut totals = Totals::default();
     for seed in seeds {
-        totals.add(run_for_user(
-            seed,
-            Sort::Service,
-            upgrade,
-            Code::Service(programs),
-        ));
+        totals.add(run_for_user(seed, Sort::Service, upgrade, code));
     }
     totals
 }
 
 fn run_for_user(seed: u64, sort: Sort, upgrade: Upgrade, code: Code<'_>) -> Totals {
     let mut dice = Dice::new(seed);
-    let plan = Plan::for_user(&mut dice, sort, upgrade);
+    let plan = Plan::for_user(&mut dice, sort, upgrade, matches!(code, Code::Placed(_)));
     let repetition = format!("pass the seeds {seed}..{}", seed + 1);
     run(
         World::new(dice, plan, code),

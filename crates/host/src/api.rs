@@ -15,6 +15,7 @@ pub(crate) mod error;
 mod founding;
 mod groups;
 mod members;
+pub(crate) mod notice;
 mod placed;
 mod placement;
 pub(crate) mod problem;
@@ -36,7 +37,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
 pub use self::builder::HostBuilder;
-pub use self::cluster_backup::{BackupFile, ClusterBackup};
+pub use self::cluster_backup::{BackupFile, ClusterBackup, check_backup};
 pub use self::cluster_restore::ClusterRestore;
 pub use self::config::Config;
 pub use self::founding::FirstMember;

@@ -31,6 +31,7 @@ pub use api::error::backup::BackupError;
 pub use api::error::recovery::RecoveryError;
 pub use api::error::replica::ReplicaError;
 pub use api::error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
+pub use api::notice::{LostValue, Notice};
 pub use api::problem::{Obstacle, Operation, Problem};
 pub use api::settings::Divergence;
 pub use api::status::{
@@ -38,7 +39,7 @@ pub use api::status::{
 };
 pub use api::{
     BackupFile, ClusterBackup, ClusterRestore, Config, FirstMember, Host, HostBuilder,
-    LocalReplica, Placed, Placement, Replicated, ServiceHandle,
+    LocalReplica, Placed, Placement, Replicated, ServiceHandle, check_backup,
 };
 pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;

@@ -4,6 +4,7 @@
 //! * `replica` applies the entries that `command` encodes. `state` is the data beside the state machine, with `results` against
 //!   repeated writes, and the groups in `group_list` and `group_file`. `items` collects the data for consistency checks.
 //! * `shared` lets jobs and handles use a replica. `applier` and `saving` are its jobs, and `callers` receive the results.
+//! * `losses` records what the state of a service lacks during an upgrade, and `history` keeps the data that still has it.
 //! * `opening` restores a group from the directory, and `recovery` continues it in a recovered cluster.
 
 mod applier;
@@ -12,7 +13,9 @@ pub(crate) mod command;
 mod disk;
 mod group_file;
 mod group_list;
+mod history;
 mod items;
+mod losses;
 pub(crate) mod opening;
 mod output;
 pub(crate) mod recovery;
@@ -27,7 +30,7 @@ use std::io::{self, Read};
 
 use almadia::LogIndex;
 
-pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport, Saved};
+pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport};
 pub(crate) use self::callers::{
     Caller, Callers, Delivery, QUEUE_BYTES, Reader, WRITE_BYTES, Waiter, answer,
 };
@@ -38,13 +41,16 @@ pub use self::disk::{DiskStateMachine, Machine, OnDisk};
 pub(crate) use self::group_file::GroupFile;
 pub(crate) use self::group_list::GroupNews;
 pub(crate) use self::items::{Contents, Items};
+pub use self::losses::Losses;
+pub(crate) use self::losses::{Lacks, Leave};
 pub(crate) use self::opening::{Backup, Beginning, Create, Opening, PlacedBeginning};
 pub use self::output::Output;
 pub(crate) use self::recovery::{begin_with_state, replace_log, replay};
 pub(crate) use self::replica::{Applied, Replica, ReplicaBackup, Task, first_voters};
 pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId};
-pub(crate) use self::saving::Saving;
-pub use self::service::{Agenda, CheckKind, IsSame, Rules, Stamp};
+pub(crate) use self::saving::{Saved, Saving};
+pub use self::service::{Agenda, CheckKind, Inspection, IsSame, Rules, Stamp};
+pub(crate) use self::service::{Flaw, Mismatch, Steps};
 pub(crate) use self::shared::{AnyReplica, SharedReplica, Summary, guarded, while_opening};
 pub(crate) use self::state::Owner;
 

@@ -44,7 +44,7 @@ pub(crate) use self::catalog::{Catalog, Change};
 pub(crate) use self::coordinator::{Coordinator, CoordinatorDone};
 pub(crate) use self::copy::CatalogCopy;
 pub use self::error::PlacementError;
-pub(crate) use self::kinds::{Kinds, encode_limited};
+pub(crate) use self::kinds::{Kinds, decode_answer, encode_limited};
 pub(crate) use self::orders::{GroupOrder, Order};
 pub(crate) use self::reconciler::{Local, Mark, Reconciler, read_mark, write_mark};
 pub(crate) use self::record::{Continuation, Description, Record};

@@ -100,4 +100,11 @@ pub(crate) enum Fault {
     ServiceDigestIgnored,
     ServiceDivergedReads,
     ServiceDivergedStarts,
+    ServiceRenamedField,
+    ServiceFirstState,
+    ServiceUnreadLog,
+    ServiceKindIgnored,
+    ServiceHistoryReplaced,
+    ServiceNotSetAside,
+    ServiceIncompleteCopy,
 }

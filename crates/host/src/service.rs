@@ -4,16 +4,24 @@
 //!
 //! 1. The handle encodes the command with `format`, after `depth` has checked its shape. `envelope` adds the versions and the key.
 //! 2. The leader appends it with a stamp, which contains the time and the version of the group.
-//! 3. On each host, `served` decodes the command. If anything would be lost, the replica pauses before this entry.
+//! 3. On each host, `served` decodes the command. `structure` finds what this would lose, and `reading` decides whether the replica has
+//!    to pause before this entry. Both see the bytes as a `value`.
 //! 4. `served` looks for the key in `keys`, calls [`Service::apply`], and encodes the reply.
-//! 5. `consistency` compares the replies with those of the other replicas. It also provides the stamps.
+//! 5. `consistency` compares the replies with those of the other replicas, with the help of `equality`. It also provides the stamps.
+//!
+//! `snapshot` encodes the whole state, and checks that it comes back.
 
 pub(crate) mod consistency;
 mod depth;
 mod envelope;
+mod equality;
 pub(crate) mod format;
 mod keys;
+pub(crate) mod reading;
 mod served;
+mod snapshot;
+mod structure;
+mod value;
 
 use std::time::{Duration, SystemTime};
 
@@ -21,8 +29,10 @@ use almadia::LogIndex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::consistency::{CheckResult, Checks, Condition, Likeness, Moment};
-pub use self::envelope::{Key, REPEATED, decode_reply, encode_call};
+pub(crate) use self::consistency::{
+    CheckResult, Checks, Condition, Due, KindVersion, Likeness, Moment, Progress,
+};
+pub use self::envelope::{Key, NOTHING, REPEATED, decode_reply, encode_call};
 pub use self::served::Served;
 
 /// A replicated service with typed commands. The host encodes commands, replies and snapshots with serde.
@@ -62,7 +72,12 @@ pub use self::served::Served;
 /// * `Some(None)` and `Some(())` are refused, because the format cannot distinguish them from `None`.
 /// * A `Vec<u8>` is encoded byte by byte. [`Bytes`](crate::Bytes) and `String` are much faster.
 ///
-/// A snapshot clones the state, and another thread encodes the clone.
+/// A snapshot clones the state, and another thread encodes the clone. So clones must not share memory that `apply` changes. The host also
+/// tries this soon after changes. It reports a state that [cannot be saved](crate::Problem::Machine) or that
+/// [does not come back equal](crate::Problem::Encoding). A call whose reply does not come back equal returns an error.
+///
+/// Commands have no `PartialEq`. So the host cannot see if `skip`, `untagged`, `flatten` on an `Option`, or `skip_serializing_if` with
+/// another default changes one. `apply` then receives the changed command, on all hosts.
 ///
 /// # Upgrades
 ///
@@ -70,8 +85,10 @@ pub use self::served::Served;
 /// [`Problem::NeedsUpgrade`](crate::Problem::NeedsUpgrade). It continues after its upgrade. To upgrade without any pause:
 ///
 /// 1. Increase [`VERSION`](Self::VERSION).
-/// 2. Return the new version from [`needs_version`](Self::needs_version) for each new command.
+/// 2. Return the new version from [`needs_version`](Self::needs_version) for each new command, and for each one with a renamed field.
 /// 3. In `apply`, use new fields and new behaviour only if [`Context::version`] is high enough.
+///
+/// `docs/upgrades.md` in the repository lists each ordinary change.
 pub trait Service:
     Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
 {
@@ -82,8 +99,9 @@ pub trait Service:
 
     /// The version of this program, from 1 on.
     ///
-    /// A group begins with version 1. Its version rises as soon as all its members run a later one. Until then, a host can go back to
-    /// the older program. Afterwards, the older program refuses to start.
+    /// A group begins with version 1. Its version rises as soon as all members that can hold it run a later one, and have read their
+    /// data with it. All placed groups of a kind rise together. Until then, a host can go back to the older program. Afterwards, the
+    /// older program refuses to open the group. [`hold_version`](crate::HostBuilder::hold_version) delays this.
     const VERSION: u32 = 1;
 
     /// Applies a committed command, and returns its reply.
@@ -95,7 +113,7 @@ pub trait Service:
     /// Returns the first version that can apply this command. Default: 1.
     ///
     /// While the group has a lower version, the command is refused with [`CallError::NeedsVersion`](crate::CallError::NeedsVersion).
-    /// Otherwise, older programs apply the command, and ignore the fields that they do not know.
+    /// Otherwise, older programs apply the command, and ignore added fields until their upgrade.
     fn needs_version(_command: &Self::Command) -> u32 {
         1
     }
@@ -103,8 +121,8 @@ pub trait Service:
     /// Returns the time of the next timer, and its command. The host calls this after each batch of commands, so it should be fast.
     ///
     /// The group applies the command when its [time](Context::time) has reached this one, unless this method no longer returns a timer
-    /// that is due. The command must remove or postpone the timer. Each timer takes one round of replication, so let one command
-    /// handle everything that is due.
+    /// that is due. The command must remove or postpone the timer. Each command is an entry of the log, so it is cheaper to let
+    /// one command handle everything that is due.
     fn next_timer(&self) -> Option<(SystemTime, Self::Command)> {
         None
     }

@@ -24,7 +24,7 @@ const MAX_RUNTIME_LINES: usize = 1800;
 const MAX_ENGINE_LINES: usize = 2500;
 
 /// The layers of the crate. Each one uses only those before it. A module belongs to the longest name that fits.
-const LAYERS: [&str; 29] = [
+const LAYERS: [&str; 30] = [
     "planted",
     "small",
     "clock",
@@ -38,6 +38,7 @@ const LAYERS: [&str; 29] = [
     "membership",
     "api::error",
     "api::problem",
+    "api::notice",
     "api::status",
     "api::settings",
     "storage",

@@ -3,6 +3,7 @@
 mod calls;
 mod directory;
 mod disasters;
+mod encodings;
 mod groups;
 mod life_cycle;
 mod limits;
@@ -12,6 +13,7 @@ mod problems;
 mod removal;
 mod services;
 mod tls;
+mod upgrades;
 
 use std::io::{self, Read};
 use std::net::TcpListener;

@@ -2,17 +2,17 @@
 
 use std::io::{self, Cursor, Read};
 use std::panic::catch_unwind;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 
 use almadia_harness::service::simulate;
 use almadia_harness::service::{
     KNOWN_FAULTS, Selection, Totals, check_engine, check_large_cluster, check_placement,
     check_services, check_world, reads_with_full_disks, remembers_change_of_members,
-    simulate_service, ticks_until_leadership_moves,
+    simulate_placed, simulate_placed_upgrade, simulate_service, ticks_until_leadership_moves,
 };
-use almadia_host::{Command, Context, Service, StateMachine};
+use almadia_host::{Command, Context, Placeable, Service, StateMachine};
 
 const SEEDS: u64 = 50;
 /// The same test of commit 2f2ccf8 has only this number of seeds.
@@ -105,12 +105,11 @@ fn each_seed_gives_the_same_run_twice() {
 }
 
 /// Each known fault with a seed whose run with placement finds it, and with words from the failure.
-const FINDINGS: [(&str, u64, &str); 5] = [
+const FINDINGS: [(&str, u64, &str); 4] = [
     ("B1", 19, "is not replaced"),
     ("B2", 66, "itself healthy"),
     ("B3", 5213, "stops group"),
     ("B4", 768, "a call never returns: remove member"),
-    ("S2", 104, "this program cannot use"),
 ];
 
 /// Returns the first line of the failure of a run.
@@ -243,4 +242,98 @@ fn a_service_with_different_states_fails_with_its_seed_and_its_last_commands() {
     ] {
         assert!(message.contains(part), "{message}");
     }
+}
+
+#[test]
+fn placed_services_are_upgraded() {
+    let (mut totals, selection) = (Totals::default(), Selection::default().with_upgrade());
+    (0..6).for_each(|seed| totals.add(check_world(seed, &selection).0));
+    assert!(
+        totals.programs_changed > 6 && totals.replicas_destroyed > 0,
+        "{totals}"
+    );
+}
+
+/// Version 2 doubles each amount. With `FAULT`, it does so too early, and version 1 panics at a question.
+#[derive(Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Sum<const VERSION: u32, const FAULT: bool>(u64);
+
+impl<const VERSION: u32, const FAULT: bool> Service for Sum<VERSION, FAULT> {
+    type Command = u64;
+    type Reply = u64;
+
+    const VERSION: u32 = VERSION;
+
+    fn apply(&mut self, amount: u64, context: &Context) -> u64 {
+        let is_doubled = context.version > 1 || FAULT && VERSION > 1;
+        self.0 += amount << u8::from(is_doubled);
+        self.0
+    }
+}
+
+impl<const VERSION: u32, const FAULT: bool> Placeable for Sum<VERSION, FAULT> {
+    type Question = u64;
+    type Answer = u64;
+
+    fn answer(&self, parts: u64) -> u64 {
+        self.0
+            / if FAULT && VERSION == 1 {
+                parts
+            } else {
+                parts.max(1)
+            }
+    }
+}
+
+fn small<S>(_: &S, dice: &mut almadia_harness::Dice) -> u64 {
+    dice.below(3)
+}
+
+fn failure_of(run: impl FnOnce() -> Totals + std::panic::UnwindSafe) -> String {
+    *catch_unwind(run).unwrap_err().downcast::<String>().unwrap()
+}
+
+#[test]
+fn a_placed_service_of_a_user_is_moved_upgraded_and_asked() {
+    let old = || (Sum::<1, false>::default, small, small);
+    let totals = simulate_placed_upgrade(0..4, old(), (Sum::<2, false>::default, small, small));
+    assert!(
+        totals.programs_changed > 4 && totals.replicas_destroyed > 0 && totals.reads > 0,
+        "{totals}"
+    );
+
+    let message = failure_of(|| {
+        simulate_placed_upgrade(0..10, old(), (Sum::<2, true>::default, small, small))
+    });
+    assert!(message.contains("different results"), "{message}");
+    let message = failure_of(|| simulate_placed(0..10, Sum::<1, true>::default, small, small));
+    assert!(message.contains("divide by zero"), "{message}");
+}
+
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Shared(Arc<Mutex<u64>>);
+
+impl PartialEq for Shared {
+    fn eq(&self, other: &Self) -> bool {
+        let own = *self.0.lock().unwrap();
+        own == *other.0.lock().unwrap()
+    }
+}
+
+impl Service for Shared {
+    type Command = u64;
+    type Reply = ();
+
+    fn apply(&mut self, amount: u64, _: &Context) {
+        *self.0.lock().unwrap() += amount;
+    }
+}
+
+#[test]
+fn a_state_whose_clones_share_memory_is_found_in_the_first_run() {
+    let message = failure_of(|| simulate_service(0..1, Shared::default, small));
+    assert!(
+        message.contains("Clones must not share memory"),
+        "{message}"
+    );
 }

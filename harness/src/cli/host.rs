@@ -48,6 +48,9 @@ pub(crate) struct Arguments {
     /// Let each run lose a majority of its voters, and recover the cluster.
     #[arg(long)]
     recovery: bool,
+    /// Let each run upgrade services in placed groups.
+    #[arg(long, conflicts_with_all = ["no_services", "no_placement", "large"])]
+    upgrade: bool,
     /// Let each run have 50 hosts and 10,000 groups, and lose a whole zone. It prints its costs.
     #[arg(long, requires = "placement", conflicts_with_all = ["no_placement", "recovery", "scenario"])]
     large: bool,
@@ -60,7 +63,7 @@ pub(crate) struct Arguments {
         value_name = "NAME",
         value_parser = or_all(SCENARIOS.iter().map(|it| it.name)),
         hide_possible_values = true,
-        conflicts_with_all = ["services", "no_services", "placement", "no_placement", "known_faults", "recovery"]
+        conflicts_with_all = ["services", "no_services", "placement", "no_placement", "known_faults", "recovery", "upgrade"]
     )]
     scenario: Option<String>,
     /// List each pair of a fault and an operation with the number of runs in which they have overlapped.
@@ -80,6 +83,9 @@ impl Arguments {
         }
         if self.placement || self.no_placement {
             selection = selection.placement(self.placement);
+        }
+        if self.upgrade {
+            selection = selection.with_upgrade();
         }
         if self.recovery {
             selection = selection.with_recovery();

@@ -23,6 +23,7 @@ pub(crate) fn key(name: u64, keep_milliseconds: u64, max_bytes: u64) -> Key {
         name: name.to_string().into(),
         keep_milliseconds,
         max_bytes,
+        is_strict: false,
     }
 }
 
@@ -173,7 +174,7 @@ impl Clients {
         if console.settings().forgets_keys {
             let (name, time) = (self.dice.below(8), [100, 2000][self.dice.position(2)]);
             let (bytes, text) = console.typed_command(
-                at,
+                (at, group),
                 handle.as_ref(),
                 &mut self.dice,
                 Some(&key(name, time, FEW_BYTES)),
@@ -188,8 +189,14 @@ impl Clients {
             .dice
             .chance(300)
             .then(|| key(console.next_number(), KEY_TIME, u64::MAX));
+        // A repetition has the same command, so a strict call must never fail.
+        let is_strict = !console.settings().lacks_features();
+        let key = key.map(|it| Key {
+            is_strict: is_strict && it.name.len() % 2 == 0,
+            ..it
+        });
         let (bytes, text) =
-            console.typed_command(at, handle.as_ref(), &mut self.dice, key.as_ref())?;
+            console.typed_command((at, group), handle.as_ref(), &mut self.dice, key.as_ref())?;
         if key.is_some() {
             self.keyed.truncate(4);
             self.keyed.insert(0, (group, bytes.clone(), text.clone()));
@@ -218,15 +225,16 @@ impl Clients {
         let limit = self.time_limit(console.now());
         console.record(Record::Began(ticket));
         if let Some(placed) = find_placed(operator, console, at, group) {
+            let question = console.question(at, group, &mut self.dice);
             console.call_until(limit, at, ("read", group), async move {
                 let handle = match placed.await {
                     Ok(handle) => handle,
                     Err(refusal) => return refusal,
                 };
                 let answer = if way < 2 {
-                    handle.query_confirmed(()).await
+                    handle.query_confirmed(question).await
                 } else {
-                    handle.query(()).await
+                    handle.query(question).await
                 };
                 answer.map_or_else(|error| Record::refusal("read", handle.name(), error), found)
             });

@@ -32,7 +32,7 @@ pub(crate) use self::machine::{Climate, Machine, SMALL_LOG_BYTES};
 use self::network::{Direction, Network};
 pub(crate) use self::network::{FOREVER, MILLISECOND, ProcessId, SECOND, Time};
 pub(crate) use self::process::{Call, Running};
-use super::code::{Code, Disks, Program, Upgrade};
+use super::code::{Code, Disks, PlacedProgram, Program, Upgrade};
 use super::history::History;
 use super::totals::Totals;
 use crate::Dice;
@@ -120,6 +120,8 @@ impl<'a> Cluster<'a> {
         let has_versions = cluster.climate.upgrade == Upgrade::Declared;
         let rules = cluster.program_of(true).open().rules();
         cluster.history.lock().comparison = rules.map(|it| (it.is_same, has_versions));
+        cluster.history.lock().has_undeclared_upgrade =
+            cluster.climate.upgrade == Upgrade::Undeclared;
         cluster
     }
 
@@ -148,7 +150,15 @@ impl<'a> Cluster<'a> {
     pub(crate) fn program_of(&self, is_new: bool) -> &'a dyn Program {
         match self.code {
             Code::Service(programs) => programs[usize::from(is_new)],
+            Code::Placed(programs) => programs[usize::from(is_new)].program(),
             Code::Own | Code::Machine(..) => self.climate.upgrade.program(is_new),
+        }
+    }
+
+    fn placed_program_of(&self, is_new: bool) -> Option<&'a Arc<dyn PlacedProgram>> {
+        match self.code {
+            Code::Placed(programs) => Some(&programs[usize::from(is_new)]),
+            Code::Own | Code::Machine(..) | Code::Service(_) => None,
         }
     }
 

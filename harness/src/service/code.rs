@@ -13,12 +13,14 @@ mod observed;
 mod typed;
 mod workshop;
 
+use std::sync::Arc;
+
 pub(crate) use self::breakdown::{Breakdown, Crashing, Defect, Hook, Mishap, PANIC};
 pub(crate) use self::chain::Disks;
 use self::ledger::{Declared, First, Ledger, Undeclared};
 pub(crate) use self::ledger::{LIST_BYTES, Skew};
 pub(crate) use self::observed::{Observed, Subject, Wrapped, encode, mark_of};
-pub(crate) use self::typed::Program;
+pub(crate) use self::typed::{Placeably, PlacedProgram, Program};
 pub(crate) use self::workshop::{COPY, Visit, Workshop};
 use crate::Dice;
 
@@ -59,12 +61,12 @@ impl Upgrade {
     pub(crate) fn program(self, is_new: bool) -> &'static dyn Program {
         match (self, is_new) {
             (Self::None, _) | (Self::Declared, true) => {
-                &(Ledger::<Declared>::default, Ledger::<Declared>::command)
+                &(Ledger::<Declared>::first, Ledger::<Declared>::command)
             }
             (Self::Undeclared, true) => {
-                &(Ledger::<Undeclared>::default, Ledger::<Undeclared>::command)
+                &(Ledger::<Undeclared>::first, Ledger::<Undeclared>::command)
             }
-            (_, false) => &(Ledger::<First>::default, Ledger::<First>::command),
+            (_, false) => &(Ledger::<First>::first, Ledger::<First>::command),
         }
     }
 }
@@ -72,7 +74,7 @@ impl Upgrade {
 /// The state machines that a run tests.
 #[derive(Clone, Copy)]
 pub(crate) enum Code<'a> {
-    /// Those of the simulator. Only they can be placed.
+    /// Those of the simulator.
     Own,
     /// A function that opens the state machine on the disk with a number, and one that creates a command.
     Machine(
@@ -81,4 +83,6 @@ pub(crate) enum Code<'a> {
     ),
     /// The old and the new program of a service.
     Service([&'a dyn Program; 2]),
+    /// The same for a service that is also placed.
+    Placed(&'a [Arc<dyn PlacedProgram>; 2]),
 }

@@ -6,10 +6,11 @@
 //! Only a recovery or a restore may take a group back. Its order then gets a second branch, which must begin with all commands that
 //! the remaining disks could supply.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use almadia_host::host_engine::{CheckKind, IsSame};
+use almadia_host::host_engine::{CheckKind, IsSame, NOTHING};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +41,10 @@ pub(crate) struct Facts {
     pub(crate) texts: BTreeMap<u64, String>,
     pub(crate) latest_time: u64,
     pub(crate) lowest_version: Option<u32>,
-    /// The number of commands that leaders have added by themselves.
+    /// For placed services of a user: the last state of each group, for the old and for the new program.
+    pub(crate) states: BTreeMap<(u64, bool), Box<dyn Any + Send>>,
+    pub(crate) has_undeclared_upgrade: bool,
+    /// The number of timers that have fired.
     pub(crate) duties: u64,
 }
 
@@ -242,7 +246,7 @@ impl Facts {
                     result: result.clone(),
                 },
             ) {
-                Ok(()) => return self.duties += u64::from(number == 0),
+                Ok(()) => return self.duties += u64::from(number == 0 && result != NOTHING),
                 Err(violation) => violation,
             },
         };
@@ -260,7 +264,9 @@ impl Facts {
         let is_service = || self.groups.get(&group).is_some_and(|it| it.is_service);
         let comparison = || self.comparison.as_ref().filter(|_| is_service());
         first == second
-            || comparison().is_some_and(|(is_same, flag)| is_same(evidence, first, second, *flag))
+            || comparison().is_some_and(|(is_same, flag)| {
+                is_same(evidence, first, second, *flag) != Some(false)
+            })
     }
 
     /// Describes the last commands of a service among the first `count` ones.
@@ -271,9 +277,10 @@ impl Facts {
         let steps = &order.current().steps;
         let steps = &steps[..steps.partition_point(|it| it.after.count <= count)];
         let text = |it: &Step| {
-            self.texts
-                .get(&it.number)
-                .map_or("a timer, or the rise of the version", String::as_str)
+            self.texts.get(&it.number).map_or(
+                "a timer, the first state, or the rise of the version",
+                String::as_str,
+            )
         };
         let lines: Vec<&str> = steps[steps.len().saturating_sub(8)..]
             .iter()

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use super::code::{Hook, Mishap, Upgrade};
+use super::code::{Hook, Mishap};
 use super::faults::Fault;
 use super::operator::Task;
 use super::plan::Plan;
@@ -74,21 +74,6 @@ pub const KNOWN_FAULTS: &[KnownFault] = &[
         turn_off: |plan| {
             if plan.climate.without_kinds.is_some() {
                 plan.drop_task(Task::Rollback);
-            }
-        },
-    },
-    KnownFault {
-        id: "S2",
-        combination: "placed services, or new groups with learners, while the hosts have different versions",
-        failure: "a version rises too early, and old hosts cannot open the group",
-        turn_off: |plan| {
-            if plan.is_placed() && plan.climate.upgrade == Upgrade::Declared {
-                plan.climate.upgrade = Upgrade::None;
-            }
-            let has_learners =
-                plan.voters < plan.climate.listed || plan.tasks.contains(&Task::ChangeRole);
-            if has_learners && plan.climate.upgrade == Upgrade::Declared {
-                plan.drop_task(Task::CreateGroup);
             }
         },
     },

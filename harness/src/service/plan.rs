@@ -29,6 +29,8 @@ pub struct Selection {
     placement: Option<bool>,
     /// Whether each run loses a majority, and is recovered.
     has_recovery: bool,
+    /// Whether each run upgrades placed services.
+    has_upgrade: bool,
     /// The ids of the known faults whose combinations are turned on.
     included: BTreeSet<&'static str>,
 }
@@ -55,6 +57,13 @@ impl Selection {
         self
     }
 
+    /// Lets each run upgrade services, which are also placed.
+    #[must_use]
+    pub const fn with_upgrade(mut self) -> Self {
+        (self.has_upgrade, self.services, self.placement) = (true, Some(true), Some(true));
+        self
+    }
+
     /// Turns the combination of a known fault on again. Some runs then fail.
     #[must_use]
     pub fn including(mut self, fault: &KnownFault) -> Self {
@@ -72,7 +81,9 @@ impl Selection {
     /// Returns the command that repeats a run.
     pub(super) fn command(&self, seed: u64) -> String {
         let mut command = "almadia-harness host".to_owned();
+        command.extend(self.has_upgrade.then_some(" --upgrade"));
         for (flag, value) in [("services", self.services), ("placement", self.placement)] {
+            let value = value.filter(|_| !self.has_upgrade);
             command.extend(value.map(|it| format!(" --{}{flag}", if it { "" } else { "no-" })));
         }
         command.extend(self.has_recovery.then_some(" --recovery"));
@@ -165,7 +176,15 @@ impl Plan {
             Upgrade::Declared,
             Upgrade::Undeclared,
         ][dice.position(5)];
-        let upgrade = if has_services { upgrade } else { Upgrade::None };
+        let upgrade = match upgrade {
+            Upgrade::None if selection.has_upgrade => Upgrade::Declared,
+            Upgrade::Declared | Upgrade::Undeclared if has_services => upgrade,
+            Upgrade::None | Upgrade::Declared | Upgrade::Undeclared => Upgrade::None,
+        };
+        if selection.has_upgrade {
+            // Otherwise a run could have no placed service.
+            sorts = vec![Sort::Service];
+        }
         let mut plan = Self::with(dice, (sorts.clone(), upgrade), has_placement);
         if selection.has_recovery {
             // One host has to remain.
@@ -184,8 +203,8 @@ impl Plan {
     }
 
     /// Returns the plan of a random run with the state machine of a user.
-    pub(super) fn for_user(dice: &mut Dice, sort: Sort, upgrade: Upgrade) -> Self {
-        let mut plan = Self::with(dice, (vec![sort], upgrade), false);
+    pub(super) fn for_user(dice: &mut Dice, sort: Sort, upgrade: Upgrade, is_placed: bool) -> Self {
+        let mut plan = Self::with(dice, (vec![sort], upgrade), is_placed);
         // Only the simulator's own state machines can deviate on request.
         plan.faults
             .retain(|it| !matches!(it, Fault::Divergence | Fault::StuckTimer));

@@ -20,6 +20,7 @@ mod starts;
 mod steps;
 mod storage;
 mod transport;
+mod upgrades;
 mod waiting;
 
 use super::cluster::{SECOND, SMALL_LOG_BYTES};
@@ -48,6 +49,8 @@ enum Setting {
     Placement,
     /// Three hosts. A program may stay wrong, so nothing has to heal.
     Services(Upgrade),
+    /// The old program of a service runs on three hosts, or on the machines that the scenario chooses.
+    Upgrade,
 }
 
 const ALL: &[Sort] = &[Sort::Service, Sort::Memory, Sort::Disk];
@@ -175,6 +178,7 @@ scenarios! {
     splits::a_host_that_catches_up_takes_the_child_first: Placement, ALL;
     splits::a_host_that_catches_up_takes_the_grandchild_first: Placement, ALL;
     splits::a_parent_that_waits_in_vain_sets_its_state_aside: Placement, ALL;
+    splits::a_parent_whose_child_is_given_up_sets_its_state_aside: Placement, ALL;
     splits::a_parent_does_not_wait_forever_for_its_command: Placement, ALL;
     splits::a_parent_does_not_wait_forever_for_its_snapshot: Placement, ALL;
     services::a_replica_with_other_replies_stops: Services(Upgrade::None), SERVICE;
@@ -189,6 +193,12 @@ scenarios! {
     services::idle_state_machine_reports_divergence: Services(Upgrade::None), BOTH;
     services::a_removed_replica_no_longer_differs: Hosts(3), BOTH;
     services::unknown_command_pauses_state_machine: Services(Upgrade::None), BOTH;
+    upgrades::ignored_values_outlast_snapshots: Upgrade, SERVICE;
+    upgrades::an_undone_upgrade_sets_its_values_aside: Upgrade, SERVICE;
+    upgrades::a_backup_contains_ignored_values: Upgrade, SERVICE;
+    upgrades::a_version_waits_until_all_logs_are_read: Upgrade, SERVICE;
+    upgrades::a_held_version_lets_all_hosts_go_back: Upgrade, SERVICE;
+    upgrades::a_version_belongs_to_the_kind: Upgrade, SERVICE;
     keys::keys_are_kept_for_their_time: Services(Upgrade::None), SERVICE;
     keys::keys_stay_within_their_memory: Services(Upgrade::None), SERVICE;
 }
@@ -225,6 +235,9 @@ impl Scenario {
                 world
             }
             Setting::Placement => quiet_world(seed, 3, sort, |_| {}),
+            Setting::Upgrade => quiet_world(seed, 3, sort, |plan| {
+                plan.climate.upgrade = Upgrade::Declared
+            }),
             Setting::Services(upgrade) => {
                 quiet_world(seed, 3, sort, |plan| plan.climate.upgrade = upgrade)
             }
@@ -235,7 +248,7 @@ impl Scenario {
         );
         let steps = |world: &mut World<'_>| {
             (self.steps)(world);
-            if !matches!(self.setting, Setting::Services(_)) {
+            if !matches!(self.setting, Setting::Services(_) | Setting::Upgrade) {
                 world.heal();
             }
         };

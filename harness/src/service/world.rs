@@ -201,7 +201,9 @@ impl<'a> World<'a> {
         let rollouts = match self.operator.rollout {
             Rollout::Trial(_, true) => &["upgrade", "rollback"][..],
             Rollout::Back(_) => &["rollback"],
-            Rollout::Trial(..) | Rollout::Gradual | Rollout::Forward => &["upgrade"],
+            Rollout::Trial(..) | Rollout::Gradual | Rollout::Forward | Rollout::Manual => {
+                &["upgrade"]
+            }
         };
         let procedures = rollouts
             .iter()

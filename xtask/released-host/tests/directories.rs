@@ -1,7 +1,7 @@
 //! The directories of three hosts of a released commit: the current host opens them, and continues to work on them.
 //!
 //! Those of commit 2f2ccf8 have five groups, and those of commit 9f77f3f have services in placed groups. A running
-//! cluster of commit 2f2ccf8 is upgraded one host at a time.
+//! cluster of each commit is upgraded one host at a time.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -82,9 +82,13 @@ impl Host {
         line.split_once(' ').unwrap().1.to_owned()
     }
 
-    fn ask(&mut self, line: &str) -> u64 {
+    fn tell(&mut self, line: &str) -> String {
         writeln!(self.process.stdin.as_mut().unwrap(), "{line}").unwrap();
-        self.answer().parse().unwrap()
+        self.answer()
+    }
+
+    fn ask(&mut self, line: &str) -> u64 {
+        self.tell(line).parse().unwrap()
     }
 
     /// Repeats a line until it has this answer.
@@ -187,14 +191,18 @@ fn released_services_keep_their_states_keys_and_timers() {
 }
 
 /// Lets all these hosts write before, while and after `meanwhile` runs. Returns the number of their writes.
-fn under_load<'a>(hosts: impl Iterator<Item = &'a mut Host>, meanwhile: impl FnOnce()) -> u64 {
+fn under_load<'a>(
+    hosts: impl Iterator<Item = &'a mut Host>,
+    line: &str,
+    meanwhile: impl FnOnce(),
+) -> u64 {
     let is_done = &AtomicBool::new(false);
     thread::scope(|scope| {
         let write = |host: &'a mut Host| {
             scope.spawn(move || {
                 (0..)
                     .take_while(|_| !is_done.load(Relaxed))
-                    .inspect(|_| _ = host.ask("write"))
+                    .inspect(|_| _ = host.ask(line))
                     .count()
             })
         };
@@ -224,7 +232,7 @@ fn a_released_cluster_is_upgraded_under_load() {
     let steps = [(0, GROUPS), (1, GROUPS), (0, released), (1, released)];
     for (at, program) in steps.into_iter().chain((0..3).map(|at| (at, GROUPS))) {
         let (old, mut new) = (hosts.remove(at), None);
-        writes += under_load(hosts.iter_mut(), || {
+        writes += under_load(hosts.iter_mut(), "write", || {
             drop(old);
             thread::sleep(Duration::from_secs(2));
             let host = new.insert(Host::start(program, directory.path(), at as u16 + 1));
@@ -237,4 +245,44 @@ fn a_released_cluster_is_upgraded_under_load() {
         }
     }
     println!("{writes} writes to each of 5 groups");
+}
+
+#[test]
+#[ignore = "needs the path of this program, built with commit 9f77f3f, in RELEASED_SERVICES"]
+fn released_services_are_upgraded_under_load() {
+    const NOTES: u64 = 10_000;
+    let path = &*std::env::var("RELEASED_SERVICES").expect("RELEASED_SERVICES is set");
+    let (released, directory) = (Program { path, ..SERVICES }, TempDir::new().unwrap());
+    let mut hosts = Vec::from(start_all(released, directory.path()));
+    for line in ["create 12", "fill 10000", "once 12", "note 12", "alarm 12"] {
+        hosts[0].ask(line);
+    }
+    let (began, mut writes) = (Instant::now(), 0);
+    let steps = [(0, SERVICES), (1, SERVICES), (0, released), (1, released)];
+    for (at, program) in steps.into_iter().chain((0..3).map(|at| (at, SERVICES))) {
+        let (old, mut new) = (hosts.remove(at), None);
+        writes += under_load(hosts.iter_mut(), "write 12", || {
+            drop(old);
+            let host = new.insert(Host::start(program, directory.path(), at as u16 + 1));
+            host.ask("write 12");
+        }) + 1;
+        hosts.insert(at, new.unwrap());
+        // This fills the logs, so that each program reads snapshots of the other one.
+        hosts[at].ask("note 12");
+        for host in &mut hosts {
+            assert_eq!((host.ask("size"), host.ask("once 12")), (NOTES, 12 * 7));
+        }
+    }
+    assert!(
+        began.elapsed() < Duration::from_secs(60),
+        "the timers have fired too early to show anything"
+    );
+    // Each group has one note, the call with the key, the writes, and its timer.
+    let total = 12 * (1 + 7 + writes + 1000);
+    assert_eq!(hosts[0].ask("read 12"), total - 12_000);
+    for host in &mut hosts {
+        host.wait_for("read 12", total);
+        assert_eq!(host.tell("problems"), "[]");
+    }
+    println!("{writes} writes to each of 12 groups");
 }

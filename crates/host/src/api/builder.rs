@@ -1,5 +1,6 @@
 //! The settings of a host, and the calls that start it.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::net::{TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
@@ -21,6 +22,16 @@ use crate::storage::files::AnyFiles;
 /// The shortest and the longest election timeout that a host accepts.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Returns a number that changes with the file of the running program.
+fn build() -> u64 {
+    let file = std::env::current_exe().and_then(std::fs::metadata);
+    let identity = file.and_then(|it| Ok((it.len(), it.modified()?)));
+    identity.map_or_else(
+        |_| rand::random(),
+        |it| BuildHasherDefault::<DefaultHasher>::default().hash_one(it),
+    )
+}
 
 /// The settings of a host that is not running yet.
 #[derive(Debug)]
@@ -203,8 +214,18 @@ impl HostBuilder {
         self
     }
 
+    /// Keeps the [versions](crate::Service::VERSION) of all services from rising above this one, so that you can try a new program on
+    /// all hosts and still go back. The setting of one host is enough, if that host has the group or the kind. To let the versions rise,
+    /// start this host without it.
+    ///
+    /// Meanwhile, the hosts keep the entries that the old program would need. See [`Notice::KeepsEntries`](crate::Notice::KeepsEntries).
+    pub const fn hold_version(mut self, version: u32) -> Self {
+        self.settings.held_version = version;
+        self
+    }
+
     /// Registers a kind of [placed](Replicated::placement) groups whose state is in memory. `new` returns the first state, which must be
-    /// the same on all hosts. For a [`Service`](crate::Service), return [`Served::new`](crate::Served::new).
+    /// the same on all hosts. For a [`Service`](crate::Service), return [`Served::new`](crate::Served::new). Its groups store their first state.
     ///
     /// The host calls `new` whenever it opens a replica, also after a restart. It receives only replicas of the kinds that it knows.
     pub fn kind<M: Machine + Placeable>(
@@ -390,6 +411,7 @@ impl HostBuilder {
     pub(super) fn prepare(&self) -> Result<(Settings, AnyFiles, Blocking, Lock), OpenError> {
         let (mut settings, environment) = (self.settings()?, self.environment()?);
         settings.may_poll &= std::thread::available_parallelism().is_ok_and(|it| it.get() > 1);
+        settings.build = build();
         let path = &settings.directory;
         let failed = |error| OpenError::Directory {
             path: path.clone(),

@@ -11,17 +11,19 @@ use super::backup;
 use super::client::Client;
 use super::error::OpenError;
 use super::error::backup::BackupError;
+use super::notice::LostValue;
 use super::replicated::Replicated;
 use super::timeout::within;
 use super::waiting::race;
 use crate::backup::archive::{Archive, Source};
 use crate::backup::format::BackupSummary;
 use crate::backup::saving::{BackupProgress, Lister, Listing, save};
-use crate::machine::{Machine, Replica, while_opening};
+use crate::machine::{Backup, Machine, Replica, guarded, while_opening};
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::node::tuning::ELECTION_TICKS;
 use crate::recovery::Hosts;
 use crate::runtime::block_on;
+use crate::service::{Served, Service};
 
 pub(super) type OnProgress<'a> = Box<dyn FnMut(BackupProgress) + Send + 'a>;
 
@@ -213,4 +215,36 @@ impl BackupFile {
         while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
         Ok(replica.into_machine())
     }
+
+    /// Opens the group with this [id](crate::GroupBackup::id) with a new program, and lists the values that it would lose or change. Pass
+    /// the first state of the service. Run this before an upgrade: a renamed field whose alias was forgotten looks like a removed one.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`load`](Self::load). Also if the program cannot save the state again.
+    pub fn check<S: Service>(
+        &self,
+        id: u64,
+        first_state: S,
+    ) -> Result<Vec<LostValue>, BackupError> {
+        check(self.0.backup(id)?, first_state)
+    }
+}
+
+/// Like [`BackupFile::check`], for the backup of [one group](Replicated::backup), or for a file that a host has set aside.
+///
+/// # Errors
+///
+/// If the file cannot be read, if the program refuses its data, or if it cannot save the state again.
+pub fn check_backup<S: Service>(
+    path: impl AsRef<Path>,
+    first_state: S,
+) -> Result<Vec<LostValue>, BackupError> {
+    check(backup::reader(path.as_ref()), first_state)
+}
+
+fn check<S: Service>(backup: Backup, first_state: S) -> Result<Vec<LostValue>, BackupError> {
+    let mut replica = Replica::new(Served::new(first_state));
+    while_opening(|| replica.restore_backup(backup()?).map_err(OpenError::State))?;
+    Ok(guarded(|| replica.machine().lost_values())?)
 }

@@ -75,6 +75,8 @@ pub struct Config {
     /// See [`HostBuilder::max_key_bytes`].
     #[serde(default, deserialize_with = "size")]
     pub max_key_bytes: Option<u64>,
+    /// See [`HostBuilder::hold_version`].
+    pub hold_version: Option<u32>,
     /// See [`HostBuilder::on_divergence`]: `ignore`, `report` or `stop`.
     pub on_divergence: Option<Divergence>,
     /// The first file of [`HostBuilder::tls`]. Set all three files, or none.
@@ -209,6 +211,7 @@ impl Host {
             .with(config.keep_keys, HostBuilder::keep_keys)
             .with(config.max_key_bytes, HostBuilder::max_key_bytes)
             .with(config.on_divergence, HostBuilder::on_divergence)
+            .with(config.hold_version, HostBuilder::hold_version)
             .with(config.polling, HostBuilder::polling)
             .with(config.zone, HostBuilder::zone)
             .with(config.repair_after, HostBuilder::repair_after)

@@ -293,6 +293,9 @@ pub enum CallError {
     /// The command was applied, but its reply cannot be encoded or decoded, or was not kept for its key.
     #[error("the command was applied, but there is no reply: {0}")]
     Reply(String),
+    /// An earlier [strict call](crate::Replicated::call_once_strict) had the same key and another command.
+    #[error("not applied: an earlier call had this key and another command. Use a new key")]
+    OtherCommand,
 }
 
 impl CallError {
@@ -301,7 +304,7 @@ impl CallError {
     pub const fn may_be_applied(&self) -> bool {
         match self {
             Self::Write(error) => error.may_be_applied(),
-            Self::Command(_) | Self::Key | Self::NeedsVersion(_) => false,
+            Self::Command(_) | Self::Key | Self::NeedsVersion(_) | Self::OtherCommand => false,
             Self::Reply(_) => true,
         }
     }

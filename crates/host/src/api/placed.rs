@@ -19,10 +19,11 @@ use super::writing::WritePath;
 use crate::machine::{Machine, QUEUE_BYTES};
 use crate::node::event::Destination;
 use crate::placement::{
-    GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, encode_limited,
+    GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, decode_answer,
+    encode_limited,
 };
 use crate::runtime::block_on;
-use crate::service::{Served, Service, decode_reply, encode_call, format};
+use crate::service::{Served, Service, decode_reply, encode_call};
 use crate::storage::log::GroupId;
 
 /// The handle of a placed group. It works on every host, with or without a replica, and follows the group when it moves.
@@ -115,7 +116,8 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// # Errors
     ///
-    /// If the group is deleted, if this host stops, if a value cannot be encoded or decoded, or if `answer` panics.
+    /// If the group is deleted, if this host stops, if a value cannot be encoded or decoded, or if `answer` panics. Also if the leader runs a
+    /// program that does not know a field of the question.
     pub async fn query(&self, question: M::Question) -> Result<M::Answer, PlacementError> {
         self.query_as(Question::Query, question).await
     }
@@ -142,7 +144,7 @@ impl<M: Machine + Placeable> Placed<M> {
         let answer = self.ask(kind(question)).await;
         let outcome = if answer.is_ok() { "ok" } else { "failed" };
         stopwatch.stop(counter!("almadia_reads", "outcome" => outcome));
-        format::decode(&answer?).map_err(PlacementError::Machine)
+        decode_answer::<M>(&answer?).map_err(PlacementError::Machine)
     }
 
     async fn ask(&self, question: Question) -> Outcome<Bytes> {
@@ -255,11 +257,27 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let command = encode_call::<S>(&command, Some(&self.client.host.key(key.as_ref())))?;
+        let command = encode_call::<S>(&command, Some(&self.client.host.key(key.as_ref(), false)))?;
+        decode_reply::<S>(&self.write_bytes(command).await?)
+    }
+
+    /// Like [`Replicated::call_once_strict`](crate::Replicated::call_once_strict).
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call`](Self::call), and [`CallError::OtherCommand`].
+    pub async fn call_once_strict(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: S::Command,
+    ) -> Result<S::Reply, CallError> {
+        let command = encode_call::<S>(&command, Some(&self.client.host.key(key.as_ref(), true)))?;
         decode_reply::<S>(&self.write_bytes(command).await?)
     }
 
     /// Like [`split`](Self::split), with typed commands. The group must have the [version](Service::needs_version) that they need.
+    ///
+    /// During an upgrade, the split is given up while a replica ignores or drops values, because its copy would lack them.
     ///
     /// # Errors
     ///

@@ -188,6 +188,24 @@ pub enum Problem {
         /// The id of the group.
         group: u64,
     },
+    /// The state of a service does not come back equal from its encoding, so a restart changes it. Snapshots continue. Before the first
+    /// such snapshot, the host sets the earlier one and the entries aside.
+    #[non_exhaustive]
+    Encoding {
+        /// The id of the group.
+        group: u64,
+        /// The change, with the path of the value if it is known.
+        error: String,
+    },
+    /// Services keep more than 16 times [`max_log_bytes`](crate::HostBuilder::max_log_bytes) of entries beside the log, because an upgrade
+    /// is not complete or a state cannot be saved. The host slows the writers down.
+    #[non_exhaustive]
+    EntriesPileUp {
+        /// The first of these groups.
+        groups: Vec<u64>,
+        /// The size of the entries.
+        bytes: u64,
+    },
 }
 
 /// An operation of a state machine.
@@ -233,7 +251,7 @@ impl Problem {
         match self {
             Self::DiskFull | Self::DiskNearlyFull => "Free some space on the disk",
             Self::MajorityLost { .. } => {
-                "Start its hosts. If they are lost forever, call `plan_recovery` on any remaining host. If the plan shows no copy, delete the group, and restore it from a backup"
+                "Start its hosts. If they are lost forever, call `plan_recovery` on any remaining host. If the plan shows no copy of a group that was split off, look for its data in the other half. Otherwise delete the group, and restore it from a backup"
             }
             Self::AwaitsRecovery { .. } => {
                 "If the recovery was interrupted, repeat it on any remaining host. Otherwise, check the host from which the group continues"
@@ -277,6 +295,12 @@ impl Problem {
                 "Check the status of that member. Make `apply` depend only on the state and the command"
             }
             Self::Timer { .. } => "Correct `next_timer` or `apply` in a new version",
+            Self::Encoding { .. } => {
+                "Correct the serde attributes or `PartialEq` of the state before the next restart"
+            }
+            Self::EntriesPileUp { .. } => {
+                "Complete the upgrade or take it back, or correct the state that cannot be saved. Otherwise the disk fills"
+            }
             Self::Clock => "Synchronize the clocks of all hosts",
             Self::Refused { .. } => "Correct the settings of one of the two hosts",
             Self::OtherCluster { .. } => {
@@ -326,6 +350,14 @@ impl fmt::Display for Problem {
                 };
                 write!(f, "group {group} cannot {operation}: {error}")
             }
+            Self::Encoding { group, error } => write!(
+                f,
+                "the state of group {group} changes in its encoding: {error}"
+            ),
+            Self::EntriesPileUp { groups, bytes } => write!(
+                f,
+                "entries pile up: the groups {groups:?} keep {bytes} bytes"
+            ),
             Self::Timer { group, error } => write!(f, "group {group} has a fault: {error}"),
             Self::MachineHanging { group } => write!(
                 f,

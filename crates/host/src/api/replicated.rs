@@ -260,7 +260,7 @@ impl<M: Machine> Replicated<M> {
     #[doc(hidden)]
     pub async fn backup_content(&self) -> io::Result<Box<dyn Read + Send>> {
         self.read(|_| ()).await.map_err(io::Error::other)?;
-        Ok(self.replica.copy()?.1)
+        self.replica.backup()
     }
 
     /// Compares the whole states of all replicas at one index, while the group continues to work.

@@ -13,19 +13,20 @@ use crate::service::{Key, Served, Service, decode_reply, encode_call};
 pub type ServiceHandle<S> = Replicated<Served<S>>;
 
 impl Host {
-    pub(super) fn key(&self, name: &[u8]) -> Key {
+    pub(super) fn key(&self, name: &[u8], is_strict: bool) -> Key {
         let (time, max_bytes) = self.published.key_limits;
         Key {
             name: Bytes::copy_from_slice(name),
             keep_milliseconds: time.as_millis().try_into().unwrap_or(u64::MAX),
             max_bytes,
+            is_strict,
         }
     }
 }
 
 impl HostBuilder {
-    /// Starts the host with a service. Pass the first state of the service, which must be the same on all hosts. The host restores later
-    /// states from its directory.
+    /// Starts the host with a service. Pass the first state of the service. A new cluster stores the one of its first leader. At later
+    /// starts, the host restores the state from its directory.
     ///
     /// Like [`open`](Self::open), this returns without waiting for the other hosts. [`Replicated::ready`] waits for them.
     ///
@@ -64,7 +65,25 @@ impl<S: Service> ServiceHandle<S> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let key = self.host.key(key.as_ref());
+        let key = self.host.key(key.as_ref(), false);
+        decode_reply::<S>(&self.begin_call(command, Some(key))?.await?)
+    }
+
+    /// Like [`call_once`](Self::call_once), but returns [`CallError::OtherCommand`] if an earlier strict call had this key and another
+    /// command.
+    ///
+    /// The call compares the encodings, so a command must not contain a `HashSet`. It does not compare the commands of programs with
+    /// different [versions](Service::VERSION). A host with a release of this crate that lacks this call pauses at it.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call_once`](Self::call_once), and [`CallError::OtherCommand`].
+    pub async fn call_once_strict(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: S::Command,
+    ) -> Result<S::Reply, CallError> {
+        let key = self.host.key(key.as_ref(), true);
         decode_reply::<S>(&self.begin_call(command, Some(key))?.await?)
     }
 

@@ -38,6 +38,8 @@ pub struct Limits {
     pub accepted: usize,
     /// The number of snapshots that arrive at the same time, and of the interrupted ones that are kept.
     pub receiving: usize,
+    /// The number of timers with the same time that fire without a pause.
+    pub equal_timers: u64,
 }
 
 impl Default for Limits {
@@ -55,6 +57,7 @@ impl Default for Limits {
             large_bytes: 1 << 20,
             accepted: 1024,
             receiving: 16,
+            equal_timers: 100_000,
         }
     }
 }
@@ -126,6 +129,10 @@ pub struct Settings {
     pub(crate) max_clock_offset: Duration,
     /// The time for which the keys of calls are kept, and their memory in bytes.
     pub(crate) key_limits: (Duration, u64),
+    /// No version of a service rises above this one.
+    pub(crate) held_version: u32,
+    /// A number that differs between builds of the program, even with the same version.
+    pub(crate) build: u64,
     /// The clock for the stamps of services.
     pub clock: WallClock,
     /// The features that the host announces and uses.
@@ -162,6 +169,8 @@ impl Settings {
             divergence: None,
             max_clock_offset: Duration::from_secs(1),
             key_limits: (Self::KEY_TIME, 64 << 20),
+            held_version: u32::MAX,
+            build: 0,
             clock: WallClock(Arc::new(|_| 0)),
             features: Features::ALL,
             limits: Limits::default(),

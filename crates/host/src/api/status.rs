@@ -10,6 +10,7 @@ use std::time::Instant;
 use serde::Serialize;
 
 use super::error::OUTDATED;
+use super::notice::Notice;
 use super::problem::{Obstacle, Problem};
 
 /// The status of a host, and of one group on it.
@@ -73,6 +74,8 @@ pub struct Status {
     pub max_log_bytes: u64,
     /// The [version](crate::Service::VERSION) of the group. `None` unless its state machine is a [`Service`](crate::Service).
     pub version: Option<u32>,
+    /// What an operator should know about an upgrade of the services on this host.
+    pub notices: Vec<Notice>,
 }
 
 /// The result of [`verify`](crate::Replicated::verify). It lists the names of all members except this one.

@@ -8,21 +8,27 @@
 //! A leader also *retains* the entries after a snapshot while another replica catches up. These are kept too, but do not count against
 //! its room.
 //!
-//! `saves` runs the jobs that save states, and `room` decides which writes the log accepts.
+//! `saves` runs the jobs that save states, and `room` decides which writes the log accepts. For services, `trials` finds faulty encodings
+//! early, and `histories` keeps the entries that no snapshot may replace yet.
 
+mod histories;
 mod room;
 mod saves;
 #[cfg(test)]
 mod tests;
+mod trials;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use almadia::{Body, LogId, LogIndex, SnapshotStatus};
 
+use self::histories::Histories;
 use self::room::Room;
 use self::saves::Saves;
+use self::trials::{Trials, Tried};
 use super::groups::{GroupOutput, Groups};
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
@@ -41,6 +47,8 @@ pub(crate) enum CompactionDone {
     Missing(Vec<(GroupId, LogId)>),
     /// The replaced snapshots of a placed replica were removed.
     Tidied(GroupId),
+    /// The results of trial encodings, and their time.
+    Tried(Vec<Tried>, Duration),
 }
 
 /// Entries of a group that have to leave the log.
@@ -69,6 +77,8 @@ pub(crate) struct Compaction {
     pub(crate) may_keep: bool,
     saves: Saves,
     room: Room,
+    histories: Histories,
+    trials: Trials,
     pub(crate) jobs: Jobs<CompactionDone>,
 }
 
@@ -81,6 +91,8 @@ impl Compaction {
             may_keep: false,
             saves: Saves::default(),
             room: Room::default(),
+            histories: Histories::default(),
+            trials: Trials::default(),
             jobs: Jobs::new(),
         }
     }
@@ -96,7 +108,9 @@ impl Compaction {
         let is_awaited = |id| can_wait && self.saves.is_worth_waiting(id, now);
         let stuck = self.demands.iter().filter(|it| it.1.is_stuck(now));
         let moved = stuck.map(|it| it.0).filter(|&&id| !is_awaited(id));
-        let all = moved.chain(&self.retaining);
+        let all = moved
+            .chain(&self.retaining)
+            .chain(self.histories.keeping.keys());
         all.copied().filter(|_| self.may_keep).collect()
     }
 
@@ -114,7 +128,11 @@ impl Compaction {
             return;
         };
         if output.wants_snapshot {
-            self.want(group, Purpose::Host);
+            let keeps_entries = self.keeps_entries(group);
+            group.raft.set_final_snapshot(keeps_entries);
+            if !keeps_entries {
+                self.want(group, Purpose::Host);
+            }
         }
         if output.is_out_of_room {
             self.room.wait(group);
@@ -139,8 +157,12 @@ impl Compaction {
             self.release_snapshots(groups, transport);
         }
         self.room.tick(groups);
+        self.saves.tick(groups.now());
+        self.tick_histories(groups);
+        self.tick_trials(groups);
         storage.brakes = !self.retaining.is_empty()
-            && self.tick_retentions(groups, storage.max_bytes(), transport);
+            && self.tick_retentions(groups, storage.max_bytes(), transport)
+            || self.is_over_limit();
     }
 
     /// Looks for the snapshot files that the groups need for their next start.
@@ -239,6 +261,8 @@ impl Compaction {
         }
         let is_stuck = |need: &Need| self.demands[&need.group].is_stuck(now);
         storage.is_limited = self.may_keep || !blocking.iter().any(is_stuck);
+        self.review_histories(groups);
+        goals.retain(|id, _| !self.histories.keeping.contains_key(id));
         for (id, goal) in goals {
             self.cut(id, goal, groups, storage);
         }
@@ -273,6 +297,7 @@ impl Compaction {
                 self.saved(key, &saved, groups, storage)
             }
             CompactionDone::Tidied(id) => groups.unpin(id),
+            CompactionDone::Tried(results, took) => self.tried(results, took, groups),
             CompactionDone::Missing(missing) => {
                 for (id, last) in missing {
                     // The group may have replaced the missing file meanwhile.
@@ -326,6 +351,8 @@ impl Compaction {
         let full = is_full.then(|| Problem::LogFull { groups: groups() });
         let hanging = self.saves.hanging(now);
         full.into_iter()
+            .chain(self.problem_of_histories())
+            .chain(self.trials.problems())
             .chain(hanging.map(|id| Problem::MachineHanging { group: id.0 }))
     }
 

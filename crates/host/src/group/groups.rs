@@ -17,7 +17,7 @@ mod ticks;
 mod timetable;
 mod turns;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -73,6 +73,9 @@ pub(crate) struct Groups {
     pub(crate) failed: BTreeMap<GroupId, String>,
     /// Whether a replica has paused or diverged. The engine publishes this at once.
     pub(crate) has_new_problem: bool,
+    /// The services that have applied commands since their last encoding, and those whose states lack something new.
+    pub(super) untried: VecDeque<GroupId>,
+    pub(super) with_losses: Vec<GroupId>,
     pub(crate) jobs: Jobs<GroupDone>,
 }
 
@@ -93,6 +96,8 @@ impl Groups {
             unpinned: Vec::new(),
             failed: BTreeMap::new(),
             has_new_problem: false,
+            untried: VecDeque::new(),
+            with_losses: Vec::new(),
             jobs: Jobs::new(),
         }
     }

@@ -15,7 +15,7 @@ use crate::api::status::published::GroupStatus;
 use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, Summary};
 use crate::membership::{FIRST_GROUP, ReplicaKey};
 use crate::node::tuning::ELECTION_TICKS;
-use crate::service::Checks;
+use crate::service::{Checks, KindVersion};
 use crate::storage::read_hold;
 
 pub(crate) type OpenResult = Result<(Box<RunningGroup>, Summary), OpenError>;
@@ -70,6 +70,10 @@ impl Opener {
         group.is_service = rules.is_some();
         let (own, applied) = ((me, key.start), summary.last_applied.index.0);
         group.checks = Checks::new(own, rules, (settings, divergence), applied).map(Box::new);
+        if let Some(checks) = &mut group.checks {
+            checks.opened_with = group.raft.node().last_log().index.0;
+            campaigns.inspect(|_| checks.set_kind(KindVersion::UNKNOWN));
+        }
         group.is_checking = group.checks.is_some();
         Ok((Box::new(group), summary))
     }

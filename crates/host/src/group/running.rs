@@ -76,6 +76,9 @@ pub(crate) struct RunningGroup {
     pub(super) has_bad_snapshot: bool,
     /// Whether the group is in the queue of those that wait for room in the log.
     pub(super) is_queued: bool,
+    /// Whether a service has applied commands since its last encoding, and whether that encoding has failed.
+    pub(super) is_untried: bool,
+    pub(super) is_unsavable: bool,
     /// The indexes between which this replica has begun to differ from a majority.
     pub(crate) diverged: Option<(u64, u64)>,
     verifying: Vec<Verifying>,
@@ -117,6 +120,8 @@ impl RunningGroup {
             has_bad_snapshot: false,
             retentions: BTreeMap::new(),
             is_queued: false,
+            is_untried: false,
+            is_unsavable: false,
             checks: None,
             shown: Cell::default(),
             ticked: 0,
@@ -331,6 +336,11 @@ impl RunningGroup {
         self.save_failure
             .take_if(|it| is_file || it.1 == Purpose::Log);
         self.has_bad_snapshot &= !is_file;
+    }
+
+    /// Records that a state was encoded, although no snapshot may replace its entries yet.
+    pub(super) fn save_postponed(&mut self) {
+        self.save_failure = None;
     }
 
     pub(super) fn save_failed(&mut self, purpose: Purpose, operation: Operation, error: String) {

@@ -9,14 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use almadia::{Entries, Payload, Snapshot};
+use almadia::{Entries, Payload};
 use parking_lot::Mutex;
 
 use super::callers::{Caller, Callers, answer};
 use super::command::{child_in, is_thaw, is_verify};
 use super::replica::{Applied, Task};
-use super::saving::{Saving, Step};
+use super::saving::{Saved, Saving, Step};
 use super::shared::{AnyReplica, Summary, guarded};
+use super::{Flaw, Inspection, Leave};
 use crate::api::error::replica::ReplicaError;
 use crate::api::problem::Operation;
 use crate::membership::ReplicaKey;
@@ -40,14 +41,6 @@ pub(crate) enum SaveReport {
     Saving(Box<Saving>, Duration),
     /// The state was saved, or could not be saved.
     Saved(Result<Saved, (Operation, io::Error)>),
-}
-
-/// A saved state. It replaces all log entries up to its position.
-pub(crate) enum Saved {
-    /// The state is in a snapshot file.
-    File(Snapshot),
-    /// The state machine has stored the state on its own disk.
-    OnDisk(Snapshot),
 }
 
 /// The reason why the state of a group has to be saved.
@@ -76,6 +69,8 @@ pub(crate) struct Applier {
     released_child: AtomicU64,
     /// Whether the state has to be set aside before that command.
     keeps_state: AtomicBool,
+    /// Whether a trial encoding is running.
+    is_tried: AtomicBool,
 }
 
 struct Progress {
@@ -112,6 +107,7 @@ impl Applier {
             awaited_child: AtomicU64::new(0),
             released_child: AtomicU64::new(0),
             keeps_state: AtomicBool::new(false),
+            is_tried: AtomicBool::new(false),
         }
     }
 
@@ -159,9 +155,10 @@ impl Applier {
 
     fn set_state_aside(&self) -> io::Result<()> {
         if self.keeps_state.load(Ordering::Relaxed) {
-            let (group, (snapshot, content)) = (self.key.group, self.replica.copy()?);
-            let name = format!("before-split-{group}-{}", snapshot.last_included.index.0);
-            self.snapshots.write_state_aside(&name, content)?;
+            let (group, child) = (self.key.group, self.released_child.load(Ordering::Acquire));
+            let name = format!("before-split-{group}-{child}");
+            self.snapshots
+                .write_state_aside(&name, &mut self.replica.backup()?, &|| ())?;
             tracing::warn!(%group, name, "a split drops data that no other replica may have. The whole state is set aside");
             self.keeps_state.store(false, Ordering::Relaxed);
         }
@@ -296,7 +293,12 @@ impl Applier {
     }
 
     /// Begins to save the state. For [`Purpose::Log`], a state machine with its own disk only makes its data durable.
-    pub(crate) fn save(&self, purpose: Purpose) -> SaveReport {
+    pub(crate) fn save(
+        &self,
+        purpose: Purpose,
+        leave: Leave,
+        inspection: Arc<Inspection>,
+    ) -> SaveReport {
         if purpose == Purpose::Log && self.replica.has_disk() {
             match self.replica.flush() {
                 Ok(Some(position)) => return SaveReport::Saved(Ok(Saved::OnDisk(position))),
@@ -304,10 +306,26 @@ impl Applier {
                 Err(error) => return SaveReport::Saved(Err((Operation::Flush, error))),
             }
         }
-        match self.replica.copy() {
-            Ok(copy) => SaveReport::Saving(Saving::new(copy), Duration::ZERO),
+        match self.replica.capture(Arc::clone(&inspection)) {
+            Ok((copy, service)) => SaveReport::Saving(
+                Saving::new(copy, service, leave, inspection),
+                Duration::ZERO,
+            ),
             Err(error) => SaveReport::Saved(Err((Operation::Snapshot, error))),
         }
+    }
+
+    /// Encodes the state without storing it. Returns `None` while an earlier attempt hangs.
+    pub(crate) fn try_to_encode(&self) -> Option<(ReplicaKey, io::Result<()>, Option<Flaw>)> {
+        if self.is_stopped.load(Ordering::Relaxed) || self.is_tried.swap(true, Ordering::Relaxed) {
+            return None;
+        }
+        let inspection = Arc::<Inspection>::default();
+        let captured = self.replica.capture(Arc::clone(&inspection));
+        let result =
+            captured.and_then(|((_, mut content), _)| io::copy(&mut content, &mut io::sink()));
+        self.is_tried.store(false, Ordering::Relaxed);
+        Some((self.key, result.map(drop), inspection.flaw()))
     }
 
     fn check_running(&self) -> io::Result<()> {
@@ -353,7 +371,7 @@ impl Applier {
         });
         match step {
             Ok(Step::Unfinished(saving)) => SaveReport::Saving(saving, clock() - start),
-            Ok(Step::Finished(snapshot)) => SaveReport::Saved(Ok(Saved::File(snapshot))),
+            Ok(Step::Finished(saved)) => SaveReport::Saved(Ok(saved)),
             Err(error) => SaveReport::Saved(Err((Operation::Snapshot, error))),
         }
     }

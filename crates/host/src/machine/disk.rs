@@ -5,10 +5,11 @@
 use std::any::Any;
 use std::io::{self, Read};
 use std::ops::Deref;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Agenda, Command, Output, Rules, Stamp, StateMachine};
+use super::{Agenda, Command, Inspection, Output, Rules, Stamp, StateMachine};
 
 /// A state machine that stores its state on a disk itself, for example in a database. Pass it to the host as [`OnDisk`].
 ///
@@ -114,10 +115,20 @@ pub trait Machine: Send + Sync + 'static {
     #[doc(hidden)]
     const IS_TYPED: bool = false;
 
+    /// The version of the program, or 0 unless this is a service.
+    #[doc(hidden)]
+    const SERVICE_VERSION: u32 = 0;
+
     /// Returns `None` unless this is a service.
     #[doc(hidden)]
     fn rules(&self) -> Option<Rules> {
         None
+    }
+
+    /// Receives the [first state](Agenda::first_state) of a leader. Returns the reason if it is unknown.
+    #[doc(hidden)]
+    fn begin_with(&mut self, _first_state: &[u8]) -> Result<(), String> {
+        Ok(())
     }
 
     /// Receives each write before it is applied, also if it repeats an earlier one. Returns the reason if it is unknown.
@@ -154,6 +165,11 @@ pub trait Machine: Send + Sync + 'static {
 
     #[doc(hidden)]
     fn save(&self) -> io::Result<Box<dyn Read + Send>>;
+
+    #[doc(hidden)]
+    fn save_inspected(&self, _inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
+        self.save()
+    }
 
     #[doc(hidden)]
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;

@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use almadia::{ConfState, LogId, LogIndex};
 
-use super::Machine;
 use super::group_file::GroupFile;
+use super::history::History;
 use super::items::Items;
 use super::recovery::{begin_with_state, replace_log, replay};
 use super::replica::Replica;
 use super::results::Origin;
 use super::state::Owner;
+use super::{Machine, Rules};
 use crate::api::error::OpenError;
 use crate::api::error::replica::ReplicaError;
 use crate::api::settings::Divergence;
@@ -84,6 +85,8 @@ pub(crate) struct Opening {
     pub(crate) group_file: Arc<GroupFile>,
     pub(crate) is_disk_full: bool,
     pub(crate) divergence: Option<Divergence>,
+    /// See [`Settings::build`](crate::api::settings::Settings::build).
+    pub(crate) build: u64,
 }
 
 impl Opening {
@@ -95,10 +98,20 @@ impl Opening {
             .map_err(|error| OpenError::State(ReplicaError::Disk(error)))
     }
 
+    pub(super) fn history(&self, rules: &Rules) -> History {
+        History {
+            log: self.log.clone(),
+            snapshots: Arc::clone(&self.snapshots),
+            losses: Arc::clone(&rules.losses),
+            program: rules.program ^ self.build,
+        }
+    }
+
     /// Restores the state of the group into `machine`.
-    pub(crate) fn open<M: Machine>(
+    pub(super) fn open<M: Machine>(
         mut self,
         mut machine: M,
+        history: Option<&History>,
     ) -> Result<(Replica<M>, GroupStorage<AnyFiles>), OpenError> {
         let beginning = std::mem::replace(&mut self.beginning, Beginning::Empty);
         self.check(&machine).map_err(OpenError::State)?;
@@ -119,6 +132,10 @@ impl Opening {
         let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
         let opened = replica.open_with(&mut storage, &self.snapshots, Arc::clone(&self.members));
         opened.map_err(OpenError::State)?;
+        if let Some(history) = history {
+            history.skip_ahead(&mut replica).map_err(OpenError::State)?;
+            storage.begin_with(replica.replicas().clone());
+        }
         if self.is_disk_full {
             // After an error, the group starts with its whole log.
             drop(self.free_log(&replica));

@@ -22,7 +22,7 @@ use super::group_list::{GroupList, GroupNews};
 use super::items::Items;
 use super::results::{Admission, Origin, RequestId};
 use super::state::{Owner, State};
-use super::{Command, Machine, Output, Stamp};
+use super::{Command, Inspection, Machine, Output, Stamp};
 use crate::api::error::replica::{ReplicaError, is_unknown};
 use crate::membership::{Members, SplitStage};
 use crate::storage::GroupStorage;
@@ -329,11 +329,10 @@ impl<M: Machine> Replica<M> {
                     return Ok(());
                 }
                 if is_write || is_thaw {
-                    let write = Command::new(entry.id.index, written_data(data));
-                    if let Err(why) = self.machine.prepare(&write, Stamp::decode(&entry.context)) {
-                        let unknown = format!("the command with index {}: {why}", write.index.0);
-                        return Err(ReplicaError::NeedsUpgrade(unknown));
-                    }
+                    self.prepare(
+                        &Command::new(entry.id.index, written_data(data)),
+                        &entry.context,
+                    )?;
                 }
                 let id = command.id;
                 if let Some(mut split) = frozen.filter(|_| is_thaw) {
@@ -362,6 +361,20 @@ impl<M: Machine> Replica<M> {
         }
         self.state.last_applied = entry.id;
         Ok(())
+    }
+
+    #[inline]
+    fn prepare(&mut self, write: &Command<'_>, context: &[u8]) -> Result<(), ReplicaError> {
+        if let Some(first) = Stamp::first_state_in(context) {
+            let unknown = |why| ReplicaError::NeedsUpgrade(format!("the first state: {why}"));
+            self.machine.begin_with(first).map_err(unknown)?;
+        }
+        let unknown = |why| {
+            ReplicaError::NeedsUpgrade(format!("the command with index {}: {why}", write.index.0))
+        };
+        self.machine
+            .prepare(write, Stamp::decode(context))
+            .map_err(unknown)
     }
 
     /// Carries out a new request, and returns the result. A write on a disk is left for later.
@@ -488,11 +501,18 @@ impl<M: Machine> Replica<M> {
     ///
     /// If the state machine cannot create a snapshot now.
     pub fn snapshot(&self) -> io::Result<(Snapshot, impl Read + Send + use<M>)> {
+        self.inspected_snapshot(Arc::default())
+    }
+
+    pub(super) fn inspected_snapshot(
+        &self,
+        inspection: Arc<Inspection>,
+    ) -> io::Result<(Snapshot, impl Read + Send + use<M>)> {
         if !self.pending.is_empty() {
             let reason = "the state machine is waiting for its disk";
             return Err(io::Error::other(reason));
         }
-        let machine = self.machine.save()?;
+        let machine = self.machine.save_inspected(inspection)?;
         let snapshot = Snapshot {
             last_included: self.state.last_applied,
             conf_state: self.state.replicas.clone(),

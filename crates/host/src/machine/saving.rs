@@ -2,16 +2,30 @@
 //!
 //! It works in steps, and returns to the engine after each of them. So the engine sees its progress, and can make it pause.
 
-use std::io::{self, Read};
+use std::io::{self, Cursor, Read};
+use std::sync::Arc;
 
 use almadia::Snapshot;
 
+use super::history::History;
+use super::losses::{Lacks, Leave, Record};
 use super::shared::StateCopy;
+use super::{Flaw, Inspection};
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
 use crate::storage::snapshots::{PIECE_BYTES, Partial, Snapshots, WithChecksum, Writing};
 
 const FIRST_PIECE_BYTES: u64 = 16 << 10;
+
+/// A saved state. Unless it is provisional, it replaces all log entries up to its position.
+pub(crate) enum Saved {
+    /// The state is in a snapshot file.
+    File(Snapshot),
+    /// The state machine has stored the state on its own disk.
+    OnDisk(Snapshot),
+    /// The state is in a file that only this program reads, because the replica keeps its [history](super::history).
+    Provisional,
+}
 
 /// A copy that is not written completely yet. Dropping it removes its file.
 pub(crate) struct Saving {
@@ -19,19 +33,47 @@ pub(crate) struct Saving {
     content: WithChecksum<Box<dyn Read + Send>>,
     /// `None` before the first step.
     file: Option<(Partial<AnyFiles>, Writing)>,
+    service: Option<OfService>,
+}
+
+struct OfService {
+    history: History,
+    lacks: Lacks,
+    leave: Leave,
+    inspection: Arc<Inspection>,
 }
 
 pub(crate) enum Step {
     Unfinished(Box<Saving>),
-    Finished(Snapshot),
+    Finished(Saved),
 }
 
 impl Saving {
-    pub(crate) fn new((snapshot, content): StateCopy) -> Box<Self> {
+    /// A service also has its history, and the record of its losses at the moment of the copy.
+    pub(super) fn new(
+        (snapshot, mut content): StateCopy,
+        service: Option<(History, Record)>,
+        leave: Leave,
+        inspection: Arc<Inspection>,
+    ) -> Box<Self> {
+        let mut of_service = None;
+        if let Some((history, record)) = service {
+            let lacks = record.lacks;
+            if lacks.keeps_history(leave) {
+                content = Box::new(Cursor::new(History::preface(&snapshot, record)).chain(content));
+            }
+            of_service = Some(OfService {
+                history,
+                lacks,
+                leave,
+                inspection,
+            });
+        }
         Box::new(Self {
             snapshot,
             content: WithChecksum::new(content),
             file: None,
+            service: of_service,
         })
     }
 
@@ -65,11 +107,53 @@ impl Saving {
             }
             file.append(&piece[..length])?;
         }
-        if self.content.is_finished() {
-            file.finish(group, self.snapshot.last_included)?;
-            return Ok(Step::Finished(self.snapshot));
+        if !self.content.is_finished() {
+            self.file = Some((file, writing));
+            return Ok(Step::Unfinished(self));
         }
-        self.file = Some((file, writing));
-        Ok(Step::Unfinished(self))
+        match self.service {
+            Some(service) => service.finish(file, self.snapshot).map(Step::Finished),
+            None => file
+                .finish(group, self.snapshot.last_included)
+                .map(|()| Step::Finished(Saved::File(self.snapshot))),
+        }
+    }
+}
+
+impl OfService {
+    fn finish(self, file: Partial<AnyFiles>, snapshot: Snapshot) -> io::Result<Saved> {
+        let (history, last) = (&self.history, snapshot.last_included);
+        let group = history.log.id();
+        if self.lacks.keeps_history(self.leave) {
+            let id = history.provisional_id(last.index);
+            file.finish(group, id)?;
+            // The next snapshot also removes these files.
+            drop(history.snapshots.remove_provisional(group, Some(id)));
+            return Ok(Saved::Provisional);
+        }
+        // This comes first, because the new file can have the name of the earlier one.
+        if let Some(label) = self.label()?.filter(|_| !planted!(ServiceNotSetAside)) {
+            history.set_aside(&label, last.index, &self.inspection)?;
+        }
+        file.finish(group, last)?;
+        history.losses.replaced(self.lacks);
+        Ok(Saved::File(snapshot))
+    }
+
+    /// Returns the beginning of the name under which the history has to be set aside.
+    fn label(&self) -> io::Result<Option<String>> {
+        let group = self.history.log.id();
+        if self.lacks.needs_copy(self.leave) {
+            return Ok(Some(format!("before-upgrade-{group}")));
+        }
+        let Some(Flaw::Changes(mismatch)) = self.inspection.flaw() else {
+            return Ok(None);
+        };
+        // A cache that is not encoded changes in each snapshot.
+        let label = format!(
+            "before-change-{group}-{:08x}",
+            crc32fast::hash(mismatch.field.as_bytes())
+        );
+        Ok((!self.history.snapshots.has_set_aside(&label)?).then_some(label))
     }
 }

@@ -1,10 +1,18 @@
 //! What the engine and the state machine of a [`Service`](crate::Service) exchange in addition to commands and snapshots.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
+
+use super::losses::Losses;
+
+const STAMP_BYTES: usize = 8 + 4 + 8;
 
 /// The time and the version of a group. The leader puts them into the context of an entry, and they apply from this entry on.
+///
+/// In the first such entry, the [first state](Agenda::first_state) follows the stamp. Earlier releases ignore it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     /// The milliseconds since 1970.
@@ -17,10 +25,14 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    pub(crate) fn encode(self) -> Bytes {
+    pub(crate) fn encode(self, first_state: &[u8]) -> Bytes {
         let (time, passed) = (self.time.to_le_bytes(), self.passed.to_le_bytes());
         let version = self.version.to_le_bytes();
-        [&time[..], &version, &passed].concat().into()
+        [&time[..], &version, &passed, first_state].concat().into()
+    }
+
+    pub(crate) fn first_state_in(context: &[u8]) -> Option<&[u8]> {
+        context.get(STAMP_BYTES..).filter(|it| !it.is_empty())
     }
 
     pub(crate) fn decode(mut context: &[u8]) -> Option<Self> {
@@ -41,19 +53,23 @@ pub enum CheckKind {
     States,
 }
 
-/// Returns whether the bytes of this host and those of another one mean the same. The flag is true if their programs have different
-/// versions.
-pub type IsSame = Arc<dyn Fn(CheckKind, &[u8], &[u8], bool) -> bool + Send + Sync>;
+/// Returns whether the bytes of this host and those of another one mean the same, or `None` if they cannot be compared. The flag is true
+/// if their programs have different versions.
+pub type IsSame = Arc<dyn Fn(CheckKind, &[u8], &[u8], bool) -> Option<bool> + Send + Sync>;
 
 /// The properties of a service that never change.
 #[derive(Clone)]
 pub struct Rules {
     /// The version of the program.
     pub version: u32,
+    /// A hash of the type and the version of the service.
+    pub program: u64,
     /// A command without any effect.
     pub stamp_command: Bytes,
     /// Compares results and states whose bytes differ.
     pub is_same: IsSame,
+    /// What the state lacks.
+    pub losses: Arc<Losses>,
 }
 
 /// The part of the state of a service that the leader acts on.
@@ -67,4 +83,59 @@ pub struct Agenda {
     pub passed: u64,
     /// The time of the next timer, and its command or the reason why that cannot be encoded.
     pub timer: Option<(u64, Result<Bytes, String>)>,
+    /// The supplied state, until the log contains it.
+    pub first_state: Option<Bytes>,
+}
+
+/// Counts the steps of an encoding. So another thread can tell a slow one from one that hangs.
+#[derive(Debug, Default)]
+pub(crate) struct Steps(AtomicU64);
+
+impl Steps {
+    /// Only one thread may call this.
+    #[inline]
+    pub(crate) fn add(&self) {
+        self.0.store(self.get().wrapping_add(1), Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// How a value differs from what comes back from its encoding.
+#[derive(Clone, Debug)]
+pub(crate) struct Mismatch {
+    /// The name and the place of the field, if they are known.
+    pub(crate) field: String,
+    pub(crate) path: String,
+    pub(crate) text: String,
+    /// Whether the value differs from itself, and nothing else shows a change.
+    pub(crate) has_nan: bool,
+}
+
+/// What is wrong with the encoding of a state.
+#[derive(Clone, Debug)]
+pub(crate) enum Flaw {
+    Unsavable,
+    Changes(Mismatch),
+}
+
+/// What the encoding of one snapshot reports to the host.
+#[derive(Debug, Default)]
+pub struct Inspection {
+    pub(crate) steps: Steps,
+    flaw: Mutex<Option<Flaw>>,
+}
+
+impl Inspection {
+    pub(crate) fn conclude(&self, flaw: Option<Flaw>) {
+        *self.flaw.lock() = flaw;
+    }
+
+    /// Call this after the reader of the snapshot has returned.
+    pub(crate) fn flaw(&self) -> Option<Flaw> {
+        self.flaw.lock().clone()
+    }
 }

@@ -14,11 +14,13 @@ use tokio::sync::Notify;
 
 use super::disk::panic_message;
 use super::group_list::GroupNews;
+use super::history::History;
 use super::items::Items;
+use super::losses::{Lacks, Record};
 use super::opening::Opening;
 use super::replica::{Applied, Replica, Task};
 use super::results::Origin;
-use super::{Agenda, Machine, Rules};
+use super::{Agenda, Inspection, Machine, Rules};
 use crate::api::error::OpenError;
 use crate::api::error::replica::ReplicaError;
 use crate::membership::{Directed, Members, Roles, Split, is_route};
@@ -75,8 +77,17 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn results_of(&self, origin: Origin) -> Vec<Applied>;
     /// Makes the state durable on the disk of the state machine, and returns its position. Returns `None` without such a disk.
     fn flush(&self) -> io::Result<Option<Snapshot>>;
-    /// Returns a copy of the state.
+    /// Returns false while the program lacks values that the stored data has.
+    fn is_complete(&self) -> bool;
+    /// Returns a copy of the state, if it [is complete](Self::is_complete).
     fn copy(&self) -> io::Result<StateCopy>;
+    /// Returns the content of a backup: a complete state, or else the stored data.
+    fn backup(&self) -> io::Result<Box<dyn Read + Send>>;
+    /// Returns a copy of any state. A service also returns its history, and what the copy lacks.
+    fn capture(
+        &self,
+        inspection: Arc<Inspection>,
+    ) -> io::Result<(StateCopy, Option<(History, Record)>)>;
     /// Returns the first voters of another group, if this state lists it and is not being changed.
     fn first_voters(&self, group: GroupId) -> Option<Bytes>;
     /// Returns the split for which the state is frozen.
@@ -107,12 +118,18 @@ struct Slot<M> {
     panic: Option<Box<(String, String)>>,
     /// The id of this replica, as soon as it is opened.
     id: u64,
-    is_service: bool,
+    /// Only a service has one.
+    history: Option<Box<History>>,
 }
 
 impl<M: Machine> Slot<M> {
     fn get(&self) -> Option<&Replica<M>> {
         self.replica.as_ref().filter(|_| self.is_intact)
+    }
+
+    fn is_complete(&self) -> bool {
+        let lacks = self.history.as_ref().map(|it| it.losses.lacks());
+        !lacks.is_some_and(Lacks::is_incomplete) || planted!(ServiceIncompleteCopy)
     }
 
     /// Returns the findings after a task. `has_results` is false if the task has replaced the state.
@@ -129,10 +146,11 @@ impl<M: Machine> Slot<M> {
             };
             return Ok(Some(Box::new(findings)));
         }
-        if !self.is_service && !is_compared {
+        let is_service = self.history.is_some();
+        if !is_service && !is_compared {
             return Ok(None);
         }
-        let (mut findings, is_service) = (Box::<Findings>::default(), self.is_service);
+        let mut findings = Box::<Findings>::default();
         self.change(|replica| {
             let results = replica.results.as_mut().filter(|_| has_results);
             findings.results = results.map(Items::take);
@@ -223,8 +241,13 @@ pub(crate) fn while_opening<T>(
     })?
 }
 
-fn copy_of<M: Machine>(replica: Option<&Replica<M>>) -> io::Result<StateCopy> {
-    let (snapshot, content) = replica.ok_or_else(stopped)?.snapshot()?;
+fn copy_of<M: Machine>(
+    replica: Option<&Replica<M>>,
+    inspection: Arc<Inspection>,
+) -> io::Result<StateCopy> {
+    let (snapshot, content) = replica
+        .ok_or_else(stopped)?
+        .inspected_snapshot(inspection)?;
     Ok((snapshot, Box::new(Guarded(Box::new(content)))))
 }
 
@@ -264,7 +287,7 @@ impl<M: Machine> SharedReplica<M> {
                 is_intact: true,
                 panic: None,
                 id: 0,
-                is_service: false,
+                history: None,
             }),
             is_sealed: AtomicBool::new(false),
             changed: Notify::new(),
@@ -307,10 +330,10 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
             let machine = slot.replica.take().map(Replica::into_machine);
             let machine = machine.ok_or(OpenError::Stopped)?;
             slot.id = opening.origin.replica;
-            let (replica, storage) = while_opening(|| opening.open(machine))?;
-            let rules = replica.machine().rules();
-
-            (slot.replica, slot.is_service) = (Some(replica), rules.is_some());
+            let rules = machine.rules();
+            let history = rules.as_ref().map(|it| opening.history(it));
+            let (replica, storage) = while_opening(|| opening.open(machine, history.as_ref()))?;
+            (slot.replica, slot.history) = (Some(replica), history.map(Box::new));
             let mut summary = slot.summary(false, None).map_err(OpenError::State)?;
             summary.rules = rules.map(Box::new);
             Ok((storage, summary))
@@ -378,8 +401,39 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         guarded(|| self.slot.read_long(flush))
     }
 
+    fn is_complete(&self) -> bool {
+        self.slot.read().is_complete()
+    }
+
     fn copy(&self) -> io::Result<StateCopy> {
-        guarded(|| copy_of(self.readable(&self.slot.read())))
+        let slot = self.slot.read();
+        if !slot.is_complete() {
+            return Err(io::Error::other(
+                "this program lacks values of another version. Complete the upgrade first",
+            ));
+        }
+        guarded(|| copy_of(self.readable(&slot), Arc::default()))
+    }
+
+    fn backup(&self) -> io::Result<Box<dyn Read + Send>> {
+        let slot = self.slot.read();
+        let replica = self.readable(&slot);
+        match slot.history.as_ref().filter(|_| !slot.is_complete()) {
+            Some(history) => Ok(Box::new(
+                history.backup(replica.ok_or_else(stopped)?.last_applied().index)?,
+            )),
+            None => Ok(guarded(|| copy_of(replica, Arc::default()))?.1),
+        }
+    }
+
+    fn capture(
+        &self,
+        inspection: Arc<Inspection>,
+    ) -> io::Result<(StateCopy, Option<(History, Record)>)> {
+        let slot = self.slot.read();
+        let copy = guarded(|| copy_of(self.readable(&slot), inspection))?;
+        let history = slot.history.as_deref();
+        Ok((copy, history.map(|it| (it.clone(), it.losses.record()))))
     }
 
     fn first_voters(&self, group: GroupId) -> Option<Bytes> {
@@ -391,7 +445,9 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     }
 
     fn release(&self) {
-        let replica = self.slot.change(|slot| slot.replica.take());
+        let replica = self
+            .slot
+            .change(|slot| (slot.replica.take(), slot.history.take()));
         drop(catch_unwind(AssertUnwindSafe(|| drop(replica))));
     }
 }

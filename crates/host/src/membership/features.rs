@@ -24,8 +24,10 @@ impl Features {
     pub(crate) const PLACEMENT: Self = Self(64);
     /// Fences, the requests of a recovery, and the commands that it writes. The last child in the transfer of a snapshot.
     pub(crate) const RECOVERY: Self = Self(128);
+    /// The versions of kinds in the catalog.
+    pub(crate) const VERSIONS: Self = Self(256);
     /// All features of this release.
-    pub const ALL: Self = Self(255);
+    pub const ALL: Self = Self(511);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release: the commits 2f2ccf8 and 9f77f3f.

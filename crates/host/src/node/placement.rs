@@ -194,8 +194,12 @@ impl Engine {
             if let Some(request) = catalog.next_opening(now) {
                 self.life_cycle.open(request, groups, storage);
             }
-            let (coordinator, kinds) = (&mut parts.coordinator, &parts.reconciler.kinds);
-            for change in coordinator.tick(catalog, kinds, hosts, groups, storage) {
+            parts.reconciler.review_versions(catalog, groups, storage);
+            let own = (
+                &parts.reconciler,
+                groups.all_members_have(Features::VERSIONS, &self.transport),
+            );
+            for change in parts.coordinator.tick(catalog, own, hosts, groups, storage) {
                 self.members.request_once(change);
             }
             parts

@@ -46,6 +46,12 @@ impl Engine {
         groups.record_metrics();
         let status = HostStatus {
             problems: self.problems(),
+            notices: self
+                .placement
+                .reconciler
+                .notices(catalog)
+                .chain(self.compaction.notices())
+                .collect(),
             wanted_members: wanted.staying().cloned().collect(),
             learners: wanted.roles().learners.clone(),
             pending_changes: self

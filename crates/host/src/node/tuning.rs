@@ -159,6 +159,25 @@ pub(crate) const STATE_LIMITS: (usize, u64) = (0, 600 * ELECTION_TICKS);
 /// A timer is reported if commands leave it due for this number of ticks.
 pub(crate) const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
 
+/// The number of commands for overdue timers that a leader adds at once.
+pub(crate) const MAX_TIMERS: u64 = 64;
+
+/// An upgrade counts as taken back when no host has run the newer program for this number of ticks.
+pub(crate) const UNDONE_TICKS: u64 = 600 * ELECTION_TICKS;
+
+/// The limit of the entries that services keep beside the log, as a multiple of the limit of the log.
+pub(crate) const KEPT_LOGS: u64 = 16;
+
+/// A job makes at most this number of trial encodings.
+pub(crate) const MAX_TRIALS: usize = 256;
+
+/// The pause after such a job takes this many times as long as the job, but at least this number of ticks.
+pub(crate) const TRIAL_PAUSE_FACTOR: f64 = 100.0;
+pub(crate) const TRIAL_TICKS: u64 = ELECTION_TICKS / 2;
+
+/// After this number of ticks, the next job begins even if the last one has not ended.
+pub(crate) const LOST_TRIAL_TICKS: u64 = 600 * ELECTION_TICKS;
+
 /// A question is repeated after this number of ticks without an answer.
 pub(crate) const QUESTION_TICKS: u64 = 20;
 

@@ -43,6 +43,30 @@ pub(crate) struct Profile {
     pub(crate) zone: String,
     pub(crate) kinds: BTreeSet<String>,
     pub(super) is_nearly_full: bool,
+    /// The kinds that are services with a version above 1. Without any, the profile has the format of earlier releases.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) programs: BTreeMap<String, Program>,
+}
+
+/// The program that a host runs for a kind.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Program {
+    pub(super) version: u32,
+    /// The version to which the kind may rise.
+    pub(super) ready: u32,
+}
+
+impl Profile {
+    /// Returns `None` if the host lacks the kind.
+    pub(super) fn program(&self, kind: &str) -> Option<Program> {
+        let first = Program {
+            version: 1,
+            ready: 1,
+        };
+        self.kinds
+            .contains(kind)
+            .then(|| self.programs.get(kind).copied().unwrap_or(first))
+    }
 }
 
 /// Everything in the catalog except the groups.
@@ -54,6 +78,45 @@ pub(crate) struct Head {
     pub(crate) is_paused: bool,
     pub(super) roster: Arc<Roster>,
     pub(super) profiles: Arc<BTreeMap<u64, Profile>>,
+    /// The kinds whose version has risen. Without any, the head has the format of earlier releases.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    versions: Arc<BTreeMap<String, u32>>,
+}
+
+impl Head {
+    pub(super) fn version_of(&self, kind: &str) -> u32 {
+        self.versions.get(kind).copied().unwrap_or(1)
+    }
+
+    /// Returns the members that may have a kind, with their programs. A member that has not reported yet has none.
+    pub(super) fn programs_of(&self, kind: &str) -> impl Iterator<Item = (u64, Option<Program>)> {
+        self.roster
+            .names
+            .keys()
+            .filter_map(move |&host| match self.profiles.get(&host) {
+                Some(profile) => Some((host, Some(profile.program(kind)?))),
+                None => Some((host, None)),
+            })
+    }
+
+    /// Returns whether the catalog already has data that earlier releases cannot read.
+    pub(super) fn has_versions(&self) -> bool {
+        !self.versions.is_empty() || self.profiles.values().any(|it| !it.programs.is_empty())
+    }
+
+    /// Raises the version of each kind for which all its hosts are ready.
+    fn raise_versions(&mut self) {
+        let kinds = self.profiles.values().flat_map(|it| it.programs.keys());
+        for kind in BTreeSet::from_iter(kinds.cloned()) {
+            let ready = self
+                .programs_of(&kind)
+                .map(|it| it.1.map_or(0, |it| it.ready))
+                .min();
+            if let Some(version) = ready.filter(|&it| it > self.version_of(&kind)) {
+                Arc::make_mut(&mut self.versions).insert(kind, version);
+            }
+        }
+    }
 }
 
 /// The numbers of groups for one host.
@@ -218,10 +281,12 @@ impl Catalog {
                 head.roster.is_before(roster.version).then_some(())?;
                 Arc::make_mut(&mut head.profiles).retain(|id, _| roster.names.contains_key(id));
                 head.roster = Arc::new(roster);
+                head.raise_versions();
             }
             Change::Register(host, profile) => {
                 head.roster.names.get(&host)?;
                 Arc::make_mut(&mut head.profiles).insert(host, profile);
+                head.raise_versions();
             }
             Change::Amend(amendment) => self.amend(amendment),
             Change::Pause(is_paused) => head.is_paused = is_paused,

@@ -8,8 +8,8 @@ use metrics::{counter, gauge};
 
 use super::catalog::{Change, GroupChange, Profile, Roster};
 use super::copy::{Author, CatalogCopy};
-use super::kinds::Kinds;
 use super::planner::plan;
+use super::reconciler::Reconciler;
 use super::view::{ClusterView, Health};
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
@@ -100,11 +100,11 @@ fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
 }
 
 impl Coordinator {
-    /// Returns the commands for the first group.
+    /// Returns the commands for the first group. The flag says whether all members know the versions of kinds.
     pub(crate) fn tick(
         &mut self,
         catalog: &mut CatalogCopy,
-        kinds: &Kinds,
+        own: (&Reconciler, bool),
         hosts: &Liveness,
         groups: &Groups,
         storage: &Storage,
@@ -121,7 +121,7 @@ impl Coordinator {
             return Vec::new();
         }
         catalog.view.health = health(&catalog.view.catalog.head.roster, hosts, groups, storage);
-        self.register(catalog, kinds, &settings.zone, storage.me());
+        self.register(catalog, own, &settings.zone, storage.me());
         let view = &catalog.view;
         let leads = groups
             .get(CATALOG)
@@ -145,15 +145,26 @@ impl Coordinator {
         releases(catalog, groups.wanted())
     }
 
-    fn register(&self, catalog: &mut CatalogCopy, kinds: &Kinds, zone: &str, me: u64) {
+    fn register(
+        &self,
+        catalog: &mut CatalogCopy,
+        (reconciler, may_report): (&Reconciler, bool),
+        zone: &str,
+        me: u64,
+    ) {
         let (head, Some(is_nearly_full)) = (&catalog.view.catalog.head, self.is_nearly_full) else {
             return;
         };
-        let (zone, kinds) = (zone.to_owned(), kinds.0.keys().cloned().collect());
+        let (zone, kinds) = (
+            zone.to_owned(),
+            reconciler.kinds.0.keys().cloned().collect(),
+        );
+        let programs = (may_report || head.has_versions()).then(|| reconciler.programs().clone());
         let profile = Profile {
             zone,
             kinds,
             is_nearly_full,
+            programs: programs.unwrap_or_default(),
         };
         if head.roster.names.contains_key(&me) && head.profiles.get(&me) != Some(&profile) {
             catalog.propose(Author::Profile, vec![Change::Register(me, profile)]);

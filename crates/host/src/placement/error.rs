@@ -44,7 +44,7 @@ pub enum PlacementError {
     NoSuchGroup(String),
     /// The policy has no replicas, or more than the cluster can hold.
     #[error(
-        "{wanted} replicas are not possible: a group needs at least 1, and {usable} hosts can take one. Such a host knows the kind, has free space, and is neither lost nor being removed"
+        "{wanted} replicas are not possible: a group needs at least 1, and {usable} hosts can take one. Such a host knows the kind and its version, has free space, and is neither lost nor being removed"
     )]
     #[non_exhaustive]
     Replicas {
@@ -72,7 +72,7 @@ pub enum PlacementError {
     TooLarge,
     /// A split was given up, and neither of its commands was applied. Also returned if the new group is deleted during the call.
     #[error(
-        "the split was given up, because the new group did not start in time. Check the status of its hosts, and try again"
+        "the split was given up, because the new group did not start in time, or because an upgrade is not complete. Check the status of its hosts, and try again"
     )]
     SplitAborted,
     /// A move got another target before it was complete, or a recovery has continued the new group of a split without its parent.

@@ -10,14 +10,17 @@ use bytes::Bytes;
 use super::{GroupInfo, Placeable, PlacementError, Remove};
 use crate::api::error::MAX_WRITE_BYTES;
 use crate::machine::{AnyReplica, Create, Machine, SharedReplica, guarded};
-use crate::service::format;
+use crate::service::{format, reading};
 
 /// A replica without a state machine, and the work that opens one for it.
 type Instance = (Arc<dyn AnyReplica>, Create);
 
+#[derive(Clone)]
 pub(crate) struct Kind {
+    /// The version of the program, or 0 unless the kind is a service.
+    version: u32,
     of: (TypeId, &'static str),
-    pub(super) instance: Box<dyn Fn(GroupInfo) -> Instance + Send + Sync>,
+    pub(super) instance: Arc<dyn Fn(GroupInfo) -> Instance + Send + Sync>,
     pub(crate) remove: Arc<Remove>,
     answer: fn(&dyn Any, &[u8]) -> Result<Bytes, String>,
     size_bytes: fn(&dyn Any) -> Option<u64>,
@@ -34,7 +37,11 @@ impl fmt::Debug for Kinds {
 }
 
 /// Encodes a question or an answer.
-pub(crate) fn encode_limited(value: &impl serde::Serialize) -> Result<Bytes, String> {
+///
+/// # Errors
+///
+/// If it is too large, or cannot be encoded.
+pub fn encode_limited(value: &impl serde::Serialize) -> Result<Bytes, String> {
     let mut bytes = Vec::new();
     format::encode(value, &mut bytes)?;
     match bytes.len() {
@@ -45,7 +52,38 @@ pub(crate) fn encode_limited(value: &impl serde::Serialize) -> Result<Bytes, Str
     }
 }
 
+/// Returns the encoded answer to an encoded question.
+///
+/// # Errors
+///
+/// If the program does not know the whole question, or cannot encode the answer.
+pub fn answer_of<M: Placeable>(machine: &M, question: &[u8]) -> Result<Bytes, String> {
+    encode_limited(&machine.answer(reading::question(question)?))
+}
+
+/// Decodes an answer.
+///
+/// # Errors
+///
+/// If the program would lose a value that it knows.
+pub fn decode_answer<M: Placeable>(answer: &[u8]) -> Result<M::Answer, String> {
+    reading::reply(answer)
+}
+
 impl Kinds {
+    /// Makes a kind a service with this version. The simulator needs this, because its state machines hide their types.
+    pub fn set_version(&mut self, name: &str, version: u32) {
+        if let Some(kind) = self.0.get_mut(name) {
+            Arc::make_mut(kind).version = version;
+        }
+    }
+
+    /// Returns the names and the versions of the services.
+    pub(super) fn services(&self) -> impl Iterator<Item = (String, u32)> {
+        let services = self.0.iter().filter(|it| it.1.version > 0);
+        services.map(|(name, kind)| (name.clone(), kind.version))
+    }
+
     pub(crate) fn add<M: Machine + Placeable>(
         &mut self,
         name: String,
@@ -61,11 +99,14 @@ impl Kinds {
         };
         let kind = Kind {
             of: (TypeId::of::<M>(), type_name::<M>()),
-            instance: Box::new(instance),
+            version: M::SERVICE_VERSION,
+            instance: Arc::new(instance),
             remove: Arc::new(move |group| guarded(|| remove(group))),
             answer: |machine, question| {
-                let machine: &M = machine.downcast_ref().expect("the kind has opened it");
-                encode_limited(&machine.answer(format::decode(question)?))
+                answer_of::<M>(
+                    machine.downcast_ref().expect("the kind has opened it"),
+                    question,
+                )
             },
             size_bytes: |machine| machine.downcast_ref::<M>()?.size_bytes(),
         };

@@ -9,6 +9,7 @@
 //!
 //! The life cycle of groups does the opening, the closing and the clearing. `seeds` prepares the first states. `duties` completes
 //! the moves of running replicas, and `splits` their splits. `children` keeps both halves of a split on this host.
+//! `versions` connects the replicas of services with the versions of their kinds.
 
 mod children;
 mod duties;
@@ -16,6 +17,7 @@ mod seeds;
 mod splits;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -27,6 +29,7 @@ use tokio::sync::oneshot::Sender;
 
 use self::children::Refusals;
 use self::seeds::Attempt;
+use self::versions::Versions;
 use super::GroupInfo;
 use super::catalog::GroupChange;
 use super::copy::CatalogCopy;
@@ -119,6 +122,7 @@ struct Failure {
 #[derive(Default)]
 pub(crate) struct Reconciler {
     pub(crate) kinds: Kinds,
+    versions: Versions,
     incarnations: BTreeMap<GroupId, Incarnation>,
     failures: BTreeMap<GroupId, Failure>,
     /// The groups that have to be reviewed in this round, and at the next tick.

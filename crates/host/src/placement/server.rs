@@ -68,7 +68,7 @@ impl Fetch {
         match &self.last {
             Some((last, piece)) if *last == number => return Ok(piece.clone()),
             Some((last, _)) if last + 1 == number => {}
-            None if number == 0 => self.reader = Some(replica.copy()?.1),
+            None if number == 0 => self.reader = Some(replica.backup()?),
             Some(_) | None => return Ok(Bytes::new()),
         }
         let (Some(mut reader), mut piece) = (self.reader.take(), Vec::new()) else {

@@ -70,9 +70,16 @@ impl ClusterView {
         self.catalog.head.profiles.get(&host)
     }
 
+    /// Returns whether a host has a kind, with a program that is new enough.
+    fn has_kind(&self, profile: &Profile, kind: &str) -> bool {
+        profile
+            .program(kind)
+            .is_some_and(|it| it.version >= self.catalog.head.version_of(kind))
+    }
+
     pub(super) fn lacks_kind(&self, host: u64, kind: &str) -> bool {
         self.profile(host)
-            .is_some_and(|it| !it.kinds.contains(kind))
+            .is_some_and(|it| !self.has_kind(it, kind))
     }
 
     pub(super) fn zone(&self, host: u64) -> &str {
@@ -145,7 +152,7 @@ impl ClusterView {
     /// Returns the hosts that may receive a replica of a kind. Some of them may be down for the moment.
     pub(super) fn usable(&self, kind: &str) -> impl Iterator<Item = u64> {
         let head = &self.catalog.head;
-        let is_able = move |it: &Profile| !it.is_nearly_full && it.kinds.contains(kind);
+        let is_able = move |it: &Profile| !it.is_nearly_full && self.has_kind(it, kind);
         let able = head.profiles.iter().filter(move |(_, it)| is_able(it));
         able.map(|it| *it.0)
             .filter(|&it| head.roster.stays(it) && !self.is_lost(it))

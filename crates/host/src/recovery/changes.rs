@@ -4,7 +4,8 @@ use almadia::{AppendEntries, Entry, LogId, LogIndex, Payload, Term};
 use bytes::{Bytes, BytesMut};
 
 use super::inventory::Disk;
-use super::protocol::{Action, Failure, Step, decode_entries, encode_entries, failed};
+use super::protocol::{Action, Failure, Step, decode_entries, failed};
+use crate::machine::ReplicaBackup;
 use crate::membership::{CATALOG, era_of};
 use crate::storage::files::AnyFiles;
 use crate::storage::log::{Batch, GroupId, GroupLog};
@@ -102,7 +103,7 @@ impl Disk {
         let readable = entries_from(log, log.first_index()).map_while(Result::ok);
         let frames = readable.map(|entries| {
             let last = entries.last_id().unwrap_or(prev_log);
-            let message = encode_entries(AppendEntries {
+            let message = ReplicaBackup::encode_entries(AppendEntries {
                 prev_log: std::mem::replace(&mut prev_log, last),
                 leader_commit: log.hard_state().commit_index,
                 entries,

@@ -8,8 +8,8 @@ use almadia_proto::{Decode, Encode};
 use bytes::Bytes;
 
 use super::inventory::{Disk, last_snapshot};
-use super::protocol::{Copied, Failure, Outcome, Reply, Wanted, encode_entries, failed};
-use crate::machine::{AnyReplica, Replica, StateMachine, replay};
+use super::protocol::{Copied, Failure, Outcome, Reply, Wanted, failed};
+use crate::machine::{AnyReplica, Replica, ReplicaBackup, StateMachine, replay};
 use crate::membership::CATALOG;
 use crate::placement::machine::CatalogMachine;
 use crate::storage::entries_from;
@@ -38,7 +38,7 @@ fn data(bytes: impl Into<Bytes>) -> Reply {
 }
 
 impl Disk {
-    /// Returns the state of an open replica, or else its snapshot.
+    /// Returns the state of an open replica if that is complete, or else its snapshot.
     fn state(
         &self,
         id: GroupId,
@@ -61,6 +61,10 @@ impl Disk {
             None if start == LogId::ZERO => Ok(None),
             None => Err(failed(error)),
         }
+    }
+
+    fn has_only_entries(&self, id: GroupId) -> bool {
+        matches!(last_snapshot(&self.log.other(id)), Ok(None))
     }
 
     pub(super) fn piece_of_state(
@@ -107,6 +111,10 @@ impl Disk {
                 Some(((term, index), until)) => {
                     self.committed(GroupId(group), LogId::new(term, index), LogIndex(until))
                 }
+                // The entries follow.
+                None if !open.is_complete() && self.has_only_entries(GroupId(group)) => {
+                    Some(Copied::State((0, 0), Bytes::new()))
+                }
                 None => match self.piece_of_state(fetch, (group, 0), Some(open)) {
                     Ok(Reply::Data(position, piece)) => {
                         let last = Snapshot::decode(position).ok()?.last_included;
@@ -140,7 +148,7 @@ impl Disk {
         }
         let entries = entries?.ok()?;
         let (last, leader_commit) = (entries.last_id()?, until);
-        let message = encode_entries(AppendEntries {
+        let message = ReplicaBackup::encode_entries(AppendEntries {
             prev_log: after,
             leader_commit,
             entries,
@@ -167,7 +175,7 @@ impl Disk {
             .next()
             .transpose()
             .map_err(failed)?;
-        Ok(data(encode_entries(AppendEntries {
+        Ok(data(ReplicaBackup::encode_entries(AppendEntries {
             prev_log: LogId::new(log.term(after).map_err(failed)?.0, after.0),
             // The recovery may still choose another log.
             leader_commit: LogIndex::ZERO,

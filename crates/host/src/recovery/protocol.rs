@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia::{AppendEntries, Body, LogId, Message, NodeId, Term};
-use almadia_proto::{Decode, Encode};
+use almadia::{AppendEntries, Body, LogId, Message};
+use almadia_proto::Decode;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -264,17 +264,6 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
 
 pub(super) fn decode_outcome(reply: Result<Bytes, NoReply>) -> Outcome {
     rmp_serde::from_slice(&reply?).map_err(failed)?
-}
-
-pub(super) fn encode_entries(entries: AppendEntries) -> Bytes {
-    let any_node = NodeId::new(1).expect("it is not 0");
-    let message = Message {
-        from: any_node,
-        to: any_node,
-        term: Term(1),
-        body: Body::AppendEntries(entries),
-    };
-    message.encode()
 }
 
 pub(super) fn decode_entries(bytes: Bytes) -> Result<AppendEntries, Failure> {

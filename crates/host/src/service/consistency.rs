@@ -3,11 +3,14 @@
 //! Each replica regularly sends its [`Standing`] to all others: its clock, the version of its program, and how far it has compared. Only
 //! services need clocks and versions. So other replicas fall silent when they have compared everything.
 //!
-//! * `stamps` takes the time of a leader from the clocks, and the version of the group from the versions.
+//! * `stamps` takes the time of a leader from the clocks. `versions` decides when the version of the group rises.
 //! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees.
 
 mod stamps;
 mod stream;
+#[cfg(test)]
+mod tests;
+mod versions;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
@@ -17,9 +20,13 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::stamps::Due;
 use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
+pub(crate) use self::versions::{KindVersion, Progress};
+use super::value::Value;
 use crate::api::settings::{Divergence, Settings};
-use crate::machine::{CheckKind, IsSame, Items, Rules};
+use crate::machine::{CheckKind, IsSame, Items, Losses, Rules};
+use crate::membership::Features;
 use crate::node::tuning::{
     BUSY_STANDING_TICKS, ELECTION_TICKS, FRESH_STANDING_TICKS, IDLE_STANDING_TICKS, RESULT_LIMITS,
     STATE_LIMITS, UNANSWERED_TICKS,
@@ -53,6 +60,16 @@ struct Standing {
     verdicts: LiteMap<u64, [Verdict; 2]>,
 }
 
+/// What follows the [`Note`] with a standing of a service. Earlier releases neither send nor read it.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Supplement {
+    /// The highest version to which the group may rise.
+    allows: u32,
+    /// See [`Lacks`](crate::machine::Lacks).
+    is_incomplete: bool,
+    dropped_by: u32,
+}
+
 /// What a replica keeps of the last [`Standing`] of another one.
 struct Peer {
     start: u32,
@@ -60,6 +77,11 @@ struct Peer {
     version: u32,
     is_paused: bool,
     asks: bool,
+    allows: u32,
+    is_incomplete: bool,
+    dropped_by: u32,
+    /// The comparisons of the peer with this replica.
+    verdicts: [Verdict; 2],
     /// The index of the last state that the peer has offered.
     last_state: u64,
     /// The indexes up to which the peer agrees with each third replica. Zero after a difference.
@@ -69,7 +91,13 @@ struct Peer {
 }
 
 impl Peer {
-    fn new(standing: &Standing, me: NodeId, received: Instant, tick: u64) -> Self {
+    fn new(
+        standing: &Standing,
+        more: Option<Supplement>,
+        me: NodeId,
+        received: Instant,
+        tick: u64,
+    ) -> Self {
         let thirds = standing.verdicts.iter().filter(|it| *it.0 != me.get());
         let agreed = |it: Verdict| if it.differs.is_none() { it.compared } else { 0 };
         Self {
@@ -78,6 +106,14 @@ impl Peer {
             version: standing.version,
             is_paused: standing.is_paused,
             asks: standing.asks,
+            allows: more.map_or(standing.version, |it| it.allows),
+            is_incomplete: more.is_some_and(|it| it.is_incomplete),
+            dropped_by: more.map_or(0, |it| it.dropped_by),
+            verdicts: standing
+                .verdicts
+                .get(&me.get())
+                .copied()
+                .unwrap_or_default(),
             last_state: standing.offers[CheckKind::States as usize].span.1,
             agreed: thirds.map(|(&id, it)| (id, it.map(agreed))).collect(),
             received,
@@ -106,15 +142,19 @@ pub(crate) struct CheckResult {
     case: Case,
     last: u64,
     difference: Option<u64>,
+    is_compared: bool,
 }
 
 impl DecodedCheck {
     pub(crate) fn run(self) -> CheckResult {
+        let mut is_compared = true;
         let differs = |(_, own, other): &&(u64, Bytes, Bytes)| {
             self.is_same.as_ref().is_none_or(|is_same| {
                 let compare = || is_same(self.case.kind, own, other, self.is_other_version);
                 // A comparison that panics proves nothing.
-                !catch_unwind(AssertUnwindSafe(compare)).unwrap_or(true)
+                let is_same = catch_unwind(AssertUnwindSafe(compare)).ok().flatten();
+                is_compared &= is_same.is_some();
+                is_same == Some(false)
             })
         };
         let difference = self.doubts.pairs.iter().find(differs).map(|it| it.0);
@@ -122,6 +162,7 @@ impl DecodedCheck {
             case: self.case,
             last: self.doubts.last,
             difference,
+            is_compared,
         }
     }
 }
@@ -143,6 +184,8 @@ pub(crate) struct Condition {
     pub(crate) is_paused: bool,
     /// Whether a call of `verify` waits.
     pub(crate) is_verifying: bool,
+    /// See [`Progress::has_read`].
+    pub(crate) has_read: bool,
 }
 
 /// The result of the comparison of the states with one replica.
@@ -160,6 +203,11 @@ pub(crate) struct Checks {
     rules: Option<Box<Rules>>,
     schedule: Option<Box<stamps::Schedule>>,
     pub(crate) divergence: Divergence,
+    /// False only in the simulator, for a host that stands for an earlier release.
+    knows_versions: bool,
+    held_version: u32,
+    /// The last entry that the replica had when it was opened.
+    pub(crate) opened_with: u64,
     max_offset: u64,
     max_note_bytes: usize,
     peers: LiteMap<NodeId, Peer>,
@@ -194,6 +242,9 @@ impl Checks {
             rules: rules.map(Box::new),
             schedule: None,
             divergence,
+            knows_versions: settings.features.has(Features::VERSIONS),
+            held_version: settings.held_version,
+            opened_with: 0,
             max_offset: max_offset.try_into().unwrap_or(u64::MAX),
             max_note_bytes: settings.max_message_bytes() as usize,
             peers: LiteMap::new(),
@@ -211,6 +262,26 @@ impl Checks {
         self.rules.is_some()
     }
 
+    pub(crate) fn losses(&self) -> Option<&Losses> {
+        Some(&self.rules.as_ref()?.losses)
+    }
+
+    /// Returns whether neither this replica nor one that it has heard lacks values.
+    pub(crate) fn are_complete(&self, tick: u64) -> bool {
+        let mut peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
+        peers.all(|it| !it.is_incomplete)
+            && self.losses().is_none_or(|it| !it.lacks().is_incomplete())
+    }
+
+    fn supplement(&self, own: Condition) -> Option<Supplement> {
+        let lacks = self.losses().filter(|_| self.knows_versions)?.lacks();
+        Some(Supplement {
+            allows: self.allows(own.has_read),
+            is_incomplete: lacks.is_incomplete(),
+            dropped_by: lacks.dropped_by,
+        })
+    }
+
     /// Asserts that this replica offers only what it has.
     pub(crate) fn check_invariants(&self) {
         self.streams.iter().for_each(Stream::check_invariants);
@@ -225,8 +296,11 @@ impl Checks {
         (tick - peer.tick <= FRESH_STANDING_TICKS).then_some(peer)
     }
 
-    fn send(&mut self, to: NodeId, note: &Note) {
-        let bytes = rmp_serde::to_vec(note).expect("it contains only numbers and bytes");
+    fn send(&mut self, to: NodeId, note: &Note, more: Option<Supplement>) {
+        let mut bytes = rmp_serde::to_vec(note).expect("it contains only numbers and bytes");
+        if let Some(more) = more {
+            rmp_serde::encode::write(&mut bytes, &more).expect("it contains only numbers");
+        }
         self.outbox.push((to, bytes.into()));
     }
 
@@ -295,7 +369,10 @@ impl Checks {
             .for_each(|it| it.trim(&others, now.tick));
         let verdicts = |&id: &NodeId| (id.get(), self.streams.each_ref().map(|it| it.verdict(id)));
         let verdicts: LiteMap<_, _> = others.iter().map(verdicts).collect();
-        let mut has_asked = asks_all;
+        if self.is_service() {
+            self.watch_programs(&others, now.tick);
+        }
+        let (mut has_asked, more) = (asks_all, self.supplement(own));
         for to in others {
             let asks = asks_all || self.is_open(to) && !is_lost(to);
             let peer = self.peers.get_mut(&to);
@@ -313,7 +390,7 @@ impl Checks {
                 offers: self.streams.each_ref().map(|it| it.offer(to)),
                 verdicts: verdicts.clone(),
             };
-            self.send(to, &Note::Standing(Box::new(standing)));
+            self.send(to, &Note::Standing(Box::new(standing)), more);
         }
         let agreed = self.is_service().then(|| self.agreed_time(members, now));
         let is_near = |time: u64| time.abs_diff(now.clock) <= self.max_offset;
@@ -352,7 +429,7 @@ impl Checks {
     fn advance(&mut self, with: NodeId, tick: u64) {
         for kind in KINDS {
             if let Some(question) = self.streams[kind as usize].advance(with, tick) {
-                self.send(with, &Note::Question(kind, question));
+                self.send(with, &Note::Question(kind, question), None);
             }
         }
     }
@@ -368,20 +445,22 @@ impl Checks {
         match rmp_serde::from_slice(note).ok()? {
             Note::Standing(standing) => {
                 let is_new = self.start_of(from) != Some(standing.start);
-                let own = standing.verdicts.get(&self.me.get());
-                let own = own.copied().unwrap_or_default();
+                let more = Value::split(note)
+                    .map(|it| it.1)
+                    .filter(|it| !it.is_empty());
+                let more = more.and_then(|it| rmp_serde::from_slice(it).ok());
+                let peer = Peer::new(&standing, more, self.me, received, tick);
                 for (at, stream) in self.streams.iter_mut().enumerate() {
                     if is_new {
                         stream.forget(from);
                     }
-                    stream.offered(from, standing.offers[at], own[at].done);
+                    stream.offered(from, standing.offers[at], peer.verdicts[at].done);
                 }
-                grow_map(&mut self.peers, from)
-                    .insert(from, Peer::new(&standing, self.me, received, tick));
+                grow_map(&mut self.peers, from).insert(from, peer);
             }
             Note::Question(kind, question) => {
                 let answer = self.streams[kind as usize].answer(question, self.max_note_bytes);
-                self.send(from, &Note::Answer(kind, self.start, answer));
+                self.send(from, &Note::Answer(kind, self.start, answer), None);
             }
             Note::Answer(kind, start, answer) => {
                 // After another start, a replica can have another version, and other bytes for the same item.
@@ -412,24 +491,54 @@ impl Checks {
         let case = result.case;
         if self.start_of(case.peer) == Some(case.start) {
             let stream = &mut self.streams[case.kind as usize];
-            stream.checked(case.peer, result.last, result.difference, tick);
+            stream.checked(
+                case.peer,
+                result.last,
+                (result.difference, result.is_compared),
+                tick,
+            );
             self.advance(case.peer, tick);
         }
     }
 
-    /// Returns the replicas that differ from this one, and where.
+    /// Returns the replicas that differ from this one, and where. Another program can see that two values are equal.
     pub(crate) fn differences(&self) -> impl Iterator<Item = (NodeId, Span)> {
-        let differs = |id| self.streams.iter().find_map(|it| it.verdict(id).differs);
-        let peers = self.peers.keys();
-        peers.filter_map(move |&id| Some((id, differs(id)?)))
+        self.peers.iter().filter_map(|(&id, peer)| {
+            let mut verdicts = self
+                .streams
+                .iter()
+                .map(|it| it.verdict(id))
+                .zip(peer.verdicts);
+            let is_denied = |other: Verdict, span: &Span| {
+                self.is_service() && other.differs.is_none() && other.compared >= span.1
+            };
+            verdicts.find_map(|(own, other)| {
+                Some((id, own.differs.filter(|it| !is_denied(other, it))?))
+            })
+        })
+    }
+
+    /// Returns where a replica differs from this one, if it can be a witness against it.
+    fn accusation(&self, id: NodeId, kind: usize, needs_same_version: bool) -> Option<Span> {
+        let (span, peer) = (
+            self.streams[kind].verdict(id).differs?,
+            self.peers.get(&id)?,
+        );
+        let Some(own) = self.losses().map(Losses::lacks) else {
+            return Some(span);
+        };
+        // The snapshots of the peer can lack values that its current program knows.
+        let is_complete = [0, own.dropped_by, peer.version].contains(&peer.dropped_by);
+        let is_comparable = !needs_same_version || peer.version == self.version();
+        (is_complete && is_comparable && peer.verdicts[kind].differs.is_some()).then_some(span)
     }
 
     /// Returns where this replica differs from a majority of the voters, if these agree with each other.
-    pub(crate) fn diverged(&self, members: &Membership) -> Option<Span> {
+    pub(crate) fn diverged(&self, members: &Membership, needs_same_version: bool) -> Option<Span> {
         let peers = self.peers.iter();
         let mut cases = peers.flat_map(|peer| (0..KINDS.len()).map(move |at| (peer, at)));
         cases.find_map(|((&witness, peer), at)| {
-            let differs = |id| self.streams[at].verdict(id).differs;
+            let differs = |id| self.accusation(id, at, needs_same_version);
             let span = differs(witness)?;
             let agrees = |id: NodeId| {
                 let mut agreed = peer.agreed.iter();
@@ -454,119 +563,6 @@ impl Checks {
             Some(_) => Some(Likeness::Different),
             None if verdict.compared >= index => Some(Likeness::Same),
             None => (verdict.done >= index || is_away).then_some(Likeness::Unknown),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use almadia::ConfState;
-
-    use super::*;
-
-    const NODES: [NodeId; 2] = [NodeId::new(1).unwrap(), NodeId::new(2).unwrap()];
-
-    /// Returns the checks of a replica whose state needs two answers.
-    fn with_state(at: usize, start: u32, byte: u8) -> Checks {
-        let rules = Rules {
-            version: 1,
-            stamp_command: Bytes::new(),
-            is_same: Arc::new(|_, _, other, _| other.iter().all(|&it| it == other[0])),
-        };
-        let mut checks = Checks::new(
-            (NODES[at], start),
-            Some(rules),
-            (&Settings::new("".into()), None),
-            0,
-        )
-        .unwrap();
-        checks.max_note_bytes = 100;
-        checks.add(
-            CheckKind::States,
-            Some(Items::single(1, vec![byte; 150], true)),
-            1,
-            0,
-        );
-        checks
-    }
-
-    fn deliver(from: &mut Checks, to: &mut Checks, now: Instant) -> Option<DecodedCheck> {
-        let (_, note) = from.outbox.pop().expect("there is a note");
-        to.receive(from.me, &note, now, 0)
-    }
-
-    #[test]
-    fn pieces_from_two_starts_of_a_replica_are_not_joined() {
-        let members = Membership::try_from(&ConfState::of_voters(NODES)).unwrap();
-        let now = Moment {
-            instant: Instant::now(),
-            clock: 0,
-            tick: 0,
-        };
-        let own = Condition {
-            is_idle: false,
-            is_paused: false,
-            is_verifying: false,
-        };
-        let (mut asking, mut first, mut second) = (
-            with_state(0, 1, 0),
-            with_state(1, 1, 1),
-            with_state(1, 2, 2),
-        );
-        let at = now.instant;
-        first.tick(&members, now, own, &|_| false);
-        deliver(&mut first, &mut asking, at);
-        deliver(&mut asking, &mut first, at);
-        deliver(&mut first, &mut asking, at);
-        deliver(&mut asking, &mut second, at);
-        assert!(deliver(&mut second, &mut asking, at).is_none());
-
-        second.tick(&members, now, own, &|_| false);
-        let mut check = deliver(&mut second, &mut asking, at);
-        while check.is_none() {
-            deliver(&mut asking, &mut second, at);
-            check = deliver(&mut second, &mut asking, at);
-        }
-        assert_eq!(check.unwrap().run().difference, None);
-    }
-
-    #[test]
-    fn only_a_service_needs_memory_for_its_agenda() {
-        for is_service in [false, true] {
-            let mut checks = with_state(0, 1, 7);
-            checks.rules.take_if(|_| !is_service);
-            checks.set_agenda(crate::machine::Agenda::default(), 0);
-            assert_eq!(checks.schedule.is_some(), is_service);
-        }
-    }
-
-    #[test]
-    fn a_returning_host_is_asked_once_and_then_rarely() {
-        let mut checks = with_state(0, 1, 7);
-        checks.rules = None;
-        let members = Membership::try_from(&ConfState::of_voters(NODES)).unwrap();
-        let own = Condition {
-            is_idle: true,
-            is_paused: false,
-            is_verifying: false,
-        };
-        let instant = Instant::now();
-        let at = |tick| Moment {
-            instant,
-            clock: 0,
-            tick,
-        };
-        assert!(!checks.tick(&members, at(0), own, &|_| true));
-        assert!(checks.ask_once(false));
-        let mut tick = IDLE_STANDING_TICKS;
-        for (wait, can_be_cut) in [(8, false), (24, true)] {
-            assert!(checks.tick(&members, at(tick), own, &|_| false));
-            assert_eq!(checks.outbox.drain(..).count(), 1);
-            assert_eq!(checks.until_due(tick), wait * IDLE_STANDING_TICKS);
-            assert_eq!(checks.ask_once(true), can_be_cut);
-            tick += wait * IDLE_STANDING_TICKS;
         }
     }
 }

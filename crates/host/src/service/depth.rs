@@ -1,14 +1,18 @@
-//! A serializer without output. It refuses values that the real one would encode wrongly, or with a stack overflow.
+//! A serializer without output. It refuses values that the real one would encode wrongly, or with a stack overflow. It also sees what
+//! the encoding does not show.
 
+use std::cell::RefCell;
 use std::fmt::Display;
 
 use serde::ser::{self, Serialize, Serializer};
 use thiserror::Error;
 
+use crate::machine::Steps;
+
 pub(super) const MAX_DEPTH: usize = 128;
 
 #[derive(Debug, Error)]
-pub(super) enum Refusal {
+enum Refusal {
     #[error("it has more than {MAX_DEPTH} levels. Use a list or a map in place of the nesting")]
     TooDeep,
     #[error(
@@ -25,20 +29,47 @@ impl ser::Error for Refusal {
     }
 }
 
-pub(super) fn check(value: &impl Serialize) -> Result<(), Refusal> {
-    value.serialize(Level(0)).map(drop)
+pub(super) fn check(value: &impl Serialize, steps: &Steps) -> Result<(), String> {
+    let checked = value.serialize(Level(0, &(steps, None)));
+    checked.map(drop).map_err(|it| it.to_string())
+}
+
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The names of the fields that `skip_serializing_if` has left out.
+    pub(super) skipped: Vec<&'static str>,
+    /// Whether a `u128` has the bits of a negative `i64`.
+    pub(super) has_huge_number: bool,
+}
+
+pub(super) fn survey(value: &impl Serialize, steps: &Steps) -> Survey {
+    let survey = RefCell::default();
+    drop(value.serialize(Level(0, &(steps, Some(&survey)))));
+    survey.into_inner()
 }
 
 #[derive(Clone, Copy)]
-struct Level(usize);
+struct Level<'a>(usize, &'a (&'a Steps, Option<&'a RefCell<Survey>>));
 
 /// Whether a value is encoded like `None`.
 type IsNil = Result<bool, Refusal>;
 
-impl Level {
+impl Level<'_> {
+    fn skip(self, name: &'static str) {
+        if let Some(mut survey) = self
+            .1
+            .1
+            .map(RefCell::borrow_mut)
+            .filter(|it| !it.skipped.contains(&name))
+        {
+            survey.skipped.push(name);
+        }
+    }
+
     fn enter<T: Serialize + ?Sized>(self, value: &T) -> IsNil {
+        self.1.0.add();
         match self.0 < MAX_DEPTH {
-            true => value.serialize(Self(self.0 + 1)),
+            true => value.serialize(Self(self.0 + 1, self.1)),
             false => Err(Refusal::TooDeep),
         }
     }
@@ -54,7 +85,7 @@ macro_rules! methods {
 
 type Name = &'static str;
 
-impl Serializer for Level {
+impl Serializer for Level<'_> {
     type Ok = bool;
     type Error = Refusal;
     type SerializeSeq = Self;
@@ -68,7 +99,7 @@ impl Serializer for Level {
     methods! { bool = |_| false;
         serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
         serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
-        serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) serialize_u128(u128)
+        serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64)
         serialize_f32(f32) serialize_f64(f64) serialize_unit_struct(Name) serialize_unit_variant(Name, u32, Name)
     }
     methods! { bool = |_| true; serialize_none() serialize_unit() }
@@ -76,6 +107,17 @@ impl Serializer for Level {
         serialize_seq(Option<usize>) serialize_map(Option<usize>) serialize_tuple(usize)
         serialize_tuple_struct(Name, usize) serialize_tuple_variant(Name, u32, Name, usize)
         serialize_struct(Name, usize) serialize_struct_variant(Name, u32, Name, usize)
+    }
+
+    fn serialize_u128(self, number: u128) -> IsNil {
+        if let Some(survey) = self
+            .1
+            .1
+            .filter(|_| (i128::from(i64::MIN)..0).contains(&(number as i128)))
+        {
+            survey.borrow_mut().has_huge_number = true;
+        }
+        Ok(false)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> IsNil {
@@ -101,14 +143,19 @@ impl Serializer for Level {
 }
 
 macro_rules! containers {
-    ($($kind:ident { $($name:ident($($argument:ty)?))* })*) => {$(
-        impl ser::$kind for Level {
+    ($($kind:ident { $($name:ident($($argument:ty)?))* } $(+ $skip:ident)?)*) => {$(
+        impl ser::$kind for Level<'_> {
             type Ok = bool;
             type Error = Refusal;
 
             $(fn $name<T: Serialize + ?Sized>(&mut self, $(_: $argument,)? value: &T) -> Result<(), Refusal> {
                 self.enter(value).map(drop)
             })*
+
+            $(fn $skip(&mut self, name: Name) -> Result<(), Refusal> {
+                self.skip(name);
+                Ok(())
+            })?
 
             fn end(self) -> IsNil {
                 Ok(false)
@@ -123,6 +170,6 @@ containers! {
     SerializeTupleStruct { serialize_field() }
     SerializeTupleVariant { serialize_field() }
     SerializeMap { serialize_key() serialize_value() }
-    SerializeStruct { serialize_field(Name) }
-    SerializeStructVariant { serialize_field(Name) }
+    SerializeStruct { serialize_field(Name) } + skip_field
+    SerializeStructVariant { serialize_field(Name) } + skip_field
 }

@@ -2,21 +2,28 @@
 //!
 //! A command begins with its kind (1 byte), the version of the program that has written it, and the version that it needs (4 bytes
 //! each). A call with a key continues with the two limits of the keys (8 bytes each), the size of the key (4 bytes), and the key.
-//! A result begins with its kind (1 byte).
+//! A result begins with its kind (1 byte). A reply that has changed in its encoding is followed by the reason and by [`CHANGED`], which
+//! earlier releases ignore.
 
 use std::cell::Cell;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use super::{Service, format};
+use super::reading::{self, Reading};
+use super::value::Value;
+use super::{Service, equality, format};
 use crate::api::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
+use crate::machine::Steps;
 
 const CALL: u8 = 1;
 const KEYED_CALL: u8 = 2;
 const TIMER: u8 = 3;
 /// The command that only carries a stamp. It has no further bytes.
 pub(super) const STAMP: &[u8] = &[4];
+/// Like [`KEYED_CALL`], but an earlier call with the key must have had the same command.
+const STRICT_CALL: u8 = 5;
 
 pub(super) const REPLY: u8 = 1;
 /// The command needs the version that follows, in 4 bytes.
@@ -27,7 +34,11 @@ const BAD_REPLY: u8 = 3;
 /// the program may have encoded it.
 pub const REPEATED: u8 = 4;
 /// The result of a stamp, and of a timer that is no longer due.
-pub(super) const NOTHING: &[u8] = &[5];
+pub const NOTHING: &[u8] = &[5];
+/// The result of a strict call whose key has belonged to another command.
+pub(super) const OTHER_COMMAND: &[u8] = &[REPEATED, 6];
+/// No value begins with this byte.
+const CHANGED: u8 = 0xc1;
 
 /// The sizes of the memory that small replies share, and small commands. A reply can be kept for long, but the engine copies a command
 /// at once.
@@ -57,6 +68,8 @@ pub struct Key {
     pub keep_milliseconds: u64,
     /// The memory for all keys and their replies.
     pub max_bytes: u64,
+    /// Whether the same key with another command is an error.
+    pub is_strict: bool,
 }
 
 pub(super) enum Kind {
@@ -72,13 +85,17 @@ pub(super) struct Envelope<'a> {
 }
 
 impl<'a> Envelope<'a> {
+    pub(super) fn is_strict(&self) -> bool {
+        matches!(&self.kind, Kind::Call(Some(key)) if key.is_strict)
+    }
+
     pub(super) fn open(mut bytes: &'a [u8]) -> Option<Self> {
         let kind = bytes.try_get_u8().ok()?;
         let (writer, needs) = (bytes.try_get_u32_le().ok()?, bytes.try_get_u32_le().ok()?);
         let kind = match kind {
             CALL => Kind::Call(None),
             TIMER => Kind::Timer,
-            KEYED_CALL => {
+            KEYED_CALL | STRICT_CALL => {
                 let (keep_milliseconds, max_bytes) =
                     (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
                 let length = bytes.try_get_u32_le().ok()? as usize;
@@ -89,6 +106,7 @@ impl<'a> Envelope<'a> {
                     name,
                     keep_milliseconds,
                     max_bytes,
+                    is_strict: kind == STRICT_CALL,
                 })))
             }
             _ => return None,
@@ -117,7 +135,12 @@ pub fn encode_call<S: Service>(
     if !(1..=MAX_KEY_BYTES).contains(&key.name.len()) {
         return Err(CallError::Key);
     }
-    seal::<S>(KEYED_CALL, command, |out| {
+    let kind = if key.is_strict {
+        STRICT_CALL
+    } else {
+        KEYED_CALL
+    };
+    seal::<S>(kind, command, |out| {
         out.put_u64_le(key.keep_milliseconds);
         out.put_u64_le(key.max_bytes);
         out.put_u32_le(key.name.len() as u32);
@@ -147,7 +170,9 @@ fn seal<S: Service>(
         return Err(WriteError::TooLarge(out.len()).into());
     }
     // In the log, such a command would pause every host.
-    format::decode_all::<S::Command>(&out[start..]).map_err(CallError::Command)?;
+    let checked = Reading::<S::Command>::of(&out[start..], &Steps::default())
+        .and_then(|it| it.check_complete());
+    checked.map_err(CallError::Command)?;
     let bytes = encoder.take(COMMAND_BLOCK_BYTES);
     let _ = COMMANDS.try_with(|it| it.set(encoder));
     Ok(bytes)
@@ -175,9 +200,26 @@ impl Encoder {
         self.block.split().freeze()
     }
 
-    pub(super) fn encode_reply(&mut self, reply: &impl Serialize) -> Bytes {
+    /// Marks the encoded reply if the caller would get another one. A reply that cannot be decoded needs no mark.
+    fn check_reply<R: Serialize + DeserializeOwned + PartialEq>(&mut self, reply: &R) {
+        let (bytes, steps) = (&self.encoded[1..], Steps::default());
+        let has_changed = format::decode::<R>(bytes).is_ok_and(|it| it != *reply);
+        let back = has_changed
+            .then(|| Reading::of(bytes, &steps).ok())
+            .flatten();
+        let mismatch = back.and_then(|it| equality::mismatch(reply, &it));
+        if let Some(mismatch) = mismatch.filter(|it| !it.has_nan) {
+            self.encoded.extend(mismatch.text.bytes().chain([CHANGED]));
+        }
+    }
+
+    pub(super) fn encode_reply<R: Serialize + DeserializeOwned + PartialEq>(
+        &mut self,
+        reply: &R,
+    ) -> Bytes {
         self.encoded.push(REPLY);
-        let reason = match (format::encode(reply, &mut self.encoded), &self.encoded[..]) {
+        let encoded = format::encode(reply, &mut self.encoded).map(|()| self.check_reply(reply));
+        let reason = match (encoded, &self.encoded[..]) {
             (Ok(()), &[_, byte]) => {
                 self.encoded.clear();
                 return Bytes::from_static(&TINY_REPLIES[usize::from(byte)]);
@@ -197,6 +239,25 @@ pub(super) fn encode_refusal(needs: u32) -> Bytes {
     [&[REFUSED][..], &needs.to_le_bytes()].concat().into()
 }
 
+/// Compares two results that are not both replies. Only their kind is the same everywhere.
+pub(super) fn are_same_kind(own: &[u8], other: &[u8], is_other_version: bool) -> Option<bool> {
+    let is_of_encoding = matches!(
+        (own, other),
+        ([REPLY, ..], [BAD_REPLY, ..]) | ([BAD_REPLY, ..], [REPLY, ..])
+    );
+    (!(is_of_encoding && is_other_version)).then(|| own.first() == other.first())
+}
+
+/// Returns the reason that follows a reply that has changed in its encoding.
+fn mark_of(reply: &[u8]) -> Option<String> {
+    reply.strip_suffix(&[CHANGED])?;
+    let reason = Value::split(reply)?.1.strip_suffix(&[CHANGED])?;
+    Some(format!(
+        "it has changed in its encoding: {}",
+        String::from_utf8_lossy(reason)
+    ))
+}
+
 /// Decodes the result of a call.
 ///
 /// # Errors
@@ -204,7 +265,8 @@ pub(super) fn encode_refusal(needs: u32) -> Bytes {
 /// If the result contains no reply.
 pub fn decode_reply<S: Service>(result: &[u8]) -> Result<S::Reply, CallError> {
     match *result {
-        [REPLY, ref reply @ ..] => format::decode(reply).map_err(CallError::Reply),
+        _ if result == OTHER_COMMAND => Err(CallError::OtherCommand),
+        [REPLY, ref reply @ ..] => mark_of(reply).map_or_else(|| reading::reply(reply), Err).map_err(CallError::Reply),
         [REFUSED, a, b, c, d] => Err(CallError::NeedsVersion(u32::from_le_bytes([a, b, c, d]))),
         [BAD_REPLY, ref reason @ ..] => Err(CallError::Reply(String::from_utf8_lossy(reason).into_owned())),
         [REPEATED] => Err(CallError::Reply(

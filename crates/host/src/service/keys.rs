@@ -8,10 +8,13 @@ use std::collections::{HashMap, VecDeque};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::envelope::{Key, REPEATED};
+use super::envelope::{Key, OTHER_COMMAND, REPEATED};
 
 /// The memory that is counted for a key in addition to its bytes.
 const KEY_BYTES: u64 = 200;
+
+/// The version of the program that has written a command, and a hash of this command.
+pub(super) type Digest = (u32, u64);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Kept {
@@ -19,6 +22,9 @@ pub(super) struct Kept {
     /// The sum of [`Stamp::passed`](crate::machine::Stamp::passed) at which the key expires.
     until: u64,
     result: Option<Bytes>,
+    /// Only a strict call has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    digest: Option<Digest>,
 }
 
 #[derive(Debug, Default)]
@@ -44,8 +50,16 @@ impl Keys {
         self.list.iter().cloned().collect()
     }
 
-    pub(super) fn result(&self, name: &[u8]) -> Option<Bytes> {
+    pub(super) fn result(&self, name: &[u8], digest: Option<Digest>) -> Option<Bytes> {
         let kept = &self.list[(self.numbers.get(name)? - self.first) as usize];
+        // Another version can encode the same command in another way.
+        if kept
+            .digest
+            .zip(digest)
+            .is_some_and(|(old, new)| old.0 == new.0 && old.1 != new.1)
+        {
+            return Some(Bytes::from_static(OTHER_COMMAND));
+        }
         let result = kept.result.as_deref().unwrap_or_default();
         Some([&[REPEATED], result].concat().into())
     }
@@ -56,11 +70,12 @@ impl Keys {
         }
     }
 
-    pub(super) fn add(&mut self, key: Key, result: Bytes, now: u64) {
+    pub(super) fn add(&mut self, key: Key, digest: Option<Digest>, result: Bytes, now: u64) {
         // Otherwise it would first push out all other results.
         let fits = result.len() as u64 <= key.max_bytes / 2;
         self.push(Kept {
             name: key.name,
+            digest,
             until: now.saturating_add(key.keep_milliseconds),
             // The result can be a part of a larger block of memory.
             result: fits.then(|| Bytes::copy_from_slice(&result)),
@@ -106,12 +121,13 @@ mod tests {
             let key = Key {
                 name: name.into(),
                 keep_milliseconds: 50,
+                is_strict: false,
                 max_bytes: 4000,
             };
-            keys.add(key, vec![7; reply_bytes].into(), 0);
+            keys.add(key, None, vec![7; reply_bytes].into(), 0);
         }
-        assert_eq!(keys.result(b"small").unwrap(), [REPEATED, 7][..]);
-        assert_eq!(keys.result(b"large").unwrap(), [REPEATED][..]);
+        assert_eq!(keys.result(b"small", None).unwrap(), [REPEATED, 7][..]);
+        assert_eq!(keys.result(b"large", None).unwrap(), [REPEATED][..]);
     }
 
     #[test]
@@ -122,14 +138,15 @@ mod tests {
                 let key = Key {
                     name: vec![number].into(),
                     keep_milliseconds: 50,
+                    is_strict: false,
                     max_bytes: 20 * (KEY_BYTES + 1),
                 };
-                keys.add(key, vec![0; reply_bytes].into(), number.into());
+                keys.add(key, None, vec![0; reply_bytes].into(), number.into());
                 keys = Keys::of(keys.list());
             }
             let results = |keys: &Keys| {
                 (0..100)
-                    .filter_map(|it| keys.result(&[it]))
+                    .filter_map(|it| keys.result(&[it], None))
                     .collect::<Vec<_>>()
             };
             assert_eq!(results(&keys).len(), 10);

@@ -1,22 +1,28 @@
 //! The state machine that runs a [`Service`].
-//!
-//! A snapshot contains the size of its [`Header`] (8 bytes, little-endian), the header, and the state. Both are encoded with `format`.
 
+use std::any::type_name;
 use std::fmt;
-use std::io::{self, Cursor, Read};
+use std::io::{self, Read};
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use almadia::LogIndex;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use super::envelope::{self, Encoder, Envelope, Kind, NOTHING, REPLY, STAMP};
-use super::keys::{Kept, Keys};
-use super::{Context, Service, format, milliseconds_of, time_of};
-use crate::machine::{Agenda, CheckKind, Command, Machine, Rules, Stamp};
+use super::keys::{Digest, Keys};
+use super::snapshot::{self, Header, Lazy, Remarks};
+use super::structure::has_all_values;
+use super::value::{Value, hash_of};
+use super::{Context, Service, equality, format, milliseconds_of, reading, time_of};
+use crate::api::error::MAX_WRITE_BYTES;
+use crate::api::notice::LostValue;
+use crate::machine::{
+    Agenda, CheckKind, Command, Flaw, Inspection, Losses, Machine, Mismatch, Rules, Stamp,
+};
 
 /// A [`Service`] as a state machine. [`HostBuilder::serve`](crate::HostBuilder::serve) creates it for you.
 ///
@@ -24,7 +30,7 @@ use crate::machine::{Agenda, CheckKind, Command, Machine, Rules, Stamp};
 /// [`restore`](crate::HostBuilder::restore). A closure that reads the state can use the wrapper like the service itself.
 pub struct Served<S: Service> {
     state: S,
-    /// The milliseconds since 1970, and the version of the group.
+    /// The milliseconds since 1970, and the version of the group. The time is 0 before the first stamp.
     time: u64,
     version: u32,
     /// The sum of [`Stamp::passed`] in all entries.
@@ -33,28 +39,19 @@ pub struct Served<S: Service> {
     replies: Encoder,
     /// The last decoded command. This is never locked: the type only makes the command `Sync`.
     prepared: Mutex<Option<Action<S::Command>>>,
+    /// The encoding of the supplied state, until the first stamp.
+    supplied: Option<OnceLock<Option<Bytes>>>,
+    losses: Arc<Losses>,
 }
 
 enum Action<C> {
     Nothing,
     Refuse(u32),
-    Apply(Kind, C),
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Header {
-    /// The version of the program that has written the snapshot.
-    writer: u32,
-    version: u32,
-    time: u64,
-    #[serde(default)]
-    passed: u64,
-    keys: Vec<Kept>,
+    Apply(Kind, C, Option<Digest>),
 }
 
 impl<S: Service> Served<S> {
-    /// Wraps the first state of a service. It must be the same on all hosts.
+    /// Wraps the first state of a service. A new group stores the one of its first leader. An existing group ignores it.
     pub fn new(state: S) -> Self {
         const { assert!(S::VERSION > 0, "the first version is 1") };
         Self {
@@ -65,7 +62,34 @@ impl<S: Service> Served<S> {
             keys: Keys::default(),
             replies: Encoder::default(),
             prepared: Mutex::new(None),
+            supplied: Some(OnceLock::new()),
+            losses: Arc::new(Losses::new(S::VERSION)),
         }
+    }
+
+    /// Returns the values that this program has not understood, and one that it would change in its next snapshot.
+    pub(crate) fn lost_values(&self) -> io::Result<Vec<LostValue>> {
+        let inspection = Arc::<Inspection>::default();
+        io::copy(
+            &mut self.save_inspected(Arc::clone(&inspection))?,
+            &mut io::sink(),
+        )?;
+        let mut values = Vec::from_iter(self.losses.values().into_iter().map(|it| it.0));
+        if let Some(Flaw::Changes(Mismatch {
+            field,
+            path,
+            has_nan: false,
+            ..
+        })) = inspection.flaw()
+        {
+            values.push(LostValue {
+                field,
+                path,
+                count: 1,
+                is_blank: false,
+            });
+        }
+        Ok(values)
     }
 
     fn check_version(version: u32) -> Result<(), String> {
@@ -78,13 +102,56 @@ impl<S: Service> Served<S> {
         }
     }
 
-    /// Decodes data that is valid for a version that this program has. An older program may have had further fields, and a newer one
-    /// may have added some. But with the same version, an unknown field shows a change that was not declared.
-    fn decode<T: Serialize + DeserializeOwned>(writer: u32, bytes: &[u8]) -> Result<T, String> {
-        match writer == S::VERSION && !planted!(ServiceUnknownField) {
-            true => format::decode_all(bytes),
-            false => format::decode(bytes),
+    /// Decodes data of the program with the version `writer`, and records what this one ignores or drops.
+    fn decode<T: Serialize + DeserializeOwned>(
+        &self,
+        writer: u32,
+        bytes: &[u8],
+    ) -> Result<T, String> {
+        let (value, lost) = reading::stored(bytes, writer.cmp(&S::VERSION))?;
+        if !lost.is_empty() {
+            self.losses.add(writer, lost);
         }
+        Ok(value)
+    }
+
+    /// Returns the supplied state for the log: the version of this program (4 bytes, little-endian), and the encoding.
+    fn first_state(&self) -> Option<&Bytes> {
+        let encode = || {
+            let mut out = S::VERSION.to_le_bytes().to_vec();
+            format::encode(&self.state, &mut out).ok()?;
+            // In the log, such a state would pause every host.
+            let is_usable =
+                out.len() <= MAX_WRITE_BYTES && self.decode::<S>(S::VERSION, &out[4..]).is_ok();
+            is_usable.then(|| out.into())
+        };
+        self.supplied.as_ref()?.get_or_init(encode).as_ref()
+    }
+
+    /// Replaces the supplied state by a stored one, unless they are equal. The supplied object can have more than its encoding.
+    fn adopt(&mut self, writer: u32, stored: &[u8], own: &[u8]) -> Result<(), String> {
+        match self.decode::<S>(writer, stored) {
+            Ok(state) if self.state == state => {}
+            Ok(_)
+                if own.len() == stored.len()
+                    && equality::is_same::<S>(own, stored, false) == Some(true) => {}
+            Ok(state) => self.state = state,
+            // The newer program has only renamed or added fields, so a group can begin during such an upgrade.
+            Err(_) if writer > S::VERSION && has_all_values(stored, own) => {
+                let (field, path) = Default::default();
+                self.losses.add(
+                    writer,
+                    vec![LostValue {
+                        field,
+                        path,
+                        count: 1,
+                        is_blank: false,
+                    }],
+                );
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     fn due_timer(&self, now: u64) -> Option<S::Command> {
@@ -96,18 +163,21 @@ impl<S: Service> Served<S> {
         let action = self.prepared.get_mut().take();
         let action = action.expect("each command is prepared before it is applied");
         self.keys.expire(self.passed);
-        let (key, command) = match action {
-            Action::Nothing => (None, None),
+        let (key, command, digest) = match action {
+            Action::Nothing => (None, None, None),
             Action::Refuse(needs) => return envelope::encode_refusal(needs),
             // The command in the entry may be outdated. It only shows whether this program knows such commands.
-            Action::Apply(Kind::Timer, _) => {
+            Action::Apply(Kind::Timer, ..) => {
                 let timer = self.due_timer(self.time);
                 let is_allowed = |it: &S::Command| S::needs_version(it) <= self.version;
-                (None, timer.filter(is_allowed))
+                (None, timer.filter(is_allowed), None)
             }
-            Action::Apply(Kind::Call(key), command) => (key, Some(command)),
+            Action::Apply(Kind::Call(key), command, digest) => (key, Some(command), digest),
         };
-        if let Some(result) = key.as_ref().and_then(|it| self.keys.result(&it.name)) {
+        if let Some(result) = key
+            .as_ref()
+            .and_then(|it| self.keys.result(&it.name, digest))
+        {
             return result;
         }
         let Some(command) = command else {
@@ -118,41 +188,20 @@ impl<S: Service> Served<S> {
         let result = self.replies.encode_reply(&reply);
         planted!(ServiceKeyForgotten => return result);
         if let Some(key) = key {
-            self.keys.add(*key, result.clone(), self.passed);
+            self.keys.add(*key, digest, result.clone(), self.passed);
         }
         result
     }
 
-    fn write_snapshot(header: &Header, state: S) -> Result<Vec<u8>, String> {
-        let mut out = vec![0; 8];
-        format::encode(header, &mut out)?;
-        let start = out.len();
-        out[..8].copy_from_slice(&(start as u64 - 8).to_le_bytes());
-        format::encode(&state, &mut out)?;
-        drop(state);
-        // The snapshot replaces log entries, so it must be possible to restore it.
-        format::decode_all::<S>(&out[start..])?;
-        Ok(out)
-    }
-
-    fn is_same(kind: CheckKind, own: &[u8], other: &[u8], is_other_version: bool) -> bool {
+    fn is_same(kind: CheckKind, own: &[u8], other: &[u8], is_other_version: bool) -> Option<bool> {
         match (kind, own, other) {
-            (CheckKind::States, ..) => split(own)
-                .zip(split(other))
-                .is_some_and(|(own, other)| format::is_same::<S>(own.1, other.1, is_other_version)),
+            (CheckKind::States, ..) => snapshot::is_same::<S>(own, other, is_other_version),
             (CheckKind::Results, [REPLY, own @ ..], [REPLY, other @ ..]) => {
-                format::is_same::<S::Reply>(own, other, is_other_version)
+                equality::is_same::<S::Reply>(own, other, is_other_version)
             }
-            // In the other results, only the kind is the same everywhere.
-            (CheckKind::Results, ..) => own.first() == other.first(),
+            (CheckKind::Results, ..) => envelope::are_same_kind(own, other, is_other_version),
         }
     }
-}
-
-/// Returns the header and the state in a snapshot.
-fn split(mut snapshot: &[u8]) -> Option<(&[u8], &[u8])> {
-    let length = snapshot.try_get_u64_le().ok()?;
-    snapshot.split_at_checked(length.try_into().ok()?)
 }
 
 impl<S: Service> Machine for Served<S> {
@@ -160,13 +209,33 @@ impl<S: Service> Machine for Served<S> {
 
     const HAS_DISK: bool = false;
     const IS_TYPED: bool = true;
+    const SERVICE_VERSION: u32 = S::VERSION;
 
     fn rules(&self) -> Option<Rules> {
         Some(Rules {
             version: S::VERSION,
+            program: hash_of(type_name::<S>().as_bytes()) ^ u64::from(S::VERSION),
             stamp_command: Bytes::from_static(STAMP),
             is_same: Arc::new(Self::is_same),
+            losses: Arc::clone(&self.losses),
         })
+    }
+
+    fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String> {
+        let Some((&writer, stored)) = first_state.split_first_chunk().filter(|_| self.time == 0)
+        else {
+            return Ok(());
+        };
+        let own = self.first_state().cloned().unwrap_or_default();
+        if own != first_state && !planted!(ServiceFirstState) {
+            self.adopt(
+                u32::from_le_bytes(writer),
+                stored,
+                own.get(4..).unwrap_or_default(),
+            )?;
+        }
+        self.supplied = None;
+        Ok(())
     }
 
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
@@ -179,8 +248,22 @@ impl<S: Service> Machine for Served<S> {
             Some(it) if it.needs > version && !planted!(ServiceEarlyCommand) => {
                 Action::Refuse(it.needs)
             }
-            Some(it) => Action::Apply(it.kind, Self::decode(it.writer, it.command)?),
+            Some(it) => {
+                let command = self.decode(it.writer, it.command)?;
+                let value = it.is_strict().then(|| Value::split(it.command)).flatten();
+                Action::Apply(
+                    it.kind,
+                    command,
+                    value.map(|value| (it.writer, value.0.digest())),
+                )
+            }
         };
+        if self.supplied.take().is_some() {
+            self.losses.lack_first_state();
+        }
+        if version > self.version {
+            self.losses.set_group_version(version);
+        }
         (self.time, self.version) = (stamp.time.max(self.time), version);
         self.passed = self.passed.saturating_add(stamp.passed);
         *self.prepared.get_mut() = Some(action);
@@ -196,6 +279,7 @@ impl<S: Service> Machine for Served<S> {
             version: self.version,
             passed: self.passed,
             timer: timer.map(|(time, command)| (milliseconds_of(time), encode(&command))),
+            first_state: self.first_state().cloned(),
         }
     }
 
@@ -212,6 +296,10 @@ impl<S: Service> Machine for Served<S> {
     }
 
     fn save(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.save_inspected(Arc::default())
+    }
+
+    fn save_inspected(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
         let header = Header {
             writer: S::VERSION,
             version: self.version,
@@ -219,43 +307,43 @@ impl<S: Service> Machine for Served<S> {
             passed: self.passed,
             keys: self.keys.list(),
         };
-        let state = self.state.clone();
-        let encode = move || Self::write_snapshot(&header, state);
-        Ok(Box::new(Lazy(Some(encode), Cursor::default())))
+        let remarks = Remarks {
+            dropped_by: self.losses.lacks().dropped_by_snapshot(),
+            has_changed: false,
+        };
+        Ok(Box::new(Lazy::new(
+            header,
+            remarks,
+            self.state.clone(),
+            inspection,
+        )))
     }
 
     fn load(&mut self, from: &mut dyn Read, _: &[u8]) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let Some((header, state)) = split(&bytes) else {
+        let Some((header, remarks, state)) = snapshot::split(&bytes) else {
             let reason = "it is not the snapshot of a `Service`";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         };
         let unknown = |reason| io::Error::new(io::ErrorKind::Unsupported, reason);
         let header: Header = format::decode(header).map_err(unknown)?;
         Self::check_version(header.version).map_err(unknown)?;
-        let state = Self::decode(header.writer, state).map_err(unknown)?;
+        let (state, lost) =
+            reading::stored(state, header.writer.cmp(&S::VERSION)).map_err(unknown)?;
+        self.losses.begin_again(header.version, remarks.dropped_by);
+        self.losses.add(header.writer, lost);
         *self = Self {
             time: header.time,
             version: header.version,
             passed: header.passed,
             keys: Keys::of(header.keys),
+            // Other replicas may still have their own first states.
+            supplied: (header.time == 0).then(OnceLock::new),
+            losses: Arc::clone(&self.losses),
             ..Self::new(state)
         };
         Ok(())
-    }
-}
-
-/// A snapshot that is encoded by the thread that reads it.
-struct Lazy<F>(Option<F>, Cursor<Vec<u8>>);
-
-impl<F: FnOnce() -> Result<Vec<u8>, String>> Read for Lazy<F> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if let Some(encode) = self.0.take() {
-            let failed = |why| format!("the state cannot be encoded and decoded again: {why}");
-            self.1 = Cursor::new(encode().map_err(failed).map_err(io::Error::other)?);
-        }
-        self.1.read(buffer)
     }
 }
 

@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 
 use almadia::{
-    ConfState, Entries, EntriesRequest, HardState, InitialState, LogId, LogIndex, NodeId, Purpose,
-    Snapshot, Storage, StorageError, Term,
+    ConfState, Entries, EntriesRequest, HardState, InitialState, LogId, LogIndex, Membership,
+    NodeId, Purpose, Snapshot, Storage, StorageError, Term,
 };
 use almadia_proto::{Decode, Encode};
 use bytes::{Buf, Bytes};
@@ -48,6 +48,8 @@ pub struct GroupStorage<F: Files = Directory> {
     failure: Arc<Mutex<Option<String>>>,
     /// The paced replicas, and the first entry that each of them does not get yet.
     pub(crate) ends: Box<[(NodeId, LogIndex)]>,
+    /// Whether a replica that was added after the last snapshot gets this one, because no later one can be written.
+    pub(crate) has_final_snapshot: bool,
 }
 
 /// Returns whether this error of the log means that the disk does not work at the moment.
@@ -68,6 +70,7 @@ impl<F: Files> GroupStorage<F> {
             members: None,
             failure: Arc::default(),
             ends: Box::default(),
+            has_final_snapshot: false,
         }
     }
 
@@ -164,8 +167,19 @@ impl<F: Files> Storage for GroupStorage<F> {
         Ok(self.log.last_index())
     }
 
-    fn snapshot(&self, request_index: LogIndex, _: NodeId) -> Result<Snapshot, StorageError> {
-        let snapshot = self.last_snapshot()?;
+    fn snapshot(&self, request_index: LogIndex, to: NodeId) -> Result<Snapshot, StorageError> {
+        let mut snapshot = self.last_snapshot()?;
+        let lacks_receiver = |it: &&mut Snapshot| {
+            Membership::try_from(&it.conf_state).is_ok_and(|it| !it.contains(to))
+        };
+        if let Some(snapshot) = snapshot
+            .as_mut()
+            .filter(|it| self.has_final_snapshot && lacks_receiver(it))
+        {
+            // A learner takes part in no quorum, and a later entry adds it on all replicas.
+            snapshot.conf_state.learners.push(to);
+            snapshot.conf_state.learners.sort_unstable();
+        }
         let snapshot = snapshot.filter(|it| it.last_included.index >= request_index);
         snapshot.ok_or(StorageError::TemporarilyUnavailable)
     }

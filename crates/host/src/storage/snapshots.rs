@@ -237,6 +237,36 @@ impl<F: Files> Snapshots<F> {
         Ok(())
     }
 
+    /// Returns the provisional snapshots of a group in their order. The highest bit of their term is set.
+    pub(crate) fn provisional(&self, group: GroupId) -> Vec<LogId> {
+        let all = name_of(group, LogId::ZERO)..=name_of(group, LogId::new(u64::MAX, u64::MAX));
+        let id = |name: &String| {
+            let mut numbers = name
+                .split(['-', '.'])
+                .skip(1)
+                .map(|it| u64::from_str_radix(it, 16).ok());
+            let (index, term) = (numbers.next()??, numbers.next()??);
+            (term >> 63 == 1).then_some(LogId::new(term, index))
+        };
+        self.complete.lock().range(all).filter_map(id).collect()
+    }
+
+    pub(crate) fn remove_provisional(
+        &self,
+        group: GroupId,
+        except: Option<LogId>,
+    ) -> io::Result<()> {
+        for id in self
+            .provisional(group)
+            .into_iter()
+            .filter(|&it| Some(it) != except)
+        {
+            remove_if_exists(&self.files, &name_of(group, id))?;
+            self.complete.lock().remove(&name_of(group, id));
+        }
+        Ok(())
+    }
+
     /// Removes a snapshot. If it is at least as large as the current spare file, it becomes the new spare file instead.
     fn give_up(&self, name: &str) -> io::Result<()> {
         let size = |name| self.files.open(name).and_then(|file| file.size_bytes());

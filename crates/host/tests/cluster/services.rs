@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::io::{self, Read};
 use std::net::TcpListener;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -17,10 +17,10 @@ use tempfile::TempDir;
 
 use super::{Counter, PATIENCE, builder, sockets};
 
-struct Three(Vec<TcpListener>, Vec<String>, [TempDir; 3]);
+pub(super) struct Three(Vec<TcpListener>, Vec<String>, pub(super) [TempDir; 3]);
 
 impl Three {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let (sockets, addresses) = sockets(3);
         Self(
             sockets,
@@ -29,12 +29,15 @@ impl Three {
         )
     }
 
-    fn host(&self, at: usize) -> HostBuilder {
+    pub(super) fn host(&self, at: usize) -> HostBuilder {
         builder(self.2[at].path(), &self.0[at], &self.1).name(["a", "b", "c"][at])
     }
 }
 
-fn wait_for<M: Machine>(host: &Replicated<M>, condition: impl FnMut(&Status) -> bool) -> Status {
+pub(super) fn wait_for<M: Machine>(
+    host: &Replicated<M>,
+    condition: impl FnMut(&Status) -> bool,
+) -> Status {
     let status = block_on(host.with_timeout(PATIENCE).wait_for_status(condition));
     status.unwrap_or_else(|error| panic!("{error}\n{}", host.status()))
 }
@@ -351,16 +354,19 @@ fn values_beyond_the_limits_give_errors_and_stop_no_host() {
     host.backup(directory.path().join("backup")).unwrap();
 }
 
-/// The number of encodings that have begun. The first one waits until this number rises again.
-static ENCODINGS: AtomicU64 = AtomicU64::new(0);
+/// Whether the encoding of a backup has begun, and whether it may end.
+static IS_ENCODING: AtomicBool = AtomicBool::new(false);
+static MAY_END: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Default, PartialEq, Deserialize)]
 struct Slow(u64);
 
 impl Serialize for Slow {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if ENCODINGS.fetch_add(1, Relaxed) == 0 {
-            while ENCODINGS.load(Relaxed) == 1 {
+        // Only the threads of the host have names.
+        if std::thread::current().name().is_none() {
+            IS_ENCODING.store(true, Relaxed);
+            while !MAY_END.load(Relaxed) {
                 sleep(Duration::from_millis(5));
             }
         }
@@ -388,11 +394,11 @@ fn commands_are_applied_while_a_snapshot_is_encoded_and_keys_are_in_it() {
     assert_eq!(block_on(host.call_once("first", ())), Ok(1));
     std::thread::scope(|threads| {
         threads.spawn(|| host.backup(&path).unwrap());
-        while ENCODINGS.load(Relaxed) == 0 {
+        while !IS_ENCODING.load(Relaxed) {
             sleep(Duration::from_millis(5));
         }
         let second = host.with_timeout(PATIENCE).call_blocking(());
-        ENCODINGS.fetch_add(1, Relaxed);
+        MAY_END.store(true, Relaxed);
         assert_eq!(second, Ok(2));
     });
     let builder = Host::builder(other.path()).keep_keys(Duration::ZERO);

@@ -1,7 +1,7 @@
 //! The checks that everything heals when the faults end.
 
 use almadia_host::host_engine::{Agenda, CheckKind};
-use almadia_host::{Problem, Status};
+use almadia_host::{Notice, Problem, Status};
 
 use super::{View, running_replicas};
 use crate::service::cluster::{FIRST, Handle, MILLISECOND, SECOND, name};
@@ -98,19 +98,36 @@ pub(super) fn of_agenda(
     {
         return Some("a timer stays due. Its command must remove or postpone it".to_owned());
     }
-    (version != Some(lowest)).then(|| format!("the version is {version:?}, and not {lowest}"))
+    // Hosts of an earlier release report no versions of kinds, so a new placed group can stay behind.
+    let may_lag =
+        cluster.climate.lacks_features() && view.operator.placed.is_enabled && !is_upgraded(view);
+    (version != Some(lowest) && !may_lag)
+        .then(|| format!("the version is {version:?}, and not {lowest}"))
+}
+
+fn is_upgraded(view: View<'_, '_>) -> bool {
+    view.operator
+        .members
+        .iter()
+        .all(|&it| view.cluster.machines[it].is_new)
 }
 
 fn of_host(view: View<'_, '_>, at: usize, status: &Status) -> Option<String> {
     let (machine, operator) = (&view.cluster.machines[at], view.operator);
+    // Until an upgrade is complete, services keep the entries that the other program needs.
+    let may_keep = !is_upgraded(view)
+        && status
+            .notices
+            .iter()
+            .any(|it| matches!(it, Notice::KeepsEntries { .. }));
     let is_left = |file: &String| {
-        file.ends_with(".kept")
+        file.ends_with(".kept") && !may_keep
             || operator
                 .deleted
                 .iter()
                 .any(|id| file.starts_with(&format!("{id:016x}-")))
     };
-    // Hosts forget the problems of connections only after some time.
+    // Hosts forget the problems of connections only after some time. An alarm has reported a faulty encoding already.
     let is_current = |it: &&Problem| {
         !matches!(
             it,
@@ -118,7 +135,8 @@ fn of_host(view: View<'_, '_>, at: usize, status: &Status) -> Option<String> {
                 | Problem::Tls { .. }
                 | Problem::Dns { .. }
                 | Problem::Refused { .. }
-        )
+                | Problem::Encoding { .. }
+        ) && !(may_keep && matches!(it, Problem::EntriesPileUp { .. }))
     };
     let groups = view
         .handle(at, FIRST)

@@ -183,6 +183,9 @@ fn check_alarms(view: View<'_, '_>, at: usize, status: &Status, totals: &mut Tot
             problem
         {
             (group, Some(ADVICE))
+        } else if let Problem::Encoding { group, error, .. } = problem {
+            let advice = "The state and its snapshots differ. Keep the whole state in fields that serde encodes and decodes unchanged";
+            (group, Some(advice).filter(|_| !error.contains("NaN")))
         } else {
             continue;
         };

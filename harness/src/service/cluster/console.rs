@@ -3,6 +3,7 @@
 //! A [`Console`] hides the cluster, so these parts can see neither disks nor engines nor faults.
 
 use almadia_host::host_engine::Archive;
+use std::any::Any;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -310,14 +311,16 @@ impl<'c, 'a> Console<'c, 'a> {
     pub(crate) fn plain_command(&self, dice: &mut Dice) -> Vec<u8> {
         match self.0.code {
             Code::Machine(_, command) => command(dice),
-            Code::Own | Code::Service(_) => dice.below(u64::MAX).to_le_bytes().to_vec(),
+            Code::Own | Code::Service(_) | Code::Placed(_) => {
+                dice.below(u64::MAX).to_le_bytes().to_vec()
+            }
         }
     }
 
-    /// Returns a random call of the program on a machine, and its description. Without a handle, it is made for the first state.
+    /// Returns a random call of the program on a machine, and its description.
     pub(crate) fn typed_command(
         &self,
-        at: usize,
+        (at, group): (usize, u64),
         handle: Option<&Handle>,
         dice: &mut Dice,
         key: Option<&Key>,
@@ -327,7 +330,26 @@ impl<'c, 'a> Console<'c, 'a> {
             Some(handle) => handle
                 .read_stale(|it| program.call(it.state(), dice, key))
                 .ok(),
-            None => Some(program.call(program.open().as_any(), dice, key)),
+            None => Some(self.with_state(at, group, |it| program.call(it, dice, key))),
+        }
+    }
+
+    /// Returns a random question for the placed service of a user, and the version of the program that asks.
+    pub(crate) fn question(&self, at: usize, group: u64, dice: &mut Dice) -> Option<(Bytes, u32)> {
+        let program = self.0.placed_program_of(self.0.machines[at].is_new)?;
+        Some((
+            self.with_state(at, group, |it| program.question(it, dice)),
+            program.version(),
+        ))
+    }
+
+    /// Calls `read` with a recent state of a placed group, or else with a first state.
+    fn with_state<R>(&self, at: usize, group: u64, read: impl FnOnce(&dyn Any) -> R) -> R {
+        let program = self.0.placed_program_of(self.0.machines[at].is_new);
+        let facts = self.0.history.lock();
+        match program.and_then(|it| facts.states.get(&(group, it.is_new()))) {
+            Some(state) => read(&**state),
+            None => read(self.0.program(at).open().as_any()),
         }
     }
 

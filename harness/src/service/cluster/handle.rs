@@ -172,8 +172,8 @@ impl PlacedHandle {
 
     forward! {
         async fn write(command: Vec<u8>) -> Result<Bytes, WriteError>;
-        async fn query(question: ()) -> Result<Point, PlacementError>;
-        async fn query_confirmed(question: ()) -> Result<Point, PlacementError>;
+        async fn query(question: Option<(Bytes, u32)>) -> Result<Point, PlacementError>;
+        async fn query_confirmed(question: Option<(Bytes, u32)>) -> Result<Point, PlacementError>;
         async fn backup_content() -> Result<Vec<u8>, PlacementError>;
     }
 

@@ -100,6 +100,7 @@ impl Climate {
             // Each other host needs two lanes.
             accepted: 3 * machines,
             receiving: 1,
+            ..self.limits
         };
     }
 
@@ -284,6 +285,20 @@ impl Machine {
 
     pub(crate) fn file_names(&self) -> Vec<String> {
         Files::names(&self.disk).expect("reads do not fail")
+    }
+
+    /// Returns the content of the first backup that was set aside under this label.
+    pub(crate) fn set_aside(&self, label: &str) -> Option<Vec<u8>> {
+        let name = self
+            .file_names()
+            .into_iter()
+            .find(|it| it.starts_with(label))?;
+        let file = self.disk.open(name).expect("it is listed");
+        let mut bytes = vec![0; file.size_bytes().expect("reads do not fail") as usize];
+        file.read_at(0, &mut bytes).expect("reads do not fail");
+        let checksum = bytes.split_off(bytes.len() - 4);
+        assert_eq!(checksum, crc32fast::hash(&bytes).to_le_bytes());
+        Some(bytes)
     }
 
     /// Returns the size of the files of the shared log.

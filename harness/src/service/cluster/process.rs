@@ -101,6 +101,8 @@ impl Cluster<'_> {
             .settings()
             .expect("the settings are valid");
         (settings.limits, settings.has_tls) = (climate.limits, climate.is_cramped);
+        // A timer that stays due would take much time.
+        settings.limits.equal_timers = 100;
         settings.clock = self.wall_clock(at);
         settings.max_log_bytes = climate.max_log_bytes.unwrap_or(settings.max_log_bytes);
         if !machine.is_new {
@@ -122,6 +124,13 @@ impl Cluster<'_> {
             volume: machine.volume,
             padding: self.climate.snapshot_padding,
             program: (self.climate.upgrade, machine.is_new),
+            placed: self.placed_program_of(machine.is_new).cloned(),
+            // The hosts of earlier releases need the same first state.
+            first_sum: if self.climate.lacks_features() {
+                0
+            } else {
+                self.counter
+            },
             history: self.history.clone(),
             breakdown: Arc::clone(&machine.breakdown),
         }
@@ -129,8 +138,10 @@ impl Cluster<'_> {
 
     fn open_in(&mut self, workshop: &Workshop, group: u64, sort: Sort) -> Observed {
         let subject = match self.code {
-            Code::Own => return workshop.open(group, sort),
-            Code::Service(programs) => programs[usize::from(workshop.program.1)].open(),
+            Code::Own | Code::Placed(_) => return workshop.open(group, sort),
+            Code::Service(programs) => {
+                return workshop.open_service(programs[usize::from(workshop.program.1)], group);
+            }
             Code::Machine(open, _) => {
                 let next = self.machine_disks.len() as u64;
                 open(
@@ -160,6 +171,7 @@ impl Cluster<'_> {
             directory: self.next_number(),
             volume: self.next_number(),
             program: (self.climate.upgrade, true),
+            placed: self.placed_program_of(true).cloned(),
             breakdown: breakdown
                 .map(|at| Arc::clone(&self.machines[at].breakdown))
                 .unwrap_or_default(),

@@ -27,6 +27,8 @@ thread_local! {
     pub(crate) static SKEW: Cell<Skew> = const { Cell::new(Skew::None) };
     /// The machine whose program runs. It decides the order in which a [`Set`] is encoded.
     pub(crate) static MACHINE: Cell<usize> = const { Cell::new(0) };
+    /// The sum in the first state that the program supplies.
+    pub(super) static FIRST_SUM: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Like a `HashSet`, this has other bytes on each host. But a seed always gives the same ones.
@@ -77,6 +79,7 @@ pub(crate) trait Fields:
     + Sync
 {
     fn bonus(&mut self) -> Option<&mut u64>;
+    fn note(&mut self, _command: &Self) {}
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -86,6 +89,9 @@ pub(crate) struct NoFields {}
 pub(crate) struct Bonus {
     #[serde(default)]
     bonus: u64,
+    /// The sum of the bonuses in all commands, also of those that old programs have ignored.
+    #[serde(default)]
+    offered: u64,
 }
 
 impl Fields for NoFields {
@@ -97,6 +103,10 @@ impl Fields for NoFields {
 impl Fields for Bonus {
     fn bonus(&mut self) -> Option<&mut u64> {
         Some(&mut self.bonus)
+    }
+
+    fn note(&mut self, command: &Self) {
+        self.offered += command.bonus;
     }
 }
 
@@ -213,6 +223,7 @@ impl<E: Edition> Service for Ledger<E> {
                 self.sum = self.sum.wrapping_mul(2);
             }
         }
+        self.more.note(&more);
         if action != Action::Ring {
             self.remember(id, context.time);
         }
@@ -258,6 +269,13 @@ impl<E: Edition> Service for Ledger<E> {
 }
 
 impl<E: Edition> Ledger<E> {
+    pub(crate) fn first() -> Self {
+        Self {
+            sum: FIRST_SUM.get(),
+            ..Self::default()
+        }
+    }
+
     fn remember(&mut self, id: u64, time: SystemTime) {
         assert!(
             self.applied.insert(id, time).is_none(),

@@ -8,11 +8,12 @@ use std::io::{self, Cursor, Read};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::host_engine::{Agenda, CheckKind, Rules, Stamp};
+use almadia_host::host_engine::{Agenda, CheckKind, Inspection, Rules, Stamp};
 use almadia_host::{Command, Machine, Output, Placeable};
 use bytes::{Buf, BufMut, Bytes};
 
 use super::breakdown::{Breakdown, Hook};
+use super::typed::PlacedProgram;
 use crate::service::history::{History, Point};
 use crate::storage::Place as _;
 
@@ -28,9 +29,10 @@ pub(crate) trait Subject: Send + Sync {
     ) -> io::Result<()>;
     fn position(&self) -> io::Result<Option<Bytes>>;
     fn flush(&self) -> io::Result<()>;
-    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>>;
+    fn snapshot(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>>;
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
     fn rules(&self) -> Option<Rules>;
+    fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String>;
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String>;
     fn agenda(&self) -> Agenda;
     fn as_any(&self) -> &dyn Any;
@@ -64,8 +66,8 @@ impl<M: Machine> Subject for M {
         self.make_durable()
     }
 
-    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-        self.save()
+    fn snapshot(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
+        self.save_inspected(inspection)
     }
 
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
@@ -74,6 +76,10 @@ impl<M: Machine> Subject for M {
 
     fn rules(&self) -> Option<Rules> {
         Machine::rules(self)
+    }
+
+    fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String> {
+        Machine::begin_with(self, first_state)
     }
 
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
@@ -138,6 +144,9 @@ pub(crate) struct Observed {
     padding: u64,
     history: History,
     breakdown: Arc<Breakdown>,
+    /// Whether the state machine is a service of a user, and its program if that can be placed.
+    pub(super) is_users_service: bool,
+    pub(super) program: Option<Arc<dyn PlacedProgram>>,
 }
 
 impl Observed {
@@ -164,6 +173,8 @@ impl Observed {
             padding,
             history,
             breakdown,
+            is_users_service: false,
+            program: None,
         }
     }
 
@@ -174,12 +185,39 @@ impl Observed {
     /// Returns the snapshot of the state machine under test.
     pub(crate) fn content(&self) -> io::Result<Vec<u8>> {
         let mut content = Vec::new();
-        self.subject.snapshot()?.read_to_end(&mut content)?;
+        self.subject
+            .snapshot(Arc::default())?
+            .read_to_end(&mut content)?;
         Ok(content)
     }
 
     pub(crate) fn agenda(&self) -> Agenda {
         self.subject.agenda()
+    }
+
+    /// From time to time, returns a snapshot of a user's service twice: as bytes, and as a clone that is not encoded yet.
+    fn clone_state(&self) -> Option<(Vec<u8>, Box<dyn Read + Send>)> {
+        let count = self.point.count;
+        (self.is_users_service && (count < 32 || count % 16 == 0)).then_some(())?;
+        Some((
+            self.content().ok()?,
+            self.subject.snapshot(Arc::default()).ok()?,
+        ))
+    }
+
+    fn check_clone(&self, (before, mut clone): (Vec<u8>, Box<dyn Read + Send>)) {
+        let mut after = Vec::new();
+        let is_read = clone.read_to_end(&mut after).is_ok();
+        let differs =
+            |it: Rules| (it.is_same)(CheckKind::States, &before, &after, false) == Some(false);
+        if is_read && before != after && self.subject.rules().is_some_and(differs) {
+            let mut facts = self.history.lock();
+            let commands = facts.last_commands(self.group, self.point.count);
+            facts.violate(format!(
+                "a command has changed a clone of the state, so a snapshot would contain later commands. Clones must not share memory, \
+                 for example through `Arc<Mutex<_>>`{commands}"
+            ));
+        }
     }
 
     fn after_transaction(&mut self, point: Point, given: &[u8]) {
@@ -222,7 +260,7 @@ impl Observed {
         called.or_else(|error| if self.has_disk { Err(error) } else { Ok(()) })?;
         let is_correct = self.breakdown.enter(self.group);
         let (numbers, commands): (Vec<_>, Vec<_>) = commands.iter().map(decode).unzip();
-        let (mut point, mut position) = (self.point, Bytes::new());
+        let (mut point, mut position, clone) = (self.point, Bytes::new(), self.clone_state());
         self.subject.apply(&commands, &mut |results| {
             let mut facts = self.history.lock();
             if results.len() != commands.len() {
@@ -244,6 +282,7 @@ impl Observed {
             position.clone()
         })?;
         self.after_transaction(point, &position);
+        clone.into_iter().for_each(|it| self.check_clone(it));
         Ok(())
     }
 }
@@ -258,10 +297,21 @@ impl Drop for Observed {
 pub(crate) struct Wrapped<const DISK: bool>(pub(crate) Observed);
 
 impl<const DISK: bool> Placeable for Wrapped<DISK> {
-    type Question = ();
+    /// A question for the service of a user, and the version of the program that asks.
+    type Question = Option<(Bytes, u32)>;
     type Answer = Point;
 
-    fn answer(&self, (): ()) -> Point {
+    fn answer(&self, question: Self::Question) -> Point {
+        if let Some(((question, version), program)) = question.zip(self.0.program.as_ref()) {
+            let error = program.answer(self.0.state(), &question).err();
+            // Another program may refuse the question.
+            let mut facts = self.0.history.lock();
+            if let Some(error) =
+                error.filter(|_| version == program.version() && !facts.has_undeclared_upgrade)
+            {
+                facts.violate(format!("a query has failed: {error}"));
+            }
+        }
         // An answer cannot be an error.
         drop(self.0.breakdown.call(Hook::Answer, self.0.group));
         self.0.point
@@ -279,15 +329,13 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
     const HAS_DISK: bool = DISK;
 
     fn rules(&self) -> Option<Rules> {
-        let Rules {
-            version,
-            stamp_command,
-            is_same,
-        } = self.0.subject.rules()?;
-        let head = POINT_BYTES + self.0.padding as usize;
+        let rules = self.0.subject.rules()?;
+        let (head, is_same) = (
+            POINT_BYTES + self.0.padding as usize,
+            Arc::clone(&rules.is_same),
+        );
         Some(Rules {
-            version,
-            stamp_command: encode(0, &stamp_command, 0).into(),
+            stamp_command: encode(0, &rules.stamp_command, 0).into(),
             is_same: Arc::new(move |evidence, own, other, flag| {
                 let head = if evidence == CheckKind::States {
                     head
@@ -296,7 +344,12 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
                 };
                 is_same(evidence, &own[head..], &other[head..], flag)
             }),
+            ..rules
         })
+    }
+
+    fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String> {
+        self.0.subject.begin_with(first_state)
     }
 
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
@@ -312,6 +365,14 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
 
     fn agenda(&self) -> Agenda {
         let agenda = self.0.agenda();
+        if let Some(program) = &self.0.program {
+            let copy = program.copy(self.0.state());
+            self.0
+                .history
+                .lock()
+                .states
+                .insert((self.0.group, program.is_new()), copy);
+        }
         self.0
             .breakdown
             .agendas()
@@ -360,10 +421,14 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
     }
 
     fn save(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.save_inspected(Arc::default())
+    }
+
+    fn save_inspected(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
         let Self(it) = self;
         it.breakdown.wait_for_lock(it.group);
         let late = LateReader {
-            reader: it.subject.snapshot()?,
+            reader: it.subject.snapshot(inspection)?,
             // A service is cloned, and its bytes may differ each time.
             expected: it
                 .subject

@@ -8,8 +8,9 @@ use almadia_host::{GroupInfo, Host, HostBuilder, OnDisk};
 
 use super::breakdown::{Breakdown, Hook};
 use super::chain::{Chain, Disks};
+use super::ledger::FIRST_SUM;
 use super::observed::{Observed, Subject, Wrapped};
-use super::{Sort, Upgrade};
+use super::{PlacedProgram, Program, Sort, Upgrade};
 use crate::service::history::History;
 
 /// The names of the groups that begin with a copy of another one start with this.
@@ -32,6 +33,10 @@ pub(crate) struct Workshop {
     pub(crate) padding: u64,
     /// The upgrade of the run, and whether the host has the new program.
     pub(crate) program: (Upgrade, bool),
+    /// The placed service of a user.
+    pub(crate) placed: Option<Arc<dyn PlacedProgram>>,
+    /// The first state of the simulator's own service. Only that of the first leader counts.
+    pub(crate) first_sum: u64,
     pub(crate) history: History,
     pub(crate) breakdown: Arc<Breakdown>,
 }
@@ -47,14 +52,32 @@ impl Workshop {
             }) << 24
     }
 
-    /// Opens one of the simulator's own state machines.
+    fn service(&self) -> &dyn Program {
+        let own = || self.program.0.program(self.program.1);
+        self.placed
+            .as_ref()
+            .map_or_else(|| own(), |it| it.program())
+    }
+
+    /// Opens one of the simulator's own state machines, or the placed service of a user.
     pub(crate) fn open(&self, group: u64, sort: Sort) -> Observed {
+        FIRST_SUM.set(self.first_sum);
         let subject: Box<dyn Subject> = match sort {
             Sort::Memory => Box::new(Chain::default()),
             Sort::Disk => Box::new(OnDisk(self.disks.open(self.disk(group)))),
-            Sort::Service => self.program.0.program(self.program.1).open(),
+            Sort::Service => self.service().open(),
         };
-        self.observe(subject, group, sort)
+        let mut observed = self.observe(subject, group, sort);
+        observed.is_users_service = self.placed.is_some();
+        observed.program.clone_from(&self.placed);
+        observed
+    }
+
+    /// Opens the service of a user that is not placed.
+    pub(crate) fn open_service(&self, program: &dyn Program, group: u64) -> Observed {
+        let mut observed = self.observe(program.open(), group, Sort::Service);
+        observed.is_users_service = true;
+        observed
     }
 
     pub(crate) fn observe(&self, subject: Box<dyn Subject>, group: u64, sort: Sort) -> Observed {
@@ -108,6 +131,8 @@ impl Workshop {
     pub(crate) fn kinds(&self) -> Kinds {
         let builder = self.add_kind::<false>(Host::builder(""), Sort::Memory);
         let builder = self.add_kind::<false>(builder, Sort::Service);
-        self.add_kind::<true>(builder, Sort::Disk).kinds()
+        let mut kinds = self.add_kind::<true>(builder, Sort::Disk).kinds();
+        kinds.set_version(Sort::Service.kind(), self.service().version());
+        kinds
     }
 }

@@ -409,7 +409,7 @@ impl Operator {
         let parent = self.announce(console, at, id, format_args!("a split into {child}"));
         let [own, new] = [(); 2].map(|()| {
             let typed = (sort == Sort::Service)
-                .then(|| console.typed_command(at, None, &mut self.dice, None));
+                .then(|| console.typed_command((at, id), None, &mut self.dice, None));
             match typed.flatten() {
                 Some((command, text)) => console.numbered(&command, 0, Some(text)),
                 None => console.numbered(&console.plain_command(&mut self.dice), 0, None),

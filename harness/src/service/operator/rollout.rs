@@ -19,6 +19,8 @@ pub(crate) enum Rollout {
     Gradual,
     /// All hosts get the new software.
     Forward,
+    /// A scenario installs the software.
+    Manual,
 }
 
 impl Rollout {
@@ -45,7 +47,7 @@ impl Rollout {
         match self {
             Self::Back(_) => Some(false),
             Self::Forward => Some(true),
-            Self::Trial(..) | Self::Gradual => None,
+            Self::Trial(..) | Self::Gradual | Self::Manual => None,
         }
     }
 
@@ -62,6 +64,7 @@ impl Rollout {
                 was_new || console.settings().upgrade != Upgrade::None || dice.chance(600)
             }
             Self::Forward => true,
+            Self::Manual => was_new,
         };
         console.install(at, is_new);
     }

@@ -17,7 +17,8 @@ fn call_once(world: &mut World<'_>, at: usize, key: &Key) -> Bytes {
     let mut number = 0;
     let mut dice = Dice::new(world.dice.below(u64::MAX));
     world.use_clients(|clients, operator, console| {
-        let command = console.typed_command(at, console.handle(at, FIRST), &mut dice, Some(key));
+        let command =
+            console.typed_command((at, FIRST), console.handle(at, FIRST), &mut dice, Some(key));
         let (command, text) = command.expect("the host runs");
         let numbered = console.numbered(&command, 0, Some(text));
         number = numbered.0;

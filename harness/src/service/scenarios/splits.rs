@@ -5,8 +5,8 @@ use almadia_host::OpenError;
 use super::placement::{
     begin_with_group, break_kinds, cast, recover_placed, restart, split_now, use_group,
 };
-use crate::service::checks::running_replicas;
-use crate::service::cluster::{FOREVER, SECOND, SMALL_LOG_BYTES, name};
+use crate::service::checks::{Record, running_replicas};
+use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, name};
 use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::Fault;
 use crate::service::world::{World, recover};
@@ -172,6 +172,69 @@ pub(super) fn a_host_that_catches_up_takes_the_grandchild_first(world: &mut Worl
     recover_all(world, [id, grandchild], &[leader, other]);
 }
 
+/// Returns the number of commands in the state that a parent has set aside.
+fn count_set_aside(world: &mut World<'_>, at: usize, id: u64) -> Option<u64> {
+    let content = world.cluster.machines[at].set_aside("before-split");
+    let (content, sort) = (
+        content.expect("the state is set aside"),
+        world.cluster.climate.first,
+    );
+    let restored = world.operate(|_, console| console.test_backup(id, sort, &content));
+    restored.ok().map(|it| it.count)
+}
+
+/// The operator deletes the child before or after the recovery of the parent.
+pub(super) fn a_parent_whose_child_is_given_up_sets_its_state_aside(world: &mut World<'_>) {
+    let ([id, child], [leader, other, late]) = lose_all_copies_of_a_child(world, 4);
+    let machine = &mut world.cluster.machines[late];
+    (machine.hanging_jobs, machine.broken_until) = (0..0, world.cluster.now);
+    world.cluster.repair();
+    world.cluster.machines[late].add_defect(Defect {
+        group: Some(child),
+        ..Defect::new(Hook::Open, Mishap::Fails, FOREVER)
+    });
+    restart(world, late);
+    world.pass(3 * SECOND);
+    let before = world.view().progress(late, id);
+    let child = world
+        .operator
+        .placed
+        .known
+        .remove(&child)
+        .expect("the child exists")
+        .name;
+    let is_first = world.dice.chance(500);
+    if is_first {
+        delete(world, child);
+    } else {
+        // This call returns only when the parent works.
+        world.operator.placed.lost = [leader, other].map(name).into();
+        let (parent, lost) = (
+            world.operator.placed.known[&id].name.clone(),
+            world.operator.placed.lost.clone(),
+        );
+        let placement = world.cluster.handle(0, FIRST).expect("it runs").placement();
+        world
+            .cluster
+            .signals
+            .push_back(Signal::Record(Record::RecoveringGroup(id)));
+        world.cluster.call(0, ("recover group", id), async move {
+            Signal::Record(Record::RecoveredGroup(
+                id,
+                placement.recover(&parent, lost).await,
+            ))
+        });
+        world.pass(3 * SECOND);
+        delete(world, child);
+        world.wait_for_calls("recover group");
+    }
+    match is_first {
+        true => recover_all(world, [id], &[leader, other]),
+        false => use_group(world, 0, id),
+    }
+    assert_eq!(count_set_aside(world, late, id), before);
+}
+
 pub(super) fn a_parent_that_waits_in_vain_sets_its_state_aside(world: &mut World<'_>) {
     let ([id, grandchild], [leader, other, late]) = miss_two_splits(world, false);
     world.pass(3 * SECOND);
@@ -181,22 +244,7 @@ pub(super) fn a_parent_that_waits_in_vain_sets_its_state_aside(world: &mut World
         .for_each(|at| world.stop_for_long(at));
     world.pass(6 * SECOND);
     recover_all(world, [id], &[leader, other]);
-    let machine = &world.cluster.machines[late];
-    let name = machine
-        .file_names()
-        .into_iter()
-        .find(|it| it.starts_with("before-split"));
-    let file = machine
-        .disk
-        .open(name.expect("the state is set aside"))
-        .expect("it is listed");
-    let mut bytes = vec![0; file.size_bytes().expect("reads do not fail") as usize];
-    file.read_at(0, &mut bytes).expect("reads do not fail");
-    let (content, checksum) = bytes.split_at(bytes.len() - 4);
-    assert_eq!(checksum, crc32fast::hash(content).to_le_bytes());
-    let sort = world.cluster.climate.first;
-    let restored = world.operate(|_, console| console.test_backup(id, sort, content));
-    assert_eq!(restored.ok().map(|it| it.count), before);
+    assert_eq!(count_set_aside(world, late, id), before);
     let known = world.operator.placed.known.remove(&grandchild);
     delete(world, known.expect("the grandchild exists").name);
 }

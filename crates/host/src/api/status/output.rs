@@ -48,7 +48,7 @@ impl Serialize for Status {
             done_bytes: it.done_bytes,
             size_bytes: it.size_bytes,
         });
-        let mut out = serializer.serialize_struct("Status", 24)?;
+        let mut out = serializer.serialize_struct("Status", 25)?;
         out.serialize_field("name", &self.name_of(self.replica))?;
         out.serialize_field("leader", &self.leader.and_then(|it| self.name_of(it)))?;
         out.serialize_field("members", &Vec::from_iter(self.members.keys()))?;
@@ -60,7 +60,7 @@ impl Serialize for Status {
             ($($field:ident)*) => { $(out.serialize_field(stringify!($field), &self.$field)?;)* };
         }
         fields!(state version no_leader is_leader replica cluster term last_applied committed last_entry log_entries);
-        fields!(is_idle is_disk_hanging wanted_members learners pending_changes log_bytes max_log_bytes);
+        fields!(is_idle is_disk_hanging wanted_members learners pending_changes log_bytes max_log_bytes notices);
         out.end()
     }
 }
@@ -105,6 +105,9 @@ impl fmt::Display for Status {
             let (name, obstacle) = (&change.name, &change.obstacle);
             write!(f, "\nthe {kind} of {name} waits: {obstacle}")?;
         }
+        self.notices
+            .iter()
+            .try_for_each(|it| write!(f, "\nnotice: {it}"))?;
         let mut problems = self.problems.iter();
         problems.try_for_each(|it| write!(f, "\nproblem: {it}. {}", it.remedy()))
     }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
+use crate::api::notice::Notice;
 use crate::api::problem::Problem;
 use crate::membership::{Members, ReplicaId, host_of};
 
@@ -30,6 +31,8 @@ pub(crate) struct GroupStatus {
     pub(crate) is_disk_hanging: bool,
     pub(crate) replicas: Vec<Replica>,
     pub(crate) version: Option<u32>,
+    /// The members for which the next version waits.
+    pub(crate) awaited: Box<[String]>,
     /// The time of the last update. It counts only after the group has ended.
     pub(crate) updated: Instant,
 }
@@ -72,6 +75,7 @@ pub(crate) struct Contact {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostStatus {
     pub(crate) problems: Vec<Problem>,
+    pub(crate) notices: Vec<Notice>,
     pub(crate) wanted_members: BTreeSet<String>,
     pub(crate) learners: BTreeSet<String>,
     pub(crate) pending_changes: Vec<PendingChange>,
@@ -127,6 +131,7 @@ impl GroupStatus {
             is_disk_hanging: false,
             replicas: Vec::new(),
             version: None,
+            awaited: Box::default(),
             updated,
         }
     }
@@ -177,6 +182,10 @@ impl GroupStatus {
             State::Removed | State::Outdated | State::Failed(_) | State::Closed => self.updated,
         };
         let named = |id| Some((hosts.name(id)?, id));
+        let waits = (!self.awaited.is_empty()).then(|| Notice::VersionWaits {
+            of_kind: None,
+            members: self.awaited.to_vec(),
+        });
         Status {
             replica: hosts.replica,
             cluster: hosts.cluster,
@@ -194,6 +203,7 @@ impl GroupStatus {
             updated: updated.max(self.updated),
             replicas: self.replicas.iter().map(|it| hosts.describe(it)).collect(),
             problems: host.problems,
+            notices: waits.into_iter().chain(host.notices).collect(),
             wanted_members: host.wanted_members,
             learners: host.learners,
             pending_changes: host.pending_changes,

@@ -17,7 +17,7 @@ use crate::api::problem::Operation;
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
 use crate::jobs::{Queue, TypedJob};
-use crate::machine::{Applier, Purpose, Saved, Saving};
+use crate::machine::{Applier, Flaw, Inspection, Purpose, Saved, Saving};
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{
     HANGING_TICKS, MAX_HANGING_SAVES, MAX_SAVE_PAUSE_TICKS, MAX_SAVES, SAVE_PAUSE_FACTOR,
@@ -35,11 +35,16 @@ struct Save {
     /// The number of fsyncs of the file, and the time of the steps since the last one.
     syncs: u64,
     work: Duration,
+    inspection: Arc<Inspection>,
+    /// The last number of steps of its encoding, and the number of ticks in which it has risen.
+    steps: u64,
+    encoding_ticks: u64,
 }
 
 impl Save {
     const fn is_hanging(&self, now: u64) -> bool {
-        now - self.progressed > HANGING_TICKS
+        // The decoding that follows an encoding shows no progress.
+        now - self.progressed > HANGING_TICKS + 2 * self.encoding_ticks
     }
 }
 
@@ -52,6 +57,15 @@ pub(super) struct Saves {
 }
 
 impl Saves {
+    pub(super) fn tick(&mut self, now: u64) {
+        for save in self.running.values_mut() {
+            let steps = save.inspection.steps.get();
+            if mem::replace(&mut save.steps, steps) != steps {
+                (save.progressed, save.encoding_ticks) = (now, save.encoding_ticks + 1);
+            }
+        }
+    }
+
     pub(super) fn has_waiting(&self) -> bool {
         !self.wanted.is_empty()
     }
@@ -111,8 +125,10 @@ impl Compaction {
     pub(crate) fn start_saves(&mut self, groups: &mut Groups) {
         let now = groups.now();
         while let Some(id) = self.saves.next(now) {
-            if let Some((purpose, group)) = self.saves.wanted.remove(&id).zip(groups.get(id)) {
-                let applier = Arc::clone(&group.applier);
+            if let Some((purpose, group)) = self.saves.wanted.remove(&id).zip(groups.get_mut(id)) {
+                let (applier, leave) = (Arc::clone(&group.applier), self.leave_of(group));
+                let inspection = Arc::<Inspection>::default();
+                group.is_untried = false;
                 let save = Save {
                     applier: Arc::clone(&applier),
                     purpose,
@@ -120,11 +136,17 @@ impl Compaction {
                     progressed: now,
                     syncs: 0,
                     work: Duration::ZERO,
+                    inspection: Arc::clone(&inspection),
+                    steps: 0,
+                    encoding_ticks: 0,
                 };
                 self.saves.running.insert(id, save);
                 groups.pin(id);
                 self.jobs.push(TypedJob::background(move || {
-                    Some(CompactionDone::Save(applier.key, applier.save(purpose)))
+                    Some(CompactionDone::Save(
+                        applier.key,
+                        applier.save(purpose, leave, inspection),
+                    ))
                 }));
             }
         }
@@ -171,14 +193,25 @@ impl Compaction {
     ) {
         let id = key.group;
         let save = self.saves.running.remove(&id);
-        let purpose = save.map_or(Purpose::Log, |it| it.purpose);
+        let (purpose, flaw) = save.map_or((Purpose::Log, None), |it| {
+            (it.purpose, it.inspection.flaw())
+        });
+        let is_unsavable = matches!(flaw, Some(Flaw::Unsavable));
+        if saved.is_ok() {
+            self.trials.note(key, flaw, groups);
+        }
         groups.unpin(id);
         counter!("almadia_snapshots_saved", "outcome" => if saved.is_ok() { "ok" } else { "failed" }).increment(1);
         let Some(group) = groups.get_mut(id).filter(|it| it.key() == key) else {
             return;
         };
+        group.is_unsavable = is_unsavable;
         let batch = &mut storage.batch;
         let (compacted, last) = match saved {
+            Ok(Saved::Provisional) => {
+                self.room.probes.remove(&id);
+                return group.save_postponed();
+            }
             Ok(Saved::File(file)) => {
                 // The file also serves the requests that came meanwhile.
                 self.saves.wanted.remove(&id);

@@ -14,6 +14,7 @@ use crate::group::running::{Activity, Pause};
 use crate::jobs::TypedJob;
 use crate::machine::{CheckKind, Items, Summary};
 use crate::membership::{Liveness, ReplicaKey};
+use crate::service::Checks;
 use crate::storage::log::GroupId;
 use crate::storage::{Storage, Written, read_version, write_diverged, write_version};
 use crate::transport::{Frame, Transport};
@@ -56,6 +57,11 @@ impl Groups {
     ) -> Option<()> {
         let (findings, id) = (*summary.findings.take()?, key.group);
         let (group, last) = (self.running.get_mut(&id)?, summary.last_applied.index.0);
+        if let Some(losses) = group.service().and_then(Checks::losses) {
+            self.with_losses.extend(losses.take_news().then_some(id));
+            self.untried
+                .extend((!mem::replace(&mut group.is_untried, true)).then_some(id));
+        }
         if findings.results.is_none() {
             group.add_to_checks(CheckKind::States, None, last);
         }
@@ -106,12 +112,25 @@ impl Groups {
         }
         group.answer_verifications();
         let checks = group.checks.as_ref().filter(|_| group.diverged.is_none())?;
-        let (after, last) = checks.diverged(group.raft.node().membership())?;
-        group.diverged = Some((after + 1, last));
-        if checks.divergence == Divergence::Stop {
-            let stored = group.diverged.filter(|_| !planted!(ServiceDivergedStarts));
-            write_diverged(storage.report(Written::Nothing), id, stored);
-            group.pause(Pause::Diverged);
+        let (members, stops) = (
+            group.raft.node().membership(),
+            checks.divergence == Divergence::Stop,
+        );
+        if let Some((after, last)) = checks.diverged(members, true) {
+            group.diverged = Some((after + 1, last));
+            if stops {
+                let stored = group.diverged.filter(|_| !planted!(ServiceDivergedStarts));
+                write_diverged(storage.report(Written::Nothing), id, stored);
+                group.pause(Pause::Diverged);
+            }
+        } else {
+            // The stored data is right, and the program of the others builds their state from it.
+            let (_, last) =
+                (stops && !group.is_paused()).then(|| checks.diverged(members, false))??;
+            let reason = format!(
+                "its own results: at index {last}, they differ from those of a majority with another version"
+            );
+            group.pause(Pause::NeedsUpgrade(reason));
         }
         self.timetable.wake(group);
         self.publish(id);

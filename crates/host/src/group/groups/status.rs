@@ -66,6 +66,7 @@ impl Groups {
             None => Leader::Known(node.leader().map_or(0, NodeId::get)),
         };
         status.version = group.service().map(|it| it.agenda().version);
+        status.awaited = group.awaited_by_version();
         status.is_leader = group.is_leader();
         status.term = node.current_term().0;
         status.last_applied = group.applied.0;

@@ -183,6 +183,7 @@ impl LifeCycle {
             writer: Arc::clone(&storage.writer),
             group_file: Arc::clone(&self.attempts.group_file),
             is_disk_full: storage.is_disk_full(),
+            build: self.settings.build,
             divergence: is_catalog
                 .then_some(Divergence::Ignore)
                 .or(self.settings.divergence),

@@ -119,6 +119,13 @@ impl<F: Files> Group<F> {
         Ok(true)
     }
 
+    /// Sets whether new replicas get the last snapshot, although it is older than their addition.
+    pub(crate) fn set_final_snapshot(&mut self, is_final: bool) {
+        if self.node.storage().has_final_snapshot != is_final {
+            self.node.storage_mut().has_final_snapshot = is_final;
+        }
+    }
+
     /// Keeps the entries after `index` in the log, because another replica needs them after its snapshot. `None` ends this.
     pub(crate) const fn retain_after(&mut self, index: Option<LogIndex>) {
         self.retained_after = index;

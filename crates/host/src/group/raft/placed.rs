@@ -58,6 +58,7 @@ impl<F: Files> Group<F> {
         if has_changed {
             // A frozen group skips writes.
             self.send_again();
+            self.stamping.begin_again();
         }
         has_changed
     }

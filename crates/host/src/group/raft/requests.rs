@@ -56,6 +56,9 @@ struct Stamps {
     /// Whether writes wait, because the stamp is not known.
     waits: bool,
     next: Option<Stamp>,
+    /// The state that the first stamp of this leader has to carry, and the term in which one has carried it.
+    first_state: Option<Bytes>,
+    carried: Option<Term>,
     /// The term of this leader, and the moment up to which its appended stamps have counted the time.
     counted: Option<(Term, Instant)>,
 }
@@ -63,6 +66,11 @@ struct Stamps {
 impl Stamping {
     fn waits(&self) -> bool {
         self.0.as_ref().is_some_and(|it| it.waits)
+    }
+
+    /// Lets the next stamp carry the first state again, because the last one may have been skipped.
+    pub(super) fn begin_again(&mut self) {
+        self.0.iter_mut().for_each(|it| it.carried = None);
     }
 
     /// Appends a command. Returns false if the node refuses it.
@@ -76,9 +84,13 @@ impl Stamping {
         };
         let takes_stamp = is_write(command) || is_thaw(command);
         let stamp = stamps.next.filter(|_| takes_stamp);
-        let context = stamp.map(Stamp::encode).unwrap_or_default();
+        let first_state = stamps.first_state.as_deref().unwrap_or_default();
+        let context = stamp.map(|it| it.encode(first_state)).unwrap_or_default();
         let is_appended = node.propose(context, command.clone()).is_ok();
         let used = stamps.next.take_if(|_| is_appended && stamp.is_some());
+        if used.is_some() && stamps.first_state.take().is_some() {
+            stamps.carried = Some(node.current_term());
+        }
         if let Some((stamp, (_, counted))) = used.zip(stamps.counted.as_mut()) {
             *counted += Duration::from_millis(stamp.passed);
         }
@@ -88,7 +100,12 @@ impl Stamping {
 
 impl<F: Files> Group<F> {
     /// Sets the stamp for the writes that the next call of [`work_within`](Self::work_within) appends. With `None`, they wait.
-    pub(crate) fn set_stamp(&mut self, stamp: Option<Stamp>, now: Instant) {
+    pub(crate) fn set_stamp(
+        &mut self,
+        stamp: Option<Stamp>,
+        first_state: Option<Bytes>,
+        now: Instant,
+    ) {
         let term = self.node.current_term();
         let stamps = self.stamping.0.get_or_insert_default();
         // Other leaders have counted the time before this election.
@@ -100,6 +117,8 @@ impl<F: Files> Group<F> {
         **stamps = Stamps {
             waits: stamp.is_none(),
             next: stamp.map(|it| Stamp { passed, ..it }),
+            first_state: first_state.filter(|_| stamps.carried != Some(term)),
+            carried: stamps.carried,
             counted,
         };
     }

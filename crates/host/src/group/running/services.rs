@@ -12,9 +12,10 @@ use crate::api::problem::Problem;
 use crate::api::settings::{Divergence, Settings};
 use crate::api::status::Verification;
 use crate::jobs::reply;
-use crate::machine::{CheckKind, Items};
+use crate::machine::{CheckKind, Items, Lacks};
 use crate::membership::Liveness;
-use crate::service::{Checks, Condition, Likeness, Moment};
+use crate::node::tuning::MAX_TIMERS;
+use crate::service::{Checks, Condition, Due, Likeness, Moment, Progress};
 
 /// The reason why a replica applies nothing any more. It still stores entries, and votes.
 pub(crate) enum Pause {
@@ -24,8 +25,11 @@ pub(crate) enum Pause {
 
 /// The last command that the leader of a service has added by itself.
 pub(super) struct Duty {
-    command: Bytes,
+    due: Due,
     tick: u64,
+    /// The numbers of the commands that have followed each other without a break, and of the last ones with the same time.
+    in_row: u64,
+    equal: u64,
     /// The number of the write, until it has a result.
     number: Option<u64>,
 }
@@ -56,17 +60,69 @@ impl RunningGroup {
         }
     }
 
+    pub(crate) fn lacks(&self) -> Option<Lacks> {
+        Some(self.service()?.losses()?.lacks())
+    }
+
+    /// Returns whether all replicas that this one has heard could give a complete copy of their state.
+    pub(crate) fn can_be_copied(&self) -> bool {
+        self.service()
+            .is_none_or(|it| it.are_complete(self.raft.now()))
+    }
+
+    /// Returns whether the program has applied all entries that this replica had when it was opened.
+    pub(crate) fn has_read(&self) -> bool {
+        let opened_with = self.checks.as_ref().map_or(0, |it| it.opened_with);
+        !self.is_paused() && self.applied.0 >= opened_with.min(self.raft.node().last_log().index.0)
+    }
+
+    /// Returns the names of the members for which the next version waits.
+    pub(crate) fn awaited_by_version(&self) -> Box<[String]> {
+        let awaited = |it: &Checks| {
+            it.awaited(
+                self.raft.node().membership(),
+                self.has_read(),
+                self.raft.now(),
+            )
+        };
+        let ids = self.service().filter(|it| it.is_ahead()).map(awaited);
+        ids.into_iter()
+            .flatten()
+            .filter_map(|id| self.raft.name(id))
+            .collect()
+    }
+
     /// Gives a leader the stamp for its next writes, and the commands that are its own duty.
     pub(crate) fn stamp(&mut self, settings: &Settings, now: Instant) {
-        let Some(checks) = self.service() else {
+        let Some(is_ahead) = self.service().map(Checks::is_ahead) else {
             return;
         };
-        let stamp = || checks.stamp(self.raft.node().membership(), self.moment(settings, now));
-        let stamp = self.is_leader().then(stamp).flatten();
-        if let Some(command) = stamp.and_then(|it| checks.duty(it)).cloned() {
-            self.do_duty(command);
+        if !self.is_leader() {
+            return self.raft.set_stamp(None, None, now);
         }
-        self.raft.set_stamp(stamp, now);
+        let own = is_ahead.then(|| Progress {
+            is_complete: self.raft.is_complete(),
+            has_read: self.has_read(),
+            applied: self.applied.0,
+            last_entry: self.raft.node().last_log().index.0,
+        });
+        let moment = self.moment(settings, now);
+        let Some(checks) = &mut self.checks else {
+            return;
+        };
+        let stamp = checks.stamp(self.raft.node().membership(), moment, own);
+        let (due, first_state) = (
+            stamp.and_then(|it| checks.duty(it)),
+            checks.first_state().cloned(),
+        );
+        match due {
+            Some(due) => self.do_duty(due, settings.limits.equal_timers),
+            None => drop(
+                self.duty
+                    .take_if(|it| it.number.is_none() && it.tick < moment.tick),
+            ),
+        }
+        self.raft.set_stamp(stamp, first_state, now);
     }
 
     pub(crate) fn tick_checks(&mut self, settings: &Settings, now: Instant, hosts: &Liveness) {
@@ -75,6 +131,7 @@ impl RunningGroup {
             is_idle: self.raft.is_idle(),
             is_paused: self.is_paused(),
             is_verifying: !self.verifying.is_empty(),
+            has_read: self.has_read(),
         };
         if let Some(checks) = self.checks.as_mut().filter(|_| !self.raft.is_removed()) {
             let members = self.raft.node().membership();
@@ -177,20 +234,34 @@ impl RunningGroup {
         matches!(self.pause.as_deref(), Some(Pause::Diverged))
     }
 
-    /// Adds a command of the leader itself, unless an earlier one is unfinished. A command that changes nothing is repeated at most once
-    /// in a tick.
-    fn do_duty(&mut self, command: Bytes) {
-        let tick = self.raft.now();
-        let is_early = |it: &Duty| it.number.is_some() || it.tick == tick && it.command == command;
-        let is_able = !self.is_paused() && !self.raft.is_disk_full();
-        if is_able && !self.duty.as_deref().is_some_and(is_early) {
-            let number = self.raft.write(&command);
-            self.duty = Some(Box::new(Duty {
-                command,
-                tick,
-                number,
-            }));
+    /// Adds a command of the leader itself, unless an earlier one is unfinished.
+    ///
+    /// Overdue timers fire in growing batches: a replica ignores the commands that find no due timer. But a timer may never be removed. So
+    /// after `max_equal` ones with the same time, and for those that are not overdue, the same command comes at most once in a tick.
+    fn do_duty(&mut self, due: Due, max_equal: u64) {
+        let (tick, last) = (self.raft.now(), self.duty.as_deref());
+        let equal = last
+            .filter(|it| it.due.overdue == due.overdue)
+            .map_or(0, |it| it.equal);
+        let is_fast = due.overdue.is_some() && equal < max_equal;
+        let is_early = |it: &Duty| {
+            it.number.is_some() || !is_fast && it.tick == tick && it.due.command == due.command
+        };
+        if self.is_paused() || self.raft.is_disk_full() || last.is_some_and(is_early) {
+            return;
         }
+        let in_row = last.filter(|_| is_fast).map_or(0, |it| it.in_row);
+        let count = (1 + in_row / 2).min(MAX_TIMERS);
+        let number = (0..count)
+            .filter_map(|_| self.raft.write(&due.command))
+            .last();
+        self.duty = Some(Box::new(Duty {
+            due,
+            tick,
+            in_row: in_row + count,
+            equal: equal + count,
+            number,
+        }));
     }
 
     /// Takes the results of the requests of duties and of `verify`.

@@ -1,12 +1,13 @@
 //! The two formats of the backup of one group.
 //!
-//! The first one is a snapshot. The second one comes from the backup of a cluster, and continues a snapshot with entries. It consists of
+//! The first one is a snapshot. The second one comes from the backup of a cluster or from a
+//! [history](crate::machine::history), and continues a snapshot with entries. It consists of
 //! [`MAGIC`], the size of the snapshot (8 bytes, possibly 0), the snapshot, and messages of Raft, each after its size (8 bytes).
 
 use std::io::{self, Read};
 
-use almadia::{Body, Entries, Message};
-use almadia_proto::Decode;
+use almadia::{AppendEntries, Body, Entries, Message, NodeId, Term};
+use almadia_proto::{Decode, Encode};
 use bytes::Bytes;
 
 use super::Replica;
@@ -28,6 +29,17 @@ impl ReplicaBackup {
         [&(message.len() as u64).to_le_bytes(), message]
             .concat()
             .into()
+    }
+
+    pub(crate) fn encode_entries(entries: AppendEntries) -> Bytes {
+        let any_node = NodeId::new(1).expect("it is not 0");
+        let message = Message {
+            from: any_node,
+            to: any_node,
+            term: Term(1),
+            body: Body::AppendEntries(entries),
+        };
+        message.encode()
     }
 
     pub(crate) fn decode_entries(message: Bytes) -> Result<Entries, ReplicaError> {

@@ -22,7 +22,7 @@ fn cluster(zones: &str, groups: usize) -> ClusterView {
         let profile = Profile {
             zone: zone.to_string(),
             kinds: ["kind".to_owned()].into(),
-            is_nearly_full: false,
+            ..Profile::default()
         };
         changes.push(Change::Register(host, profile));
     }

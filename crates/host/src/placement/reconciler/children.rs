@@ -6,6 +6,7 @@
 //! A child can have split again, and then have left this host. The catalog does not record such descent, but descendants have higher ids.
 //! So a host that has missed a split waits for all later groups that it should have had from their beginning. Unlike a child, such
 //! a group cannot be copied from the parent. If the other hosts get lost meanwhile, the parent sets its whole state aside, and continues.
+//! It does the same if its child is deleted while no other replica of the parent runs.
 
 use super::{Local, Reconciler, Stage};
 use crate::group::{Groups, RunningGroup};
@@ -72,11 +73,18 @@ impl Reconciler {
             }
         };
         let (storage, is_due) = (&*local.storage, group.applier.awaits_child());
+        // After a disaster, an operator deletes a child of which no copy is left.
+        let is_deleted = !is_wanted && local.catalog.record(child).is_none();
+        let has_copies = has_other_copies(group, storage);
+        // A replica that applies an old split again after a start soon hears its leader.
+        let is_alone = interruption(group, storage).is_some()
+            || !has_copies && group.raft.now() > 2 * ELECTION_TICKS;
+        let lacks_descendant = || self.lacks_descendant(id, [child.0; 2], local.catalog, storage);
         if storage.has_entries(child)
-            || !is_wanted && !self.lacks_descendant(id, [child.0; 2], local.catalog, storage)
+            || !is_wanted && (!is_deleted || is_due && has_copies) && !lacks_descendant()
         {
             local.groups.release_child(id, child.0);
-        } else if !is_wanted && is_due && !has_other_copies(group, storage) {
+        } else if !is_wanted && is_due && (is_alone || !has_copies && lacks_descendant()) {
             group.applier.set_state_aside_first();
             local.groups.release_child(id, child.0);
         } else if is_wanted && (is_due || storage.hold(id).is_none()) {

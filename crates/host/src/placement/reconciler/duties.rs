@@ -15,6 +15,7 @@ impl Reconciler {
         record: &Record,
         local: &mut Local<'_>,
     ) -> bool {
+        self.pass_version(id, local.groups);
         let Some(group) = local.groups.get_mut(id) else {
             return true;
         };

@@ -87,10 +87,13 @@ impl Reconciler {
                 // A recovered parent may have lost an earlier freeze, of which other hosts have a copy.
                 let new = local.catalog.record(GroupId(child));
                 let founders = new.map(|it| hosts_of(&it.founders));
-                Some(match founders == Some(hosts_of(&record.voters)) {
-                    true => Directive::Freeze(child),
-                    false => Directive::Abort(child),
-                })
+                let can_copy = local.groups.get(id).is_some_and(|it| it.can_be_copied());
+                Some(
+                    match can_copy && founders == Some(hosts_of(&record.voters)) {
+                        true => Directive::Freeze(child),
+                        false => Directive::Abort(child),
+                    },
+                )
             }
             _ => None,
         };

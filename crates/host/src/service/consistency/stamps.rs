@@ -1,11 +1,12 @@
-//! The time and the version that the leader of a service gives to its commands, and the timers that become due.
+//! The time that the leader of a service gives to its commands, and the timers that become due.
 
 use almadia::{Membership, NodeId};
 use bytes::Bytes;
 
+use super::versions::{KindVersion, Progress, Rise};
 use super::{Checks, Moment};
 use crate::machine::{Agenda, Stamp};
-use crate::node::tuning::{ELECTION_TICKS, FRESH_STANDING_TICKS, OVERDUE_TICKS};
+use crate::node::tuning::{FRESH_STANDING_TICKS, OVERDUE_TICKS};
 
 /// The last agenda of a service. Other state machines need no memory for it.
 #[derive(Default)]
@@ -13,6 +14,18 @@ pub(super) struct Schedule {
     agenda: Agenda,
     /// The time of a timer that is still due after commands, and the ticks of the first and the last of them.
     overdue: Option<(u64, u64, u64)>,
+    /// Only a placed group has this.
+    pub(super) kind: Option<KindVersion>,
+    pub(super) rise: Option<Rise>,
+    /// The last tick at which a host may have run a newer program.
+    pub(super) newer_seen: u64,
+}
+
+/// A command that a leader has to add by itself.
+pub(crate) struct Due {
+    pub(crate) command: Bytes,
+    /// The time of a timer that was due before the last command.
+    pub(crate) overdue: Option<u64>,
 }
 
 impl Checks {
@@ -22,6 +35,7 @@ impl Checks {
             version: 0,
             passed: 0,
             timer: None,
+            first_state: None,
         };
         self.schedule.as_ref().map_or(&EMPTY, |it| &it.agenda)
     }
@@ -72,26 +86,22 @@ impl Checks {
     }
 
     /// Returns the stamp for the next entries of this leader. `None` if they have to wait for the standings of other replicas.
-    pub(crate) fn stamp(&self, members: &Membership, now: Moment) -> Option<Stamp> {
+    /// `own` is needed only while the program [is ahead](Self::is_ahead).
+    pub(crate) fn stamp(
+        &mut self,
+        members: &Membership,
+        now: Moment,
+        own: Option<Progress>,
+    ) -> Option<Stamp> {
         let agreed = self.agreed_time(members, now)?;
         let time = now.clock.clamp(
             agreed.saturating_sub(self.max_offset),
             agreed.saturating_add(self.max_offset),
         );
-        let mut version = self.agenda().version;
-        if version < self.version() {
-            let of = |id: NodeId| match id == self.me {
-                true => Some(self.version()),
-                false => self.fresh(id, now.tick).map(|it| it.version),
-            };
-            match members.members().into_iter().map(of).min().flatten() {
-                Some(_) if planted!(ServiceEarlyVersion) => version = self.version(),
-                Some(lowest) => version = lowest.min(self.version()).max(version),
-                // The first commands of a new group should have the version of its programs.
-                None if now.tick < ELECTION_TICKS / 2 => return None,
-                None => {}
-            }
-        }
+        let version = match own {
+            Some(own) => self.next_version(members, own, now.tick)?,
+            None => self.agenda().version,
+        };
         Some(Stamp {
             time,
             version,
@@ -99,13 +109,27 @@ impl Checks {
         })
     }
 
-    /// Returns the command that a leader with this stamp has to append: a timer that is due, or the rise of the version.
-    pub(crate) fn duty(&self, stamp: Stamp) -> Option<&Bytes> {
-        let now = stamp.time.max(self.agenda().time);
-        match &self.agenda().timer {
-            Some((time, Ok(command))) if *time <= now => Some(command),
-            _ if stamp.version > self.agenda().version => Some(&self.rules.as_ref()?.stamp_command),
-            Some(_) | None => None,
-        }
+    /// Returns the state that the log has to contain before any command.
+    pub(crate) fn first_state(&self) -> Option<&Bytes> {
+        self.agenda()
+            .first_state
+            .as_ref()
+            .filter(|_| self.knows_versions)
+    }
+
+    /// Returns the command that a leader with this stamp has to append: a timer that is due, or one that only carries the stamp.
+    pub(crate) fn duty(&self, stamp: Stamp) -> Option<Due> {
+        let agenda = self.agenda();
+        let (command, overdue) = match &agenda.timer {
+            Some((time, Ok(command))) if *time <= stamp.time.max(agenda.time) => {
+                (command, Some(*time).filter(|&it| it < agenda.time))
+            }
+            _ if stamp.version > agenda.version || self.first_state().is_some() => {
+                (&self.rules.as_ref()?.stamp_command, None)
+            }
+            Some(_) | None => return None,
+        };
+        let command = command.clone();
+        Some(Due { command, overdue })
     }
 }

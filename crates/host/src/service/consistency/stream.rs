@@ -365,13 +365,20 @@ impl Stream {
         Some(Doubts { last, pairs })
     }
 
-    /// Records the first index at which the decoded items differ, among those up to `last`.
-    pub(super) fn checked(&mut self, with: NodeId, last: u64, difference: Option<u64>, tick: u64) {
+    /// Records the first index at which the decoded items differ, among those up to `last`. The flag is false if an item was not
+    /// comparable.
+    pub(super) fn checked(
+        &mut self,
+        with: NodeId,
+        last: u64,
+        (difference, is_compared): (Option<u64>, bool),
+        tick: u64,
+    ) {
         let is_checked =
             |it: &&mut Peer| it.inquiry.as_ref().is_some_and(|it| it.asks_at.is_none());
         if let Some(Peer { verdict, .. }) = self.peers.get_mut(&with).filter(is_checked) {
             verdict.differs = difference.map(|index| (verdict.compared, index));
-            self.conclude(with, last, true, tick);
+            self.conclude(with, last, is_compared, tick);
         }
     }
 

@@ -1,12 +1,12 @@
-//! Files that are set aside, because they may contain the last copy of some data: damaged ones, and states from before a split. Nothing
-//! removes them.
+//! Files that are set aside, because they may contain the last copy of some data: damaged ones, and the data from before a split, an upgrade
+//! or a faulty encoding. Nothing removes them.
 
 use std::io::{self, Read};
 
 use almadia::LogId;
 use bytes::Bytes;
 
-use super::{PIECE_BYTES, Snapshots, WithChecksum, name_of};
+use super::{Partial, Snapshots, name_of, write_checked};
 use crate::storage::log::{File, Files, GroupId};
 
 const SET_ASIDE: &str = ".set-aside";
@@ -32,12 +32,18 @@ impl<F: Files> Snapshots<F> {
     pub(crate) fn write_set_aside(
         &self,
         name: &str,
-        pieces: impl Iterator<Item = io::Result<Bytes>>,
+        mut pieces: impl Iterator<Item = io::Result<Bytes>>,
+    ) -> io::Result<()> {
+        self.fill_aside(name, |file| pieces.try_for_each(|it| file.append(&it?)))
+    }
+
+    fn fill_aside(
+        &self,
+        name: &str,
+        fill: impl FnOnce(&mut Partial<F>) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut partial = self.begin()?;
-        for piece in pieces {
-            partial.append(&piece?)?;
-        }
+        fill(&mut partial)?;
         partial.file.sync()?;
         if let Some(incomplete) = &partial.name {
             self.files
@@ -48,19 +54,22 @@ impl<F: Files> Snapshots<F> {
     }
 
     /// Like [`write_set_aside`](Self::write_set_aside), in the format of the backup of one group.
-    pub(crate) fn write_state_aside(&self, name: &str, content: impl Read) -> io::Result<()> {
-        let mut content = WithChecksum::new(content);
-        let pieces = std::iter::from_fn(|| {
-            (!content.is_finished()).then(|| {
-                let mut piece = Vec::new();
-                content
-                    .by_ref()
-                    .take(PIECE_BYTES as u64)
-                    .read_to_end(&mut piece)?;
-                Ok(piece.into())
-            })
-        });
-        self.write_set_aside(name, pieces)
+    pub(crate) fn write_state_aside(
+        &self,
+        name: &str,
+        content: &mut dyn Read,
+        on_piece: &dyn Fn(),
+    ) -> io::Result<()> {
+        self.fill_aside(name, |file| {
+            write_checked(content, |piece| file.append(piece).map(|()| on_piece()))
+        })
+    }
+
+    pub(crate) fn has_set_aside(&self, label: &str) -> io::Result<bool> {
+        let names = self.files.names()?;
+        Ok(names
+            .iter()
+            .any(|it| it.starts_with(label) && it.ends_with(SET_ASIDE)))
     }
 
     /// Returns the names without their common ending, and the sizes.

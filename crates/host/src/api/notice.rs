@@ -1,0 +1,105 @@
+//! What a host reports about an upgrade of its services, although nothing is wrong.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A fact about an upgrade that an operator should know. Unlike a [`Problem`](crate::Problem), it may need no action.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Notice {
+    /// This program drops or converts values that an older one has stored. That is right for a removed field, and wrong for a
+    /// forgotten alias. The notice stays until the host stops.
+    #[non_exhaustive]
+    Drops {
+        /// The id of the first group in which the host has found such a value.
+        group: u64,
+        /// The place of this value in its command or state.
+        path: String,
+    },
+    /// This program ignores values that a newer one has written. It gets them after its upgrade. The notice stays until the host stops.
+    #[non_exhaustive]
+    Ignores {
+        /// The id of the first group in which the host has found such a value.
+        group: u64,
+        /// The place of this value in its command or state.
+        path: String,
+    },
+    /// The version of a service cannot rise yet.
+    #[non_exhaustive]
+    VersionWaits {
+        /// The kind of the placed groups. `None` for the group of this status.
+        of_kind: Option<String>,
+        /// The members that run an older program, do not answer, have not read their data yet, or
+        /// [hold](crate::HostBuilder::hold_version) the version.
+        members: Vec<String>,
+    },
+    /// The host keeps entries beside its log, so that another program can apply them again.
+    #[non_exhaustive]
+    KeepsEntries {
+        /// The number of groups.
+        groups: usize,
+        /// The size of their entries.
+        bytes: u64,
+    },
+}
+
+/// A field whose values a program loses or changes when it reads stored data. See [`BackupFile::check`](crate::BackupFile::check).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LostValue {
+    /// The stored name of the field, or of the nearest field around the value. Empty if there is none.
+    pub field: String,
+    /// The place of one such value in its command or state, such as `users[3].mail`.
+    pub path: String,
+    /// The number of such values.
+    pub count: u64,
+    /// Whether each of them is `None`, false, zero or empty.
+    pub is_blank: bool,
+}
+
+impl fmt::Display for LostValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            field, path, count, ..
+        } = self;
+        write!(
+            f,
+            "`{field}` is lost or changed in {count} places, such as `{path}`"
+        )
+    }
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Drops { group, path } => write!(
+                f,
+                "this program drops or converts stored values such as `{path}` in group {group}. If the field was renamed, add its alias"
+            ),
+            Self::Ignores { group, path } => {
+                write!(
+                    f,
+                    "this program ignores new values such as `{path}` in group {group}, until it is upgraded"
+                )
+            }
+            Self::VersionWaits { of_kind, members } => {
+                let subject = of_kind
+                    .as_ref()
+                    .map_or("the group".to_owned(), |it| format!("the kind {it:?}"));
+                write!(
+                    f,
+                    "the next version of {subject} waits for {}",
+                    members.join(", ")
+                )
+            }
+            Self::KeepsEntries { groups, bytes } => {
+                write!(
+                    f,
+                    "{groups} groups keep {bytes} bytes of entries beside the log"
+                )
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The services that keep their entries although the log is full, and what the host reports about this.
+//!
+//! A replica keeps its [history](crate::machine::Lacks) during an upgrade. It also keeps its entries while its state cannot be encoded, so
+//! that the command that corrects the state gets through. The log moves such entries into kept files, where they take no room from writers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use super::Compaction;
+use crate::api::notice::Notice;
+use crate::api::problem::Problem;
+use crate::group::groups::Groups;
+use crate::group::running::RunningGroup;
+use crate::machine::{Leave, Purpose};
+use crate::node::tuning::{ELECTION_TICKS, KEPT_LOGS, MAX_GROUP_PROBLEMS};
+use crate::storage::log::GroupId;
+
+#[derive(Default)]
+pub(super) struct Histories {
+    /// The groups that keep their entries, each with their size at its last provisional snapshot.
+    pub(super) keeping: BTreeMap<GroupId, u64>,
+    bytes: u64,
+    /// The groups that write a snapshot as soon as they may.
+    waiting: BTreeSet<GroupId>,
+    /// The first notice about each field. The flag is true if a newer program has written it.
+    notices: BTreeMap<(String, bool), Notice>,
+}
+
+impl Compaction {
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.histories.bytes > self.settings.max_log_bytes.saturating_mul(KEPT_LOGS)
+    }
+
+    pub(super) fn leave_of(&self, group: &RunningGroup) -> Leave {
+        let is_undone = group
+            .service()
+            .is_some_and(|it| it.is_upgrade_undone(group.raft.now()));
+        Leave {
+            is_upgrade_undone: is_undone,
+            is_over_limit: self.is_over_limit(),
+            is_history_lost: group.has_bad_snapshot,
+        }
+    }
+
+    /// Returns whether no snapshot can replace the entries of a group now.
+    pub(super) fn keeps_entries(&self, group: &RunningGroup) -> bool {
+        let keeps = group
+            .lacks()
+            .is_some_and(|it| it.keeps_history(self.leave_of(group)));
+        keeps || group.is_unsavable
+    }
+
+    /// Finds the groups that keep their entries, among those that have old ones.
+    pub(super) fn review_histories(&mut self, groups: &Groups) {
+        let (earlier, mut bytes) = (mem::take(&mut self.histories.keeping), 0);
+        let demands = self.demands.iter().map(|(&id, it)| (id, it.kept_bytes));
+        for (id, kept_bytes) in Vec::from_iter(demands) {
+            let Some(group) = groups.get(id).filter(|it| self.keeps_entries(it)) else {
+                continue;
+            };
+            let mut saved_at = earlier.get(&id).map_or(0, |&it| it.min(kept_bytes));
+            if kept_bytes - saved_at > self.settings.max_log_bytes / 8 {
+                saved_at = kept_bytes;
+                self.want(group, Purpose::Log);
+            }
+            self.histories.keeping.insert(id, saved_at);
+            self.demands
+                .entry(id)
+                .and_modify(|it| it.retained_bytes = kept_bytes);
+            bytes += kept_bytes;
+        }
+        self.histories.bytes = bytes;
+    }
+
+    pub(super) fn tick_histories(&mut self, groups: &mut Groups) {
+        for id in mem::take(&mut groups.with_losses) {
+            let values = groups
+                .get(id)
+                .and_then(|it| Some(it.service()?.losses()?.values()));
+            for (value, is_newer) in values.unwrap_or_default() {
+                self.histories.note(id, (value.field, is_newer), value.path);
+            }
+            self.histories.waiting.insert(id);
+        }
+        let limits = &self.settings.limits;
+        if !limits.is_time_for(
+            self.histories.waiting.len(),
+            ELECTION_TICKS / 2,
+            groups.now(),
+        ) {
+            return;
+        }
+        for id in mem::take(&mut self.histories.waiting) {
+            let needs_snapshot =
+                |it: &&RunningGroup| it.lacks().is_some_and(|it| it.needs_snapshot());
+            if let Some(group) = groups.get(id).filter(needs_snapshot) {
+                if !self.keeps_entries(group) {
+                    self.want(group, Purpose::Log);
+                }
+                self.histories.waiting.insert(id);
+            }
+        }
+    }
+
+    pub(crate) fn notices(&self) -> impl Iterator<Item = Notice> {
+        let (groups, bytes) = (self.histories.keeping.len(), self.histories.bytes);
+        let keeps = (bytes > 0).then_some(Notice::KeepsEntries { groups, bytes });
+        self.histories.notices.values().cloned().chain(keeps)
+    }
+
+    pub(super) fn problem_of_histories(&self) -> Option<Problem> {
+        let groups = || {
+            self.histories
+                .keeping
+                .keys()
+                .take(16)
+                .map(|it| it.0)
+                .collect()
+        };
+        let bytes = self.histories.bytes;
+        self.is_over_limit().then(|| Problem::EntriesPileUp {
+            groups: groups(),
+            bytes,
+        })
+    }
+}
+
+impl Histories {
+    fn note(&mut self, id: GroupId, field: (String, bool), path: String) {
+        if self.notices.len() < MAX_GROUP_PROBLEMS && !self.notices.contains_key(&field) {
+            let notice = match field.1 {
+                true => Notice::Ignores { group: id.0, path },
+                false => Notice::Drops { group: id.0, path },
+            };
+            match field.1 {
+                true => tracing::info!("{notice}"),
+                false => tracing::warn!("{notice}"),
+            }
+            self.notices.insert(field, notice);
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The trial encodings of services. They find a state that cannot be saved, or that changes in its encoding, long before the log is full.
+//!
+//! A job tries the groups that have applied commands, one after the other. A pause follows that is much longer than the job.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Compaction, CompactionDone};
+use crate::api::problem::{Operation, Problem};
+use crate::group::groups::Groups;
+use crate::jobs::{Queue, TypedJob};
+use crate::machine::{Flaw, Purpose};
+use crate::membership::ReplicaKey;
+use crate::node::tuning::{
+    LOST_TRIAL_TICKS, MAX_GROUP_PROBLEMS, MAX_TRIALS, TRIAL_PAUSE_FACTOR, TRIAL_TICKS,
+};
+use crate::storage::log::GroupId;
+
+/// The result of the encoding of one state.
+pub(crate) type Tried = (ReplicaKey, io::Result<()>, Option<Flaw>);
+
+#[derive(Default)]
+pub(super) struct Trials {
+    /// The tick of the next job.
+    next: u64,
+    /// The replicas whose last encoding has changed their state, with the description.
+    mismatches: BTreeMap<GroupId, (ReplicaKey, String)>,
+}
+
+impl Trials {
+    pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
+        let first = self.mismatches.iter().take(MAX_GROUP_PROBLEMS);
+        first.map(|(id, it)| Problem::Encoding {
+            group: id.0,
+            error: it.1.clone(),
+        })
+    }
+
+    /// Records the result of an encoding that has succeeded.
+    pub(super) fn note(&mut self, key: ReplicaKey, flaw: Option<Flaw>, groups: &mut Groups) {
+        let earlier = self.mismatches.remove(&key.group);
+        if let Some(Flaw::Changes(mismatch)) = flaw {
+            groups.has_new_problem |= earlier.is_none();
+            self.mismatches.insert(key.group, (key, mismatch.text));
+        }
+    }
+}
+
+impl Compaction {
+    pub(super) fn tick_trials(&mut self, groups: &mut Groups) {
+        if groups.now() < self.trials.next.max(TRIAL_TICKS) {
+            return;
+        }
+        self.trials.next = groups.now() + TRIAL_TICKS;
+        self.trials
+            .mismatches
+            .retain(|&id, it| groups.get(id).is_some_and(|group| group.key() == it.0));
+        let count = groups.untried.len().min(MAX_TRIALS);
+        let mut appliers = Vec::new();
+        for id in Vec::from_iter(groups.untried.drain(..count)) {
+            let Some(group) = groups.get_mut(id) else {
+                continue;
+            };
+            // A snapshot is a trial too, and it is repeated after a failure.
+            if std::mem::take(&mut group.is_untried) && group.unsaved().is_none() {
+                appliers.push(Arc::clone(&group.applier));
+            }
+        }
+        if appliers.is_empty() {
+            return;
+        }
+        // The code of a user may never return.
+        self.trials.next = groups.now() + LOST_TRIAL_TICKS;
+        self.jobs
+            .push(TypedJob::new(Queue::Background, move |worker| {
+                let start = (worker.now)();
+                let results = appliers
+                    .into_iter()
+                    .filter_map(|it| it.try_to_encode())
+                    .collect();
+                (worker.report)(CompactionDone::Tried(results, (worker.now)() - start));
+            }));
+    }
+
+    pub(super) fn tried(&mut self, results: Vec<Tried>, took: Duration, groups: &mut Groups) {
+        let pause = TRIAL_PAUSE_FACTOR * took.div_duration_f64(self.settings.tick());
+        self.trials.next = groups.now() + TRIAL_TICKS.max(pause as u64);
+        for (key, result, flaw) in results {
+            let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
+                continue;
+            };
+            match result {
+                Ok(()) => self.trials.note(key, flaw, groups),
+                Err(error) if matches!(flaw, Some(Flaw::Unsavable)) => {
+                    group.save_failed(Purpose::Log, Operation::Snapshot, error.to_string());
+                    group.is_unsavable = true;
+                    groups.wake(key.group);
+                    groups.has_new_problem = true;
+                }
+                Err(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The stored data of a replica of a service: as a backup, as a file that is set aside, and with a shortcut for the next start.
+//!
+//! A replica that [keeps its history](super::losses) would apply all of it again at each start. So it also writes *provisional* snapshots,
+//! which only the same program on the same host reads. Such a file begins with the size of a [`Preface`] (8 bytes, little-endian), and
+//! that preface as JSON.
+
+use std::io::{self, BufReader, Cursor, Read};
+use std::sync::Arc;
+
+use almadia::{AppendEntries, EntriesRequest, LogId, LogIndex, Purpose, Snapshot};
+use almadia_proto::{Decode, Encode};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::losses::{Losses, Record};
+use super::replica::{Replica, ReplicaBackup};
+use super::{Inspection, Machine};
+use crate::api::error::replica::ReplicaError;
+use crate::storage::GroupStorage;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::GroupLog;
+use crate::storage::pieces::Joined;
+use crate::storage::snapshots::{Snapshots, is_permanent};
+
+const ENTRIES_BYTES: u64 = 4 << 20;
+
+#[derive(Serialize, Deserialize)]
+struct Preface {
+    position: Bytes,
+    record: Record,
+}
+
+#[derive(Clone)]
+pub(crate) struct History {
+    pub(super) log: GroupLog<AnyFiles>,
+    pub(super) snapshots: Arc<Snapshots<AnyFiles>>,
+    pub(super) losses: Arc<Losses>,
+    /// Identifies the program.
+    pub(super) program: u64,
+}
+
+impl History {
+    fn snapshot_id(&self) -> io::Result<Option<LogId>> {
+        let storage = GroupStorage::new(self.log.clone(), almadia::ConfState::default());
+        let snapshot = storage.last_snapshot().map_err(io::Error::other)?;
+        Ok(snapshot.map(|it| it.last_included))
+    }
+
+    /// Returns the snapshot and the entries up to the applied entry `last`, as the backup of one group.
+    pub(super) fn backup(&self, last: LogIndex) -> io::Result<impl Read + Send + use<>> {
+        let (log, id) = (self.log.clone(), self.snapshot_id()?);
+        let (size, state): (_, Box<dyn Read + Send>) = match id {
+            Some(id) => (
+                self.snapshots.open_file(log.id(), id)?.0,
+                Box::new(self.snapshots.read(log.id(), id)?),
+            ),
+            None => (0, Box::new(io::empty())),
+        };
+        let mut prev_log = id.unwrap_or(LogId::ZERO);
+        let entries = std::iter::from_fn(move || {
+            let request =
+                EntriesRequest::new(prev_log.index.next(), last, ENTRIES_BYTES, Purpose::Scan);
+            let entries = (prev_log.index < last).then(|| log.entries(&request))?;
+            Some(entries.map_err(io::Error::other).and_then(|entries| {
+                let end = entries.last_id().ok_or(io::ErrorKind::UnexpectedEof)?;
+                let prev_log = std::mem::replace(&mut prev_log, end);
+                let message = AppendEntries {
+                    prev_log,
+                    leader_commit: last,
+                    entries,
+                };
+                Ok(ReplicaBackup::entries(&ReplicaBackup::encode_entries(
+                    message,
+                )))
+            }))
+        });
+        Ok(Cursor::new(ReplicaBackup::header(size))
+            .chain(state)
+            .chain(Joined::new(entries)))
+    }
+
+    /// Writes the [backup](Self::backup) into a file that only the operator deletes. Its name begins with `label`.
+    pub(super) fn set_aside(
+        &self,
+        label: &str,
+        last: LogIndex,
+        inspection: &Inspection,
+    ) -> io::Result<()> {
+        let (group, name) = (self.log.id(), format!("{label}-{}", last.0));
+        let write = |mut it| {
+            self.snapshots
+                .write_state_aside(&name, &mut it, &|| inspection.steps.add())
+        };
+        match self.backup(last).and_then(write) {
+            Ok(()) => {
+                tracing::warn!(%group, name, "a snapshot lacks values. The earlier snapshot and the entries are set aside")
+            }
+            // Only the new snapshot can repair this.
+            Err(error) if is_permanent(&error) => {
+                tracing::warn!(%group, %error, "the earlier snapshot cannot be set aside")
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Returns the id in the name of a provisional snapshot. No entry has such a term, so the file never replaces another snapshot.
+    pub(super) const fn provisional_id(&self, index: LogIndex) -> LogId {
+        LogId::new(self.program | 1 << 63, index.0)
+    }
+
+    pub(super) fn preface(position: &Snapshot, record: Record) -> Vec<u8> {
+        let position = position.encode();
+        let json = serde_json::to_vec(&Preface { position, record }).expect("it has no maps");
+        [&(json.len() as u64).to_le_bytes(), &json[..]].concat()
+    }
+
+    /// Lets a replica that was just opened continue with a provisional snapshot, if it has a usable one.
+    pub(super) fn skip_ahead<M: Machine>(
+        &self,
+        replica: &mut Replica<M>,
+    ) -> Result<(), ReplicaError> {
+        let group = self.log.id();
+        let is_usable = |it: &LogId| {
+            *it == self.provisional_id(it.index) && it.index > replica.last_applied().index
+        };
+        let Some(id) = self
+            .snapshots
+            .provisional(group)
+            .into_iter()
+            .rfind(is_usable)
+        else {
+            return Ok(());
+        };
+        let open = || {
+            self.snapshots.check(group, id).ok()?.ok()?;
+            let (mut file, mut size) =
+                (BufReader::new(self.snapshots.read(group, id).ok()?), [0; 8]);
+            file.read_exact(&mut size).ok()?;
+            let preface: Preface =
+                serde_json::from_reader(file.by_ref().take(u64::from_le_bytes(size))).ok()?;
+            let position = Snapshot::decode(preface.position).ok()?;
+            // A recovery can have replaced the entries.
+            (self.log.term(id.index) == Ok(position.last_included.term)).then_some((
+                position,
+                preface.record,
+                file,
+            ))
+        };
+        if let Some((position, record, file)) = open() {
+            let restored = replica.restore(&position, file);
+            // The next attempt applies the entries.
+            restored.inspect_err(|_| drop(self.snapshots.remove_provisional(group, None)))?;
+            self.losses.restore(record);
+        }
+        Ok(())
+    }
+}

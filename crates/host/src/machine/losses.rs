@@ -1,0 +1,193 @@
+//! What the state of a service lacks, and when a snapshot of it may replace the stored data.
+//!
+//! During an upgrade, an older program ignores added fields, and a newer one drops removed fields and writes a format that the older one
+//! may not read. So neither replaces the *history* of its replica: the last snapshot, and the entries after it. Another program
+//! then builds its state from the same data, on this host or on one that catches up.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::api::notice::LostValue;
+
+/// Further fields count, but are not listed.
+const MAX_VALUES: usize = 256;
+
+/// What a state lacks, compared with the history of its replica.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Lacks {
+    program: u32,
+    /// Whether the program has a higher version than the group, so that it can still be taken back.
+    is_ahead: bool,
+    /// Rises with each loss, and with each restored snapshot.
+    events: u64,
+    /// Whether the program has ignored fields of a newer one, or has dropped fields of an older one.
+    has_ignored: bool,
+    has_dropped: bool,
+    /// Whether one of these fields was not [blank](LostValue::is_blank).
+    has_values: bool,
+    /// Whether the history begins with entries, but does not contain the state before them.
+    first_state: bool,
+    /// The version of the last program whose snapshot has replaced values that it did not know, or 0.
+    pub(crate) dropped_by: u32,
+}
+
+/// The reasons for which a snapshot may replace a history early.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Leave {
+    /// No host has run a newer program for a long time, so its upgrade was taken back.
+    pub(crate) is_upgrade_undone: bool,
+    /// The kept entries of this host have reached their limit.
+    pub(crate) is_over_limit: bool,
+    /// The snapshot of the history is missing or damaged.
+    pub(crate) is_history_lost: bool,
+}
+
+impl Lacks {
+    /// Returns whether the history has to stay.
+    pub(crate) fn keeps_history(self, leave: Leave) -> bool {
+        let waits = self.is_ahead || self.has_ignored && !leave.is_upgrade_undone;
+        waits
+            && (self.has_values || !leave.is_over_limit)
+            && !leave.is_history_lost
+            && !planted!(ServiceHistoryReplaced)
+    }
+
+    /// Returns whether a copy of the state lacks values that the group may still need.
+    pub(crate) const fn is_incomplete(self) -> bool {
+        self.has_ignored || self.has_dropped && self.is_ahead
+    }
+
+    /// Returns whether the history has to be set aside before a snapshot replaces it.
+    pub(crate) const fn needs_copy(self, leave: Leave) -> bool {
+        self.has_values || (self.has_ignored || self.has_dropped) && !leave.is_over_limit
+    }
+
+    /// Returns whether a snapshot should not wait until the log is full. Otherwise the replicas could later begin with different data.
+    pub(crate) const fn needs_snapshot(self) -> bool {
+        self.first_state || self.has_ignored
+    }
+
+    /// Returns [`dropped_by`](Self::dropped_by) for a snapshot of this state.
+    pub(crate) const fn dropped_by_snapshot(self) -> u32 {
+        match self.has_ignored || self.has_dropped {
+            true => self.program,
+            false => self.dropped_by,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) lacks: Lacks,
+    /// The flag is true for the fields of a newer program.
+    values: Vec<(LostValue, bool)>,
+}
+
+/// The record of one replica. Its state machine adds to it, and its host reads it.
+#[derive(Debug, Default)]
+pub struct Losses {
+    record: Mutex<Record>,
+    has_news: AtomicBool,
+}
+
+impl Losses {
+    pub(crate) fn new(program: u32) -> Self {
+        let losses = Self::default();
+        losses.record.lock().lacks.program = program;
+        losses.set_group_version(1);
+        losses
+    }
+
+    pub(crate) fn lacks(&self) -> Lacks {
+        self.record.lock().lacks
+    }
+
+    pub(crate) fn values(&self) -> Vec<(LostValue, bool)> {
+        self.record.lock().values.clone()
+    }
+
+    pub(crate) fn record(&self) -> Record {
+        self.record.lock().clone()
+    }
+
+    pub(crate) fn restore(&self, record: Record) {
+        *self.record.lock() = record;
+        self.has_news.store(true, Ordering::Release);
+    }
+
+    /// Returns whether a further field or reason has appeared since the last call.
+    pub(crate) fn take_news(&self) -> bool {
+        self.has_news.load(Ordering::Relaxed) && self.has_news.swap(false, Ordering::Acquire)
+    }
+
+    pub(crate) fn set_group_version(&self, version: u32) {
+        let lacks = &mut self.record.lock().lacks;
+        lacks.is_ahead = lacks.program > version;
+    }
+
+    pub(crate) fn lack_first_state(&self) {
+        self.record.lock().lacks.first_state = true;
+        self.has_news.store(true, Ordering::Release);
+    }
+
+    /// Records that a snapshot has replaced the state.
+    pub(crate) fn begin_again(&self, version: u32, dropped_by: u32) {
+        let lacks = &mut self.record.lock().lacks;
+        lacks.forget(dropped_by);
+        (lacks.events, lacks.is_ahead) = (lacks.events + 1, lacks.program > version);
+    }
+
+    /// Records values that the program with the version `writer` has written.
+    pub(crate) fn add(&self, writer: u32, lost: Vec<LostValue>) {
+        let Record { lacks, values } = &mut *self.record.lock();
+        for value in lost {
+            let is_newer = writer > lacks.program;
+            let flag = if is_newer {
+                &mut lacks.has_ignored
+            } else {
+                &mut lacks.has_dropped
+            };
+            let mut is_news = !std::mem::replace(flag, true);
+            (lacks.events, lacks.has_values) =
+                (lacks.events + 1, lacks.has_values || !value.is_blank);
+            let has_room = values.len() < MAX_VALUES;
+            match values
+                .iter_mut()
+                .find(|it| it.0.field == value.field && it.1 == is_newer)
+            {
+                Some((known, _)) => {
+                    known.count += value.count;
+                    if known.is_blank && !value.is_blank {
+                        (known.path, known.is_blank) = (value.path, false);
+                    }
+                }
+                None => {
+                    values.extend(has_room.then_some((value, is_newer)));
+                    is_news |= has_room;
+                }
+            }
+            self.has_news.fetch_or(is_news, Ordering::Release);
+        }
+    }
+
+    /// Records that a snapshot of a state with these lacks has replaced the history.
+    pub(crate) fn replaced(&self, saved: Lacks) {
+        let lacks = &mut self.record.lock().lacks;
+        lacks.first_state &= !saved.first_state;
+        // A state that has lost further values since then still lacks those.
+        if lacks.events == saved.events {
+            let first_state = lacks.first_state;
+            lacks.forget(saved.dropped_by_snapshot());
+            lacks.first_state = first_state;
+        }
+    }
+}
+
+impl Lacks {
+    const fn forget(&mut self, dropped_by: u32) {
+        (self.has_ignored, self.has_dropped, self.has_values) = (false, false, false);
+        (self.first_state, self.dropped_by) = (false, dropped_by);
+    }
+}

@@ -1,0 +1,152 @@
+//! The versions of the kinds that are services: what this host reports to the catalog, and what its replicas may do.
+//!
+//! The version of a kind rises in two steps. Each host first reports its program. When it sees that all hosts have this version, and its
+//! replicas have read their data, it reports that it is ready. The catalog raises the version when all hosts are ready. So all of them
+//! have run the new program at one moment, even if a report of a stopped host was outdated.
+
+use std::collections::BTreeMap;
+
+use super::{Reconciler, Stage};
+use crate::api::notice::Notice;
+use crate::group::Groups;
+use crate::node::tuning::PLAN_TICKS;
+use crate::placement::catalog::Program;
+use crate::placement::copy::CatalogCopy;
+use crate::service::KindVersion;
+use crate::storage::log::GroupId;
+use crate::storage::{Storage, read_version};
+
+/// What the replicas of one kind on this host show.
+#[derive(Clone, Copy, Default)]
+struct Replicas {
+    have_read: bool,
+    version: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Versions {
+    replicas: BTreeMap<String, Replicas>,
+    kinds: BTreeMap<String, KindVersion>,
+    programs: BTreeMap<String, Program>,
+}
+
+impl Reconciler {
+    fn replicas_of(&self, kind: &str, groups: &Groups, storage: &Storage) -> Replicas {
+        let mut all = Replicas {
+            have_read: true,
+            version: 1,
+        };
+        for (&id, incarnation) in self.incarnations.iter().filter(|it| it.1.mark.kind == kind) {
+            let running = groups
+                .get(id)
+                .filter(|_| matches!(incarnation.stage, Stage::Running));
+            all.have_read &= running.map_or_else(
+                || self.is_leaving(id) || !storage.has_entries(id),
+                |it| it.has_read(),
+            );
+            all.version = all.version.max(read_version(&storage.log(id)).unwrap_or(1));
+        }
+        all
+    }
+
+    pub(crate) fn review_versions(
+        &mut self,
+        catalog: &CatalogCopy,
+        groups: &Groups,
+        storage: &Storage,
+    ) {
+        if groups.now() % PLAN_TICKS != 0 || !catalog.is_usable() {
+            return;
+        }
+        let (head, settings) = (&catalog.view.catalog.head, &groups.settings);
+        let may_scan =
+            settings
+                .limits
+                .is_time_for(self.incarnations.len(), PLAN_TICKS, groups.now());
+        for (name, own) in Vec::from_iter(self.kinds.services()) {
+            let stored = head.version_of(&name);
+            if own > stored && may_scan {
+                let replicas = self.replicas_of(&name, groups, storage);
+                self.versions.replicas.insert(name.clone(), replicas);
+            }
+            let replicas = self
+                .versions
+                .replicas
+                .get(&name)
+                .copied()
+                .unwrap_or_default();
+            let others = head.programs_of(&name).filter(|it| it.0 != storage.me());
+            let others = Vec::from_iter(others.filter_map(|it| Some(it.1?.version)));
+            let possible = others
+                .iter()
+                .copied()
+                .fold(own.min(settings.held_version), u32::min);
+            let kind = KindVersion {
+                // Earlier releases have no versions of kinds, and a recovery can lose them.
+                allowed: if stored > 1 {
+                    stored
+                } else {
+                    replicas.version.max(1)
+                },
+                may_rise_soon: possible > stored,
+                newest: others.into_iter().max().unwrap_or(own),
+            };
+            if self.versions.kinds.insert(name.clone(), kind) != Some(kind) {
+                let of_kind = self.incarnations.iter().filter(|it| it.1.mark.kind == name);
+                self.due.extend(of_kind.map(|it| *it.0));
+            }
+            let has_read = replicas.have_read || planted!(ServiceUnreadLog);
+            let ready = if has_read && possible > stored {
+                possible
+            } else {
+                1
+            };
+            self.versions.programs.extend((own > 1).then_some((
+                name,
+                Program {
+                    version: own,
+                    ready,
+                },
+            )));
+        }
+    }
+
+    /// Returns the programs for the profile of this host.
+    pub(crate) const fn programs(&self) -> &BTreeMap<String, Program> {
+        &self.versions.programs
+    }
+
+    pub(super) fn pass_version(&self, id: GroupId, groups: &mut Groups) {
+        let kind = self
+            .mark_of(id)
+            .and_then(|it| self.versions.kinds.get(&it.kind));
+        if let Some((&kind, checks)) =
+            kind.zip(groups.get_mut(id).and_then(|it| it.checks.as_mut()))
+        {
+            checks.set_kind(kind);
+        }
+    }
+
+    pub(crate) fn notices(&self, catalog: &CatalogCopy) -> impl Iterator<Item = Notice> {
+        let head = &catalog.view.catalog.head;
+        self.versions
+            .programs
+            .iter()
+            .filter_map(move |(name, own)| {
+                let current = head
+                    .version_of(name)
+                    .max(self.versions.kinds.get(name)?.allowed);
+                let lagging = |level: fn(Program) -> u32| {
+                    let hosts = head
+                        .programs_of(name)
+                        .filter(|it| it.1.map_or(0, level) <= current);
+                    Some(Vec::from_iter(hosts.map(|it| catalog.view.name(it.0))))
+                        .filter(|it| !it.is_empty())
+                };
+                let members = (own.version > current)
+                    .then(|| lagging(|it| it.version).or_else(|| lagging(|it| it.ready)))??;
+                let of_kind = Some(name.clone());
+                Some(Notice::VersionWaits { of_kind, members })
+            })
+    }
+}

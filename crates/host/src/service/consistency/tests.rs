@@ -1,0 +1,115 @@
+//! Tests of the exchange of notes.
+
+use std::sync::Arc;
+
+use almadia::ConfState;
+
+use super::*;
+
+const NODES: [NodeId; 2] = [NodeId::new(1).unwrap(), NodeId::new(2).unwrap()];
+
+/// Returns the checks of a replica whose state needs two answers.
+fn with_state(at: usize, start: u32, byte: u8) -> Checks {
+    let rules = Rules {
+        version: 1,
+        stamp_command: Bytes::new(),
+        is_same: Arc::new(|_, _, other, _| Some(other.iter().all(|&it| it == other[0]))),
+        program: 0,
+        losses: Arc::default(),
+    };
+    let mut checks = Checks::new(
+        (NODES[at], start),
+        Some(rules),
+        (&Settings::new("".into()), None),
+        0,
+    )
+    .unwrap();
+    checks.max_note_bytes = 100;
+    checks.add(
+        CheckKind::States,
+        Some(Items::single(1, vec![byte; 150], true)),
+        1,
+        0,
+    );
+    checks
+}
+
+fn deliver(from: &mut Checks, to: &mut Checks, now: Instant) -> Option<DecodedCheck> {
+    let (_, note) = from.outbox.pop().expect("there is a note");
+    to.receive(from.me, &note, now, 0)
+}
+
+#[test]
+fn pieces_from_two_starts_of_a_replica_are_not_joined() {
+    let members = Membership::try_from(&ConfState::of_voters(NODES)).unwrap();
+    let now = Moment {
+        instant: Instant::now(),
+        clock: 0,
+        tick: 0,
+    };
+    let own = Condition {
+        is_idle: false,
+        is_paused: false,
+        is_verifying: false,
+        has_read: true,
+    };
+    let (mut asking, mut first, mut second) = (
+        with_state(0, 1, 0),
+        with_state(1, 1, 1),
+        with_state(1, 2, 2),
+    );
+    let at = now.instant;
+    first.tick(&members, now, own, &|_| false);
+    deliver(&mut first, &mut asking, at);
+    deliver(&mut asking, &mut first, at);
+    deliver(&mut first, &mut asking, at);
+    deliver(&mut asking, &mut second, at);
+    assert!(deliver(&mut second, &mut asking, at).is_none());
+
+    second.tick(&members, now, own, &|_| false);
+    let mut check = deliver(&mut second, &mut asking, at);
+    while check.is_none() {
+        deliver(&mut asking, &mut second, at);
+        check = deliver(&mut second, &mut asking, at);
+    }
+    assert_eq!(check.unwrap().run().difference, None);
+}
+
+#[test]
+fn only_a_service_needs_memory_for_its_agenda() {
+    for is_service in [false, true] {
+        let mut checks = with_state(0, 1, 7);
+        checks.rules.take_if(|_| !is_service);
+        checks.set_agenda(crate::machine::Agenda::default(), 0);
+        assert_eq!(checks.schedule.is_some(), is_service);
+    }
+}
+
+#[test]
+fn a_returning_host_is_asked_once_and_then_rarely() {
+    let mut checks = with_state(0, 1, 7);
+    checks.rules = None;
+    let members = Membership::try_from(&ConfState::of_voters(NODES)).unwrap();
+    let own = Condition {
+        is_idle: true,
+        is_paused: false,
+        is_verifying: false,
+        has_read: true,
+    };
+    let instant = Instant::now();
+    let at = |tick| Moment {
+        instant,
+        clock: 0,
+        tick,
+    };
+    assert!(!checks.tick(&members, at(0), own, &|_| true));
+    assert!(checks.ask_once(false));
+    let mut tick = IDLE_STANDING_TICKS;
+    for (wait, can_be_cut) in [(8, false), (24, true)] {
+        assert!(checks.tick(&members, at(tick), own, &|_| false));
+        assert_eq!(checks.outbox.drain(..).count(), 1);
+        assert_eq!(checks.until_due(tick), wait * IDLE_STANDING_TICKS);
+        assert_eq!(checks.ask_once(true), can_be_cut);
+        tick += wait * IDLE_STANDING_TICKS;
+    }
+}

@@ -1,0 +1,156 @@
+//! When the version of a group rises.
+//!
+//! A group on all hosts asks all its members. A placed group follows its kind, about which the catalog asks all hosts.
+
+use almadia::{Membership, NodeId};
+
+use super::Checks;
+use crate::node::tuning::{ELECTION_TICKS, UNDONE_TICKS};
+
+/// What a host knows about the kind of a placed service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KindVersion {
+    /// The version of the kind.
+    pub(crate) allowed: u32,
+    /// Whether no host is known to prevent the version of this program.
+    pub(crate) may_rise_soon: bool,
+    /// The highest version of a program on any host.
+    pub(crate) newest: u32,
+}
+
+impl KindVersion {
+    pub(crate) const UNKNOWN: Self = Self {
+        allowed: 1,
+        may_rise_soon: true,
+        newest: u32::MAX,
+    };
+}
+
+/// What a leader knows about its own replica.
+#[derive(Clone, Copy)]
+pub(crate) struct Progress {
+    /// Whether the group has all members of the cluster.
+    pub(crate) is_complete: bool,
+    /// Whether the program has read all data that the replica had when it was opened.
+    pub(crate) has_read: bool,
+    pub(crate) applied: u64,
+    pub(crate) last_entry: u64,
+}
+
+/// A version that all members have allowed at this tick, when the log ended with this entry.
+#[derive(Clone, Copy)]
+pub(super) struct Rise {
+    version: u32,
+    tick: u64,
+    last_entry: u64,
+}
+
+impl Checks {
+    /// Returns whether the program has a higher version than the group.
+    pub(crate) fn is_ahead(&self) -> bool {
+        self.agenda().version < self.version()
+    }
+
+    /// Returns the highest version that this replica allows.
+    pub(super) fn allows(&self, has_read: bool) -> u32 {
+        match has_read || planted!(ServiceUnreadLog) {
+            true => self.version().min(self.held_version),
+            false => 0,
+        }
+    }
+
+    pub(crate) fn set_kind(&mut self, kind: KindVersion) {
+        // An earlier release does not know the versions of kinds.
+        if self.is_service() && self.knows_versions {
+            self.schedule.get_or_insert_default().kind = Some(kind);
+        }
+    }
+
+    fn kind(&self) -> Option<KindVersion> {
+        self.schedule
+            .as_ref()?
+            .kind
+            .filter(|_| !planted!(ServiceKindIgnored))
+    }
+
+    /// Returns the version that everything allows now, and whether it may be higher in a moment.
+    fn allowed(&self, members: &Membership, own: Progress, tick: u64) -> (u32, bool) {
+        let others = members.members().into_iter().filter(|&it| it != self.me);
+        let peers = Vec::from_iter(others.map(|id| self.fresh(id, tick)));
+        let known = peers.iter().flatten();
+        if let Some(kind) = self.kind() {
+            let programs = known
+                .map(|it| it.version)
+                .chain([self.version(), kind.allowed]);
+            return (
+                programs.min().filter(|_| own.has_read).unwrap_or(0),
+                kind.may_rise_soon,
+            );
+        }
+        let lowest = known
+            .map(|it| it.allows)
+            .fold(self.allows(own.has_read), u32::min);
+        match (own.is_complete || !self.knows_versions) && peers.iter().all(Option::is_some) {
+            true if planted!(ServiceEarlyVersion) => (self.version(), false),
+            true => (lowest, false),
+            false => (0, lowest > self.agenda().version),
+        }
+    }
+
+    /// Returns the version for the next stamp. `None` if the first commands of a group should wait for the version of its programs.
+    pub(super) fn next_version(
+        &mut self,
+        members: &Membership,
+        own: Progress,
+        tick: u64,
+    ) -> Option<u32> {
+        let (current, is_new) = (self.agenda().version, self.agenda().time == 0);
+        let (version, may_rise_soon) = self.allowed(members, own, tick);
+        let schedule = self.schedule.get_or_insert_default();
+        schedule.rise.take_if(|it| it.version != version);
+        if version <= current {
+            return (!(is_new && may_rise_soon && tick < ELECTION_TICKS)).then_some(current);
+        }
+        let last_entry = own.last_entry;
+        let rise = *schedule.rise.get_or_insert(Rise {
+            version,
+            tick,
+            last_entry,
+        });
+        // A host can have gone back after its last standing. And the last entries can be from an old program.
+        let has_confirmed =
+            |id: NodeId| id == self.me || self.peers.get(&id).is_some_and(|it| it.tick > rise.tick);
+        let is_confirmed =
+            self.kind().is_some() || members.members().into_iter().all(has_confirmed);
+        let is_safe = is_new || is_confirmed && own.applied >= rise.last_entry;
+        Some(if is_safe { version } else { current })
+    }
+
+    /// Returns the members for which the version of a group on all hosts waits.
+    pub(crate) fn awaited(&self, members: &Membership, has_read: bool, tick: u64) -> Vec<NodeId> {
+        let allows = |id| match id == self.me {
+            true => self.allows(has_read),
+            false => self.fresh(id, tick).map_or(0, |it| it.allows),
+        };
+        let mut awaited = members.members();
+        awaited.retain(|&it| self.kind().is_none() && allows(it) <= self.agenda().version);
+        awaited
+    }
+
+    /// Notes whether any host may run a newer program than this one.
+    pub(super) fn watch_programs(&mut self, others: &[NodeId], tick: u64) {
+        let of = |&id: &NodeId| self.fresh(id, tick).map_or(u32::MAX, |it| it.version);
+        let newest = self
+            .kind()
+            .map_or_else(|| others.iter().map(of).max(), |it| Some(it.newest));
+        if newest > Some(self.version()) {
+            self.schedule.get_or_insert_default().newer_seen = tick;
+        }
+    }
+
+    pub(crate) fn is_upgrade_undone(&self, tick: u64) -> bool {
+        self.schedule
+            .as_ref()
+            .is_some_and(|it| tick - it.newer_seen > UNDONE_TICKS)
+    }
+}

@@ -1,0 +1,240 @@
+//! The rules for data that another program may have written: which differences a program accepts, and which it refuses.
+//!
+//! | difference | from an older program | from the same version | from a newer program | in a reply | in a question |
+//! |---|---|---|---|---|---|
+//! | an unknown field | dropped | refused | ignored | ignored | refused |
+//! | an unknown field that fits a missing one | dropped | refused | refused | refused | refused |
+//! | another text, variant or shape | dropped | refused | refused | accepted | refused |
+//! | another number | refused | refused | refused | refused | refused |
+
+use std::cmp::Ordering;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::depth::{Survey, survey};
+use super::format::{decode_and_compare, encode};
+use super::structure::{Change, Difference};
+use crate::api::notice::LostValue;
+use crate::machine::Steps;
+
+/// With more missing fields than this, an unknown field counts as renamed without a test.
+const MAX_PROBES: usize = 32;
+
+pub(super) fn describe(difference: &Difference) -> String {
+    let Difference { field, path, .. } = difference;
+    let place = match path.is_empty() {
+        true => "the value".to_owned(),
+        false => format!("`{path}`"),
+    };
+    match difference.change {
+        Change::Lost | Change::Renamed => format!("unknown field or value `{field}` at {place}"),
+        Change::Gained => format!("{place} appears"),
+        Change::Corrupted | Change::Widened => format!("{place} becomes another number"),
+        Change::Converted => format!("{place} is unknown, or has another type"),
+    }
+}
+
+/// A decoded value, and how it differs from its bytes.
+pub(super) struct Reading<'a, T> {
+    bytes: &'a [u8],
+    steps: &'a Steps,
+    pub(super) value: T,
+    pub(super) differences: Vec<Difference>,
+    /// The fields that the program knows, but has left out because of `skip_serializing_if`.
+    skipped: Vec<&'static str>,
+}
+
+impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
+    pub(super) fn of(bytes: &'a [u8], steps: &'a Steps) -> Result<Self, String> {
+        let (value, mut differences) = decode_and_compare::<T>(bytes, steps)?;
+        let needs_survey = |it: &Difference| matches!(it.change, Change::Lost | Change::Widened);
+        let Survey {
+            skipped,
+            has_huge_number,
+        } = match differences.iter().any(needs_survey) {
+            true => survey(&value, steps),
+            false => Survey::default(),
+        };
+        differences.retain(|it| match it.change {
+            Change::Lost => !(it.is_blank && skipped.contains(&&*it.field)),
+            Change::Widened => has_huge_number,
+            Change::Gained | Change::Renamed | Change::Corrupted | Change::Converted => true,
+        });
+        Ok(Self {
+            bytes,
+            steps,
+            value,
+            differences,
+            skipped,
+        })
+    }
+
+    /// Returns an error for the first number that has changed, and for the first difference that `is_refused` selects.
+    fn refuse(&self, is_refused: impl Fn(&Difference) -> bool) -> Result<(), String> {
+        let is_number = |it: &Difference| matches!(it.change, Change::Corrupted | Change::Widened);
+        let refused = self
+            .differences
+            .iter()
+            .find(|it| is_number(it) || is_refused(it));
+        refused.map_or(Ok(()), |it| Err(describe(it)))
+    }
+
+    /// Returns whether the value of an unknown field would also fit a field that is missing in the data.
+    fn may_be_renamed(&self, lost: &Difference) -> bool {
+        let skipped = self.skipped.iter().copied().filter(|_| !lost.is_nil);
+        let names = lost.rivals.iter().map(String::as_str).chain(skipped);
+        let fits = |name: &str| {
+            let mut bytes = self.bytes[..lost.key.start].to_vec();
+            drop(encode(&name, &mut bytes));
+            bytes.extend_from_slice(&self.bytes[lost.key.end..]);
+            // The name can belong to another struct.
+            let is_unknown =
+                |it: &Difference| it.change == Change::Lost && it.key.start == lost.key.start;
+            let read = decode_and_compare::<T>(&bytes, self.steps);
+            read.is_ok_and(|it| !it.1.iter().any(is_unknown))
+        };
+        lost.change == Change::Lost
+            && (names.clone().count() > MAX_PROBES || names.clone().any(fits))
+    }
+
+    /// Returns an error unless the value has everything.
+    pub(super) fn check_complete(&self) -> Result<(), String> {
+        self.refuse(is_loss)
+    }
+}
+
+const fn is_loss(difference: &Difference) -> bool {
+    matches!(difference.change, Change::Lost | Change::Converted)
+}
+
+/// Decodes a command or a state, and returns the values that it lacks. `writer` compares the version of its writer with the own one.
+#[inline]
+pub(super) fn stored<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    writer: Ordering,
+) -> Result<(T, Vec<LostValue>), String> {
+    let steps = Steps::default();
+    let mut reading = Reading::<T>::of(bytes, &steps)?;
+    if reading.differences.is_empty() {
+        return Ok((reading.value, Vec::new()));
+    }
+    match writer {
+        Ordering::Less => reading.refuse(|_| false),
+        Ordering::Equal if planted!(ServiceUnknownField) => Ok(()),
+        Ordering::Equal => reading.check_complete(),
+        Ordering::Greater => reading.refuse(|it| {
+            it.change == Change::Converted
+                || reading.may_be_renamed(it) && !planted!(ServiceRenamedField)
+        }),
+    }?;
+    // To an older program, a new field can look like a renamed one by chance.
+    reading
+        .differences
+        .retain(|it| is_loss(it) || it.change == Change::Renamed && writer.is_gt());
+    let lost = reading.differences.into_iter().map(|it| LostValue {
+        field: it.field,
+        path: it.path,
+        count: it.count,
+        is_blank: it.is_blank,
+    });
+    Ok((reading.value, lost.collect()))
+}
+
+/// Decodes a reply or an answer.
+pub(crate) fn reply<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let steps = Steps::default();
+    let reading = Reading::<T>::of(bytes, &steps)?;
+    reading.refuse(|it| reading.may_be_renamed(it))?;
+    Ok(reading.value)
+}
+
+/// Decodes a question. An unknown field would often make the answer wrong, unless it is `None`.
+pub(crate) fn question<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let steps = Steps::default();
+    let checked = Reading::<T>::of(bytes, &steps).and_then(|reading| {
+        reading.refuse(|it| is_loss(it) && (!it.is_nil || reading.may_be_renamed(it)))?;
+        Ok(reading.value)
+    });
+    checked.map_err(|it| format!("the leader cannot use the question: {it}. Ask again when all hosts have the same program"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::service::format::encoded;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Tagged {
+        Put {
+            key: String,
+            #[serde(default)]
+            count: u64,
+        },
+        Mail {
+            #[serde(skip_serializing_if = "Option::is_none")]
+            mail: Option<String>,
+        },
+        #[serde(other)]
+        Other,
+    }
+
+    fn lost(value: &Value, writer: Ordering) -> Result<Vec<String>, String> {
+        let (_, lost) = stored::<Tagged>(&encoded(value), writer)?;
+        Ok(lost.into_iter().map(|it| it.path).collect())
+    }
+
+    #[test]
+    fn attributes_do_not_hide_unknown_fields_and_variants() {
+        let put = json!({"kind": "Put", "key": "a", "count": 1, "ttl": 0});
+        assert_eq!(
+            lost(&put, Ordering::Equal),
+            Err("unknown field or value `ttl` at `ttl`".into())
+        );
+        for writer in [Ordering::Less, Ordering::Greater] {
+            assert_eq!(lost(&put, writer), Ok(vec!["ttl".into()]));
+        }
+        assert!(lost(&json!({"kind": "Take"}), Ordering::Greater).is_err());
+        assert_eq!(
+            lost(&json!({"kind": "Put", "key": "a"}), Ordering::Equal),
+            Ok(Vec::new())
+        );
+    }
+
+    #[test]
+    fn a_renamed_field_is_not_an_added_one() {
+        for renamed in [
+            json!({"kind": "Put", "key": "a", "number": 7}),
+            json!({"kind": "Mail", "email": "a"}),
+        ] {
+            assert!(lost(&renamed, Ordering::Greater).is_err(), "{renamed}");
+            assert!(reply::<Tagged>(&encoded(&renamed)).is_err(), "{renamed}");
+        }
+        for added in [
+            json!({"kind": "Put", "key": "a", "note": "a"}),
+            json!({"kind": "Mail", "size": 7}),
+        ] {
+            assert_eq!(
+                lost(&added, Ordering::Greater).map(|it| it.len()),
+                Ok(1),
+                "{added}"
+            );
+            assert!(reply::<Tagged>(&encoded(&added)).is_ok(), "{added}");
+            assert!(question::<Tagged>(&encoded(&added)).is_err(), "{added}");
+        }
+        assert!(question::<Tagged>(&encoded(&json!({"kind": "Mail", "filter": null}))).is_ok());
+    }
+
+    #[test]
+    fn a_negative_number_does_not_become_a_huge_one() {
+        assert_eq!(
+            stored::<i128>(&encoded(&-1), Ordering::Less),
+            Ok((-1, Vec::new()))
+        );
+        assert!(stored::<u128>(&encoded(&-1), Ordering::Less).is_err());
+    }
+}

@@ -1,0 +1,482 @@
+//! The structural comparison: what an encoded value has lost when a program has decoded it and encoded it again.
+//!
+//! serde ignores unknown fields, and attributes such as `flatten` and `other` hide them from any deserializer. So only the second
+//! encoding shows what the program has understood. The order of lists does not count here, because that of a `HashSet` changes.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fmt::Write;
+use std::ops::Range;
+
+use super::value::{Shape, Value, Values, hash_of, whole};
+
+/// Further differences are left out. This many occur only if the keys of a map are data.
+const MAX_DIFFERENCES: usize = 256;
+const MAX_NAME_CHARS: usize = 60;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Change {
+    /// The copy lacks a field.
+    Lost,
+    /// Only the copy has a field.
+    Gained,
+    /// The copy has the value of a field under another name.
+    Renamed,
+    /// The copy has another number.
+    Corrupted,
+    /// A negative integer has got 128 bits. Their bytes do not show whether it still has its sign.
+    Widened,
+    /// The copy has another text, variant or shape.
+    Converted,
+}
+
+/// All places at which the same field of the same struct has the same change.
+#[derive(Debug)]
+pub(super) struct Difference {
+    pub(super) change: Change,
+    pub(super) field: String,
+    /// The first place.
+    pub(super) path: String,
+    pub(super) count: u64,
+    /// Whether all these values are [blank](Value::is_blank), and whether all are `None`.
+    pub(super) is_blank: bool,
+    pub(super) is_nil: bool,
+    /// For a lost field: the position of one key in the original, and the names that the copy has gained beside it.
+    pub(super) key: Range<usize>,
+    pub(super) rivals: Vec<String>,
+}
+
+#[derive(Clone, Copy)]
+enum Step<'a> {
+    Key(Value<'a>),
+    Index(usize),
+}
+
+type Entry<'a> = (Value<'a>, Value<'a>);
+
+struct Walk<'a> {
+    original: &'a [u8],
+    path: Vec<Step<'a>>,
+    found: Vec<Difference>,
+    positions: HashMap<(Change, u64), usize>,
+}
+
+/// Returns how `copy` differs from the first value in `original`.
+pub(super) fn differences(original: &[u8], copy: &[u8]) -> Vec<Difference> {
+    let mut walk = Walk::new(original);
+    if let Some(((original, _), (copy, _))) = Value::split(original).zip(Value::split(copy)) {
+        // This is the usual case with a `HashMap`, and it needs no memory.
+        if original.0.len() != copy.0.len() || hash(original) != hash(copy) {
+            walk.compare(original, copy);
+        }
+    }
+    walk.found
+}
+
+fn hash(value: Value<'_>) -> u64 {
+    value.unordered_hash(&|_| true)
+}
+
+fn label(key: Value<'_>) -> String {
+    match (key.name(), key.shape()) {
+        (Some(name), _) => name.chars().take(MAX_NAME_CHARS).collect(),
+        (None, Shape::Integer(number)) => number.to_string(),
+        (None, _) => "?".to_owned(),
+    }
+}
+
+/// Returns how a value has changed, if the two are not both lists or both maps. A wider type is no change.
+fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<Change> {
+    let are_same_bytes = |list: Values<'_>, bytes: &[u8]| {
+        let byte = |it: Value<'_>| {
+            if let Shape::Integer(it) = it.shape() {
+                u8::try_from(it).ok()
+            } else {
+                None
+            }
+        };
+        list.map(byte).eq(bytes.iter().copied().map(Some))
+    };
+    let is_same_number = match (original.shape(), copy.shape()) {
+        (Shape::Integer(old), Shape::Integer(new)) => old == new,
+        (Shape::Float(old), Shape::Float(new)) => {
+            old.total_cmp(&new).is_eq() || old.is_nan() && new.is_nan()
+        }
+        (Shape::Integer(integer), Shape::Float(float))
+        | (Shape::Float(float), Shape::Integer(integer)) => whole(float) == Some(integer),
+        (Shape::Integer(integer @ ..0), Shape::Blob(bytes)) if bytes == integer.to_be_bytes() => {
+            return Some(Change::Widened);
+        }
+        (Shape::Integer(integer), Shape::Blob(bytes))
+        | (Shape::Blob(bytes), Shape::Integer(integer))
+            if bytes.len() == 16 =>
+        {
+            bytes == integer.to_be_bytes()
+        }
+        (Shape::Text(old) | Shape::Blob(old), Shape::Text(new) | Shape::Blob(new))
+            if old == new =>
+        {
+            true
+        }
+        (Shape::List(list), Shape::Blob(bytes)) | (Shape::Blob(bytes), Shape::List(list))
+            if are_same_bytes(list, bytes) =>
+        {
+            true
+        }
+        _ => return (!contains_all(copy, original, true)).then_some(Change::Converted),
+    };
+    (!is_same_number).then_some(Change::Corrupted)
+}
+
+/// Returns whether a value has all simple values of another one, under any names.
+pub(super) fn has_all_values(outer: &[u8], inner: &[u8]) -> bool {
+    let both = Value::split(outer).zip(Value::split(inner));
+    both.is_some_and(|(outer, inner)| contains_all(outer.0, inner.0, false))
+}
+
+/// Returns whether a value has all simple values of another one in any place, and possibly all its names.
+fn contains_all(outer: Value<'_>, inner: Value<'_>, with_names: bool) -> bool {
+    let mut missing: HashMap<u64, i64> = HashMap::new();
+    for (value, sign) in [(inner, 1), (outer, -1)] {
+        value.walk(&mut |it, is_key| {
+            let is_simple = !matches!(it.shape(), Shape::List(_) | Shape::Map(_));
+            if is_key && with_names || !is_key && is_simple {
+                *missing.entry(hash(it)).or_default() += sign;
+            }
+        });
+    }
+    missing.values().all(|&it| it <= 0)
+}
+
+/// Pairs the items with equal hashes, in their order. Returns the pairs, and the other items of each side.
+fn pair<T: Copy>(
+    old: Vec<T>,
+    new: Vec<T>,
+    hash: impl Fn(&T) -> u64,
+) -> (Vec<(T, T)>, Vec<T>, Vec<T>) {
+    let mut free: BTreeMap<(u64, usize), T> = new
+        .into_iter()
+        .enumerate()
+        .map(|(at, it)| ((hash(&it), at), it))
+        .collect();
+    let (mut pairs, mut single) = (Vec::new(), Vec::new());
+    for item in old {
+        let hash = hash(&item);
+        let first = free
+            .range((hash, 0)..=(hash, usize::MAX))
+            .next()
+            .map(|it| *it.0);
+        match first.and_then(|it| free.remove(&it)) {
+            Some(other) => pairs.push((item, other)),
+            None => single.push(item),
+        }
+    }
+    let mut others = Vec::from_iter(free);
+    others.sort_unstable_by_key(|it| it.0.1);
+    (pairs, single, others.into_iter().map(|it| it.1).collect())
+}
+
+impl<'a> Walk<'a> {
+    fn new(original: &'a [u8]) -> Self {
+        Self {
+            original,
+            path: Vec::new(),
+            found: Vec::new(),
+            positions: HashMap::new(),
+        }
+    }
+
+    fn compare(&mut self, original: Value<'a>, copy: Value<'a>) {
+        match (original.shape(), copy.shape()) {
+            _ if original == copy => {}
+            (Shape::Map(original), Shape::Map(copy)) => self.compare_maps(original, copy),
+            (Shape::List(original), Shape::List(copy)) => self.compare_lists(original, copy),
+            _ => {
+                if let Some(change) = change_of(original, copy) {
+                    self.note(change, original, 0);
+                }
+            }
+        }
+    }
+
+    fn inside<R>(&mut self, step: Step<'a>, work: impl FnOnce(&mut Self) -> R) -> R {
+        self.path.push(step);
+        let result = work(self);
+        self.path.pop();
+        result
+    }
+
+    fn compare_maps(&mut self, mut original: Values<'a>, mut copy: Values<'a>) {
+        // The names of its fields tell one struct from another.
+        let owner = copy
+            .entries()
+            .take(64)
+            .map(|it| hash_of(it.0.0))
+            .fold(0, u64::wrapping_add);
+        let (mut lost, mut gained) = (Vec::new(), Vec::new());
+        loop {
+            match [&mut original, &mut copy].map(|it| it.next().zip(it.next())) {
+                [None, None] => break,
+                [Some(old), Some(new)] if old.0 == new.0 => {
+                    self.inside(Step::Key(old.0), |it| it.compare(old.1, new.1))
+                }
+                [old, new] => {
+                    lost.extend(old);
+                    gained.extend(new);
+                }
+            }
+        }
+        if lost.is_empty() && gained.is_empty() {
+            return;
+        }
+        let (pairs, lost, gained) = pair(lost, gained, |it| it.0.digest());
+        for (old, new) in pairs {
+            self.inside(Step::Key(old.0), |it| it.compare(old.1, new.1));
+        }
+        let (lost, gained) = self.compare_complex_keys(lost, gained);
+        self.note_fields(lost, &gained, owner);
+    }
+
+    /// Compares the entries whose keys are no texts, like the items of a list. Returns the others.
+    fn compare_complex_keys(
+        &mut self,
+        lost: Vec<Entry<'a>>,
+        gained: Vec<Entry<'a>>,
+    ) -> (Vec<Entry<'a>>, Vec<Entry<'a>>) {
+        let [(lost, old), (gained, new)] =
+            [lost, gained].map(|all| all.into_iter().partition(|it| it.0.name().is_some()));
+        self.compare_items(
+            old,
+            new,
+            |it: &Entry<'a>| it.0,
+            |walk, old, new| {
+                walk.inside(Step::Key(old.0), |it| match new {
+                    Some(new) => {
+                        it.compare(old.0, new.0);
+                        it.compare(old.1, new.1);
+                    }
+                    None => drop(it.note(Change::Converted, old.1, 0)),
+                });
+            },
+        );
+        (lost, gained)
+    }
+
+    fn note_fields(&mut self, lost: Vec<Entry<'a>>, gained: &[Entry<'a>], owner: u64) {
+        let (mut renamed, mut lost, mut gained) = pair(lost, gained.to_vec(), |it| hash(it.1));
+        if let ([old], [new]) = (&lost[..], &gained[..]) {
+            // A renamed field can also have got further fields.
+            let mut inner = Self::new(self.original);
+            inner.compare(old.1, new.1);
+            if inner
+                .found
+                .iter()
+                .all(|it| matches!(it.change, Change::Gained | Change::Renamed))
+            {
+                renamed.extend(lost.pop().zip(gained.pop()));
+            }
+        }
+        for ((key, value), _) in renamed {
+            self.inside(Step::Key(key), |it| it.note(Change::Renamed, value, owner));
+        }
+        for (key, value) in lost {
+            let start = key.0.as_ptr().addr() - self.original.as_ptr().addr();
+            if let Some(at) = self.inside(Step::Key(key), |it| it.note(Change::Lost, value, owner))
+            {
+                let rivals = gained
+                    .iter()
+                    .take(64)
+                    .filter_map(|it| Some(it.0.name()?.to_owned()));
+                (self.found[at].key, self.found[at].rivals) =
+                    (start..start + key.0.len(), rivals.collect());
+            }
+        }
+        for (key, value) in gained {
+            self.inside(Step::Key(key), |it| it.note(Change::Gained, value, owner));
+        }
+    }
+
+    fn compare_lists(&mut self, original: Values<'a>, copy: Values<'a>) {
+        let same = original.zip(copy).take_while(|it| it.0 == it.1).count();
+        let [old, new] = [original, copy].map(|it| it.enumerate().skip(same).collect());
+        self.compare_items(
+            old,
+            new,
+            |it: &(usize, Value<'a>)| it.1,
+            |walk, old, new| {
+                walk.inside(Step::Index(old.0), |it| match new {
+                    Some(new) => it.compare(old.1, new.1),
+                    None => drop(it.note(Change::Converted, old.1, 0)),
+                });
+            },
+        );
+    }
+
+    /// Finds the copy of each item by the fields that both sides have, or else by its position among the rest.
+    fn compare_items<T: Copy>(
+        &mut self,
+        old: Vec<T>,
+        new: Vec<T>,
+        value: impl Fn(&T) -> Value<'a>,
+        compare: impl Fn(&mut Self, T, Option<T>),
+    ) {
+        let [old_keys, new_keys] = [&old, &new].map(|items| {
+            let mut keys = HashSet::new();
+            for item in items {
+                value(item).walk(&mut |it, is_key| keys.extend(is_key.then_some(it.0)));
+            }
+            keys
+        });
+        let is_common = |key: Value<'a>| old_keys.contains(key.0) && new_keys.contains(key.0);
+        let (pairs, old, new) = pair(old, new, |it| value(it).unordered_hash(&is_common));
+        pairs
+            .into_iter()
+            .for_each(|(old, new)| compare(self, old, Some(new)));
+        let mut new = new.into_iter();
+        old.into_iter()
+            .for_each(|old| compare(self, old, new.next()));
+    }
+
+    /// Records a change at the current path. Returns the position of its difference if this value is the best example so far.
+    fn note(&mut self, change: Change, value: Value<'a>, owner: u64) -> Option<usize> {
+        let key = |it: &Step<'a>| {
+            if let Step::Key(key) = it {
+                key.name().map(|_| *key)
+            } else {
+                None
+            }
+        };
+        let field = self.path.iter().rev().find_map(key);
+        let id = (change, field.map_or(0, |it| hash_of(it.0)) ^ owner);
+        let (is_blank, is_nil) = (value.is_blank(), matches!(value.shape(), Shape::Nil));
+        let at = match self.positions.get(&id) {
+            Some(&at) => at,
+            None if self.found.iter().filter(|it| it.change == change).count()
+                >= MAX_DIFFERENCES =>
+            {
+                return None;
+            }
+            None => {
+                self.positions.insert(id, self.found.len());
+                let field = field.map(label).unwrap_or_default();
+                let (path, key, rivals) = (String::new(), 0..0, Vec::new());
+                self.found.push(Difference {
+                    change,
+                    field,
+                    path,
+                    count: 0,
+                    is_blank,
+                    is_nil,
+                    key,
+                    rivals,
+                });
+                self.found.len() - 1
+            }
+        };
+        let known = &self.found[at];
+        let is_better = known.count == 0 || known.is_blank && !is_blank || known.is_nil && !is_nil;
+        let path = is_better.then(|| self.describe_path());
+        let known = &mut self.found[at];
+        (known.count, known.is_blank, known.is_nil) = (
+            known.count + 1,
+            known.is_blank && is_blank,
+            known.is_nil && is_nil,
+        );
+        known.path = path?;
+        Some(at)
+    }
+
+    fn describe_path(&self) -> String {
+        let mut text = String::new();
+        for step in &self.path {
+            let _infallible = match *step {
+                Step::Key(key) if key.name().is_none() => write!(text, "[{}]", label(key)),
+                Step::Key(key) if text.is_empty() => write!(text, "{}", label(key)),
+                Step::Key(key) => write!(text, ".{}", label(key)),
+                Step::Index(at) => write!(text, "[{at}]"),
+            };
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn changes(
+        original: &impl serde::Serialize,
+        copy: &impl serde::Serialize,
+    ) -> Vec<(Change, String, u64)> {
+        let (original, copy) = (
+            rmp_serde::to_vec(original).unwrap(),
+            rmp_serde::to_vec(copy).unwrap(),
+        );
+        let found = differences(&original, &copy).into_iter();
+        found.map(|it| (it.change, it.path, it.count)).collect()
+    }
+
+    #[test]
+    fn a_field_is_found_in_the_items_of_a_shuffled_set() {
+        let original = json!({"users": [{"id": 1, "note": "a"}, {"id": 2, "note": "b"}, {"id": 3, "note": ""}]});
+        let copy = json!({"users": [{"id": 3}, {"id": 1}, {"id": 2}]});
+        assert_eq!(
+            changes(&original, &copy),
+            [(Change::Lost, "users[0].note".into(), 3)]
+        );
+    }
+
+    #[test]
+    fn a_value_under_another_name_is_not_lost() {
+        let original = json!({"id": 1, "mail": "a"});
+        assert_eq!(
+            changes(&original, &json!({"email": "a", "id": 1})),
+            [(Change::Renamed, "mail".into(), 1)]
+        );
+        let forgotten = changes(&original, &json!({"email": null, "id": 1}));
+        assert_eq!(
+            forgotten,
+            [
+                (Change::Lost, "mail".into(), 1),
+                (Change::Gained, "email".into(), 1)
+            ]
+        );
+    }
+
+    #[test]
+    fn wider_types_are_no_change_and_other_numbers_are() {
+        let blob = bytes::Bytes::from_static(&[1, 200]);
+        assert_eq!(
+            changes(&(5_u8, 0.5_f32, 7, [1, 200]), &(5_u128, 0.5_f64, 7.0, blob)),
+            []
+        );
+        let large = (1_u64 << 53) + 1;
+        assert_eq!(
+            changes(&json!({"n": large}), &json!({"n": large as f64})),
+            [(Change::Corrupted, "n".into(), 1)]
+        );
+    }
+
+    #[test]
+    fn a_missing_item_or_entry_is_a_change() {
+        assert_eq!(
+            changes(&[1, 2, 2], &[2, 1]),
+            [(Change::Converted, "[2]".into(), 1)]
+        );
+        let (original, copy) = (BTreeMap::from([(1, 5), (2, 6)]), BTreeMap::from([(2, 6)]));
+        assert_eq!(
+            changes(&original, &copy),
+            [(Change::Converted, "[1]".into(), 1)]
+        );
+    }
+
+    #[test]
+    fn deep_values_take_little_time() {
+        let nested = |inner| (0..120).fold(inner, |inner, _| json!([0, inner]));
+        assert_eq!(
+            changes(&nested(json!({"a": 1})), &nested(json!({}))).len(),
+            1
+        );
+    }
+}

@@ -1,0 +1,244 @@
+//! A view of an encoded value, which needs neither its type nor any memory.
+
+use rmp::Marker;
+
+/// Stands for NaN in a [rewritten](Value::rewrite) value. It is exact in both sizes of floats.
+const ANY_NUMBER: f32 = 1.234_567e-30;
+
+/// The bytes of exactly one value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Value<'a>(pub(super) &'a [u8]);
+
+#[derive(Clone, Copy)]
+pub(super) enum Shape<'a> {
+    Nil,
+    Bool(bool),
+    Integer(i128),
+    Float(f64),
+    Text(&'a [u8]),
+    Blob(&'a [u8]),
+    List(Values<'a>),
+    /// The keys and the values alternate.
+    Map(Values<'a>),
+}
+
+/// Values that follow each other.
+#[derive(Clone, Copy)]
+pub(super) struct Values<'a>(&'a [u8]);
+
+/// The sizes of the header of a value and of its own data, and the number of the values that it contains.
+struct Head {
+    header: usize,
+    data: usize,
+    parts: usize,
+}
+
+fn number(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0, |all, &it| all << 8 | u64::from(it))
+}
+
+fn head(bytes: &[u8]) -> Option<Head> {
+    let length = |size: usize| Some(number(bytes.get(1..=size)?) as usize);
+    let (size, data, parts) = match Marker::from_u8(*bytes.first()?) {
+        Marker::FixArray(count) => (0, 0, count.into()),
+        Marker::Array16 => (2, 0, length(2)?),
+        Marker::Array32 => (4, 0, length(4)?),
+        Marker::FixMap(count) => (0, 0, 2 * usize::from(count)),
+        Marker::Map16 => (2, 0, 2 * length(2)?),
+        Marker::Map32 => (4, 0, length(4)?.checked_mul(2)?),
+        Marker::FixPos(_) | Marker::FixNeg(_) | Marker::Null | Marker::True | Marker::False => {
+            (0, 0, 0)
+        }
+        Marker::U8 | Marker::I8 => (0, 1, 0),
+        Marker::U16 | Marker::I16 | Marker::FixExt1 => (0, 2, 0),
+        Marker::FixExt2 => (0, 3, 0),
+        Marker::U32 | Marker::I32 | Marker::F32 => (0, 4, 0),
+        Marker::FixExt4 => (0, 5, 0),
+        Marker::U64 | Marker::I64 | Marker::F64 => (0, 8, 0),
+        Marker::FixExt8 => (0, 9, 0),
+        Marker::FixExt16 => (0, 17, 0),
+        Marker::FixStr(length) => (0, length.into(), 0),
+        Marker::Str8 | Marker::Bin8 => (1, length(1)?, 0),
+        Marker::Str16 | Marker::Bin16 => (2, length(2)?, 0),
+        Marker::Str32 | Marker::Bin32 => (4, length(4)?, 0),
+        Marker::Ext8 => (1, length(1)? + 1, 0),
+        Marker::Ext16 => (2, length(2)? + 1, 0),
+        Marker::Ext32 => (4, length(4)?.checked_add(1)?, 0),
+        Marker::Reserved => return None,
+    };
+    let header = 1 + size;
+    Some(Head {
+        header,
+        data,
+        parts,
+    })
+}
+
+const fn mix(number: u64) -> u64 {
+    let mixed = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    (mixed ^ mixed >> 31).wrapping_add(0x9e37_79b9_7f4a_7c15)
+}
+
+pub(super) fn hash_of(bytes: &[u8]) -> u64 {
+    let words = bytes.chunks(8).map(number);
+    words.fold(mix(bytes.len() as u64), |all, it| mix(all ^ it))
+}
+
+/// Returns the integer that a float equals.
+pub(super) fn whole(float: f64) -> Option<i128> {
+    (float.fract() == 0.0 && float.abs() < 1e38).then_some(float as i128)
+}
+
+impl<'a> Value<'a> {
+    /// Returns the first value, and the bytes after it.
+    pub(super) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let (mut rest, mut missing) = (bytes, 1_usize);
+        while missing > 0 {
+            let head = head(rest)?;
+            rest = rest.get(head.header..)?.get(head.data..)?;
+            missing = (missing - 1).checked_add(head.parts)?;
+        }
+        Some((Self(&bytes[..bytes.len() - rest.len()]), rest))
+    }
+
+    pub(super) fn shape(self) -> Shape<'a> {
+        let data = &self.0[head(self.0).expect("it was split off").header..];
+        let unused = 64 - 8 * data.len().min(8) as u32;
+        match Marker::from_u8(self.0[0]) {
+            Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Shape::List(Values(data)),
+            Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => Shape::Map(Values(data)),
+            Marker::Null | Marker::Reserved => Shape::Nil,
+            Marker::True => Shape::Bool(true),
+            Marker::False => Shape::Bool(false),
+            Marker::FixPos(it) => Shape::Integer(it.into()),
+            Marker::FixNeg(it) => Shape::Integer(it.into()),
+            Marker::U8 | Marker::U16 | Marker::U32 | Marker::U64 => {
+                Shape::Integer(number(data).into())
+            }
+            Marker::I8 | Marker::I16 | Marker::I32 | Marker::I64 => {
+                Shape::Integer(((number(data) << unused) as i64 >> unused).into())
+            }
+            Marker::F32 => Shape::Float(f32::from_bits(number(data) as u32).into()),
+            Marker::F64 => Shape::Float(f64::from_bits(number(data))),
+            Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => Shape::Text(data),
+            Marker::Bin8
+            | Marker::Bin16
+            | Marker::Bin32
+            | Marker::Ext8
+            | Marker::Ext16
+            | Marker::Ext32
+            | Marker::FixExt1
+            | Marker::FixExt2
+            | Marker::FixExt4
+            | Marker::FixExt8
+            | Marker::FixExt16 => Shape::Blob(data),
+        }
+    }
+
+    /// Returns a hash that the order of lists and maps does not change. It covers only the entries whose keys `count`.
+    pub(super) fn unordered_hash(self, counts: &dyn Fn(Self) -> bool) -> u64 {
+        self.hash(false, counts)
+    }
+
+    /// Returns a hash that only the order of maps does not change. Snapshots contain such hashes, so they never change.
+    pub(super) fn digest(self) -> u64 {
+        self.hash(true, &|_| true)
+    }
+
+    fn hash(self, is_ordered: bool, counts: &dyn Fn(Self) -> bool) -> u64 {
+        let of = |it: Self| it.hash(is_ordered, counts);
+        let integer = |it: i128| mix(mix(it as u64) ^ (it >> 64) as u64);
+        let (kind, content) = match self.shape() {
+            Shape::Nil => (0, 0),
+            Shape::Bool(it) => (1, it.into()),
+            Shape::Integer(it) => (2, integer(it)),
+            Shape::Float(it) => whole(it).map_or((3, it.to_bits()), |it| (2, integer(it))),
+            Shape::Text(it) | Shape::Blob(it) => (4, hash_of(it)),
+            Shape::List(list) if is_ordered => (5, list.fold(0, |all, it| mix(all ^ of(it)))),
+            Shape::List(list) => (5, list.map(of).fold(0, u64::wrapping_add)),
+            Shape::Map(map) => {
+                let entries = map.entries().filter(|it| counts(it.0));
+                let hashes = entries.map(|(key, value)| mix(mix(of(key)) ^ of(value)));
+                (6, hashes.fold(0, u64::wrapping_add))
+            }
+        };
+        mix(mix(content) ^ kind)
+    }
+
+    /// Returns whether this is what `Default` gives for the usual types: nothing, false, zero, or empty.
+    pub(super) fn is_blank(self) -> bool {
+        match self.shape() {
+            Shape::Nil | Shape::Bool(false) | Shape::Integer(0) => true,
+            Shape::Bool(true) | Shape::Integer(_) => false,
+            Shape::Float(it) => it == 0.0,
+            Shape::Text(it) | Shape::Blob(it) => it.is_empty(),
+            Shape::List(it) | Shape::Map(it) => it.0.is_empty(),
+        }
+    }
+
+    /// Returns the content of a text.
+    pub(super) fn name(self) -> Option<&'a str> {
+        let Shape::Text(text) = self.shape() else {
+            return None;
+        };
+        std::str::from_utf8(text).ok()
+    }
+
+    /// Calls `visit` with this value and with all values in it. The flag is true for the keys of maps.
+    pub(super) fn walk(self, visit: &mut dyn FnMut(Self, bool)) {
+        visit(self, false);
+        if let Shape::List(list) = self.shape() {
+            list.for_each(|it| it.walk(visit));
+        } else if let Shape::Map(map) = self.shape() {
+            for (key, value) in map.entries() {
+                visit(key, true);
+                value.walk(visit);
+            }
+        }
+    }
+
+    /// Appends a copy in which the fields that `is_hidden` names are missing, and in which a number stands for each NaN.
+    pub(super) fn rewrite(self, is_hidden: &dyn Fn(&str) -> bool, out: &mut Vec<u8>) {
+        let mut begin = |marker: Marker, number: u32| {
+            out.push(marker.to_u8());
+            out.extend(number.to_be_bytes());
+        };
+        let is_shown = |it: &(Self, Self)| !it.0.name().is_some_and(is_hidden);
+        match self.shape() {
+            Shape::Float(it) if it.is_nan() => begin(Marker::F32, ANY_NUMBER.to_bits()),
+            Shape::List(list) => {
+                begin(Marker::Array32, list.count() as u32);
+                list.for_each(|it| it.rewrite(is_hidden, out));
+            }
+            Shape::Map(map) => {
+                begin(Marker::Map32, map.entries().filter(is_shown).count() as u32);
+                let shown = map.entries().filter(is_shown).flat_map(<[Self; 2]>::from);
+                shown.for_each(|it| it.rewrite(is_hidden, out));
+            }
+            Shape::Nil
+            | Shape::Bool(_)
+            | Shape::Integer(_)
+            | Shape::Float(_)
+            | Shape::Text(_)
+            | Shape::Blob(_) => out.extend_from_slice(self.0),
+        }
+    }
+}
+
+impl<'a> Values<'a> {
+    pub(super) fn entries(mut self) -> impl Iterator<Item = (Value<'a>, Value<'a>)> + Clone {
+        std::iter::from_fn(move || Some((self.next()?, self.next()?)))
+    }
+}
+
+#[expect(clippy::copy_iterator, reason = "it is a view, like a slice")]
+impl<'a> Iterator for Values<'a> {
+    type Item = Value<'a>;
+
+    fn next(&mut self) -> Option<Value<'a>> {
+        let value;
+        (value, self.0) = Value::split(self.0)?;
+        Some(value)
+    }
+}

@@ -1,0 +1,191 @@
+//! The scenarios about the upgrade of services: when the version rises, and which data the programs keep for each other.
+
+use almadia_host::{Notice, Policy};
+
+use super::placement::{begin_with_group, restart, use_group};
+use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES};
+use crate::service::code::{Defect, Hook, Mishap, Sort};
+use crate::service::operator::{Operator, Rollout};
+use crate::service::world::World;
+
+fn begin(world: &mut World<'_>) {
+    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    world.operator.rollout = Rollout::Manual;
+}
+
+fn install(world: &mut World<'_>, at: usize, is_new: bool) {
+    world.cluster.end_process(at, false);
+    world.operate(|_, console| console.install(at, is_new));
+    world.start(at);
+    world.pass(3 * SECOND);
+}
+
+fn version(world: &World<'_>, at: usize, group: u64) -> Option<u32> {
+    Some(
+        world.cluster.machines[at]
+            .breakdown
+            .agendas()
+            .get(&group)?
+            .version,
+    )
+}
+
+fn has_notice(world: &World<'_>, at: usize, is_it: impl Fn(&Notice) -> bool) -> bool {
+    world.status(at, FIRST).notices.iter().any(is_it)
+}
+
+fn finish(world: &mut World<'_>) {
+    world.operator.rollout = Rollout::Forward;
+    world.heal();
+}
+
+/// Only the new program sees the added field. A new member and the restarts need the entries that contain it.
+pub(super) fn ignored_values_outlast_snapshots(world: &mut World<'_>) {
+    begin(world);
+    world.calm();
+    world.fill_log(0, FIRST);
+    install(world, 0, true);
+    (0..3).for_each(|_| world.fill_log(0, FIRST));
+    assert!(has_notice(world, 1, |it| matches!(
+        it,
+        Notice::Ignores { .. }
+    )));
+    assert!(has_notice(
+        world,
+        0,
+        |it| matches!(it, Notice::VersionWaits { members, .. } if members.len() == 2)
+    ));
+    let restores = world.cluster.history.lock().restores;
+    restart(world, 1);
+    assert_eq!(
+        world.cluster.history.lock().restores,
+        restores + 2,
+        "a start uses no provisional snapshot"
+    );
+    world.begin_change(Some(3), None);
+    world.calm();
+    finish(world);
+}
+
+/// Otherwise the old programs would keep their entries forever.
+pub(super) fn an_undone_upgrade_sets_its_values_aside(world: &mut World<'_>) {
+    begin(world);
+    world.calm();
+    install(world, 0, true);
+    (0..2).for_each(|_| world.fill_log(0, FIRST));
+    install(world, 0, false);
+    let count = world.view().progress(1, FIRST);
+    world.pass(590 * SECOND);
+    assert!(
+        world.cluster.machines[1].has_kept_files(),
+        "a second attempt would lack the values"
+    );
+    world.pass(40 * SECOND);
+    for at in 0..3 {
+        assert!(!world.cluster.machines[at].has_kept_files(), "entries stay");
+        let content = world.cluster.machines[at]
+            .set_aside("before-upgrade")
+            .expect("the entries are set aside");
+        let restored =
+            world.operate(|_, console| console.test_backup(FIRST, Sort::Service, &content));
+        assert!(restored.ok().map(|it| it.count) >= count);
+    }
+    finish(world);
+}
+
+pub(super) fn a_backup_contains_ignored_values(world: &mut World<'_>) {
+    begin(world);
+    world.calm();
+    install(world, 0, true);
+    world.fill_log(0, FIRST);
+    world.pass(SECOND);
+    let handle = world.cluster.handle(1, FIRST).cloned().expect("it runs");
+    let mut reader = world
+        .complete(1, |_| async move { handle.backup_content().await })
+        .expect("the state can be saved");
+    let mut content = Vec::new();
+    reader
+        .read_to_end(&mut content)
+        .expect("the files can be read");
+    let has_values = content.windows(5).any(|it| it == b"bonus");
+    assert!(
+        has_values,
+        "the backup of an old program lacks the values that it has ignored"
+    );
+}
+
+/// One host needs a long time for its log, so it might still find a command that it cannot read.
+pub(super) fn a_version_waits_until_all_logs_are_read(world: &mut World<'_>) {
+    world.operator.rollout = Rollout::Manual;
+    world.calm();
+    (0..3).for_each(|_| world.write(0, FIRST, 0));
+    world.pass(SECOND);
+    (0..2).for_each(|at| install(world, at, true));
+    world.cluster.machines[2].add_defect(Defect::new(Hook::Apply, Mishap::Hangs, FOREVER));
+    install(world, 2, true);
+    assert_eq!(
+        version(world, 0, FIRST),
+        Some(1),
+        "the version rises too early"
+    );
+    world.cluster.machines[2].broken_until = world.cluster.now;
+    finish(world);
+}
+
+pub(super) fn a_held_version_lets_all_hosts_go_back(world: &mut World<'_>) {
+    begin(world);
+    let id = begin_with_group(world, 4);
+    world.cluster.machines[0].adjust = |it| it.hold_version(1);
+    (0..4).for_each(|at| install(world, at, true));
+    world.fill_log(0, id);
+    assert_eq!(
+        [version(world, 1, FIRST), version(world, 1, id)],
+        [Some(1); 2]
+    );
+    assert!(has_notice(
+        world,
+        1,
+        |it| matches!(it, Notice::VersionWaits { of_kind: Some(_), members, .. } if members == &["a"])
+    ));
+    (0..4).for_each(|at| install(world, at, false));
+    use_group(world, 0, id);
+    world.cluster.machines[0].adjust = std::convert::identity;
+    finish(world);
+}
+
+/// The group is only on upgraded hosts. Later, a group begins while a host is down.
+pub(super) fn a_version_belongs_to_the_kind(world: &mut World<'_>) {
+    begin(world);
+    let id = begin_with_group(world, 5);
+    (0..4).for_each(|at| install(world, at, true));
+    use_group(world, 0, id);
+    assert_eq!(
+        version(world, 1, id),
+        Some(1),
+        "the version rises too early"
+    );
+    install(world, 4, true);
+    world.pass(2 * SECOND);
+    assert_eq!(version(world, 1, id), Some(2));
+    world.stop_for_long(4);
+    world.pass(2 * SECOND);
+    world.operate(|_, console| {
+        Operator::create_placed(console, 0, Sort::Service, Policy::replicas(4))
+    });
+    world.wait_for_calls("create");
+    let new = *world
+        .operator
+        .placed
+        .known
+        .keys()
+        .next_back()
+        .expect("it exists");
+    use_group(world, 0, new);
+    world.pass(SECOND);
+    assert_eq!(
+        version(world, 0, new),
+        Some(2),
+        "a new group lacks the version of its kind"
+    );
+    finish(world);
+}
