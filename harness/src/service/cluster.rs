@@ -39,6 +39,8 @@ use crate::Dice;
 
 /// The id of the first group.
 pub(crate) const FIRST: u64 = 1;
+/// The limit of the timers with the same time that fire at once. With the default, a timer that stays due would take much time.
+pub(crate) const EQUAL_TIMERS: u64 = 100;
 /// The true time at the beginning of a run, in milliseconds since 1970.
 const BEGINNING: i64 = 1_800_000_000_000;
 

@@ -265,7 +265,11 @@ impl Facts {
         let comparison = || self.comparison.as_ref().filter(|_| is_service());
         first == second
             || comparison().is_some_and(|(is_same, flag)| {
-                is_same(evidence, first, second, *flag) != Some(false)
+                // The comparison expects the bytes of its own program first.
+                let orders = [(first, second), (second, first)];
+                orders
+                    .iter()
+                    .any(|it| is_same(evidence, it.0, it.1, *flag) != Some(false))
             })
     }
 

@@ -53,7 +53,11 @@ pub(super) fn is_same<S: Service>(
     other: &[u8],
     is_other_version: bool,
 ) -> Option<bool> {
-    let ((_, mine, own), (_, theirs, other)) = (split(own)?, split(other)?);
+    let ((header, mine, own), (_, theirs, other)) = (split(own)?, split(other)?);
+    // The first state of the leader will replace the supplied ones.
+    if format::decode(header).is_ok_and(|it: Header| it.time == 0) {
+        return Some(true);
+    }
     let is_same = equality::is_same::<S>(own, other, is_other_version)?;
     // The bytes do not show what only one of the encodings has changed.
     (!is_same || mine.has_changed == theirs.has_changed).then_some(is_same)

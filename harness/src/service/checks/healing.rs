@@ -129,14 +129,15 @@ fn of_host(view: View<'_, '_>, at: usize, status: &Status) -> Option<String> {
     };
     // Hosts forget the problems of connections only after some time. An alarm has reported a faulty encoding already.
     let is_current = |it: &&Problem| {
-        !matches!(
+        let is_old = matches!(
             it,
             Problem::Transfer { .. }
                 | Problem::Tls { .. }
                 | Problem::Dns { .. }
                 | Problem::Refused { .. }
                 | Problem::Encoding { .. }
-        ) && !(may_keep && matches!(it, Problem::EntriesPileUp { .. }))
+        );
+        !(is_old || may_keep && matches!(it, Problem::EntriesPileUp { .. }))
     };
     let groups = view
         .handle(at, FIRST)

@@ -15,7 +15,7 @@ use super::disk::Unreliable;
 use super::handle::{Either, either, wrapped};
 use super::jobs::{Activity, JobQueue, Work};
 use super::network::{ProcessId, SECOND, Time};
-use super::{Cluster, FIRST, name};
+use super::{Cluster, EQUAL_TIMERS, FIRST, name};
 use crate::service::checks::Record;
 use crate::service::code::{Code, Observed, Sort, Workshop, Wrapped};
 use crate::service::history::Point;
@@ -101,8 +101,7 @@ impl Cluster<'_> {
             .settings()
             .expect("the settings are valid");
         (settings.limits, settings.has_tls) = (climate.limits, climate.is_cramped);
-        // A timer that stays due would take much time.
-        settings.limits.equal_timers = 100;
+        settings.limits.equal_timers = EQUAL_TIMERS;
         settings.clock = self.wall_clock(at);
         settings.max_log_bytes = climate.max_log_bytes.unwrap_or(settings.max_log_bytes);
         if !machine.is_new {

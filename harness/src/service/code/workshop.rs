@@ -54,9 +54,7 @@ impl Workshop {
 
     fn service(&self) -> &dyn Program {
         let own = || self.program.0.program(self.program.1);
-        self.placed
-            .as_ref()
-            .map_or_else(|| own(), |it| it.program())
+        self.placed.as_ref().map_or_else(own, |it| it.program())
     }
 
     /// Opens one of the simulator's own state machines, or the placed service of a user.

@@ -186,6 +186,10 @@ impl Operator {
             (recovery.due, recovery.excluded) = (None, &recovery.excluded | &lost);
             recovery.at_call = console.machines().map(|it| console.directory(it)).collect();
             console.switch_off(at);
+            // An old program may refuse the data, and then asks for this.
+            if self.rollout == Rollout::Forward {
+                console.install(at, true);
+            }
             console.synchronize_clocks();
             console.signal(Signal::Errand(at, Errand::Recover(lost)));
         } else if let Some(host) = console.handle(at, FIRST).cloned() {

@@ -7,7 +7,7 @@ use almadia_host::Problem;
 use super::World;
 use super::random::{all_groups, can_bear_loss, is_stable, load, storm};
 use crate::service::checks::{self, running_replicas};
-use crate::service::cluster::{FIRST, SECOND, Time, name};
+use crate::service::cluster::{EQUAL_TIMERS, FIRST, SECOND, Time, name};
 use crate::service::code::{Observed, Skew, Sort};
 use crate::service::faults::{Fault, Hit};
 use crate::service::operator::{Operator, Task};
@@ -328,8 +328,9 @@ pub(crate) fn stick_timers(world: &mut World<'_>) -> bool {
         15 * SECOND,
         |world| {
             let commands = world.view().progress(at, FIRST).unwrap_or(0) - count;
+            // A leader first takes it for many timers with the same time.
             assert!(
-                commands <= 2 + (world.now() - since) * 21 / SECOND,
+                commands <= 2 * EQUAL_TIMERS + (world.now() - since) * 21 / SECOND,
                 "a timer floods the log"
             );
             let mut statuses = members
