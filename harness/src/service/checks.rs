@@ -223,9 +223,11 @@ impl Checks {
             Record::RecoveredGroup(group, result) => recoveries::end_group(view, group, &result),
             Record::Restoring(points) => {
                 self.check_history(view);
+                // A group that was adopted after the backup is on all hosts again.
+                let earlier = view.cluster.history.lock().ids();
+                earlier.into_iter().for_each(|it| self.replicas.forget(it));
                 for group in self.recoveries.restore(view, points) {
                     view.cluster.history.lock().forget(group);
-                    self.replicas.forget(group);
                 }
                 (self.hosts.cluster, self.moments) = (None, Moments::default());
                 self.calls.splits.clear();

@@ -222,6 +222,21 @@ impl Facts {
         self.violation.get_or_insert(violation);
     }
 
+    /// Returns whether a copy has reached this state with an entry in its backup. The copy then begins with this state at the earliest.
+    fn inherits(&mut self, group: u64, point: Point) -> bool {
+        let order = self.group(group);
+        let first = &order.branches[0];
+        let (is_later, is_unused) = (point.count > first.base.count, first.steps.is_empty());
+        let has_it = |it: &Order| it.branches.iter().any(|it| it.has(point));
+        let inherits = order.is_copy
+            && (is_unused || !is_later)
+            && self.groups.iter().any(|it| *it.0 != group && has_it(it.1));
+        if inherits && is_later {
+            self.group(group).begin_with(point);
+        }
+        inherits
+    }
+
     /// Records that a host has applied a command between two states.
     pub(crate) fn applied(
         &mut self,
@@ -230,6 +245,9 @@ impl Facts {
         (number, index): (u64, u64),
         result: &Bytes,
     ) {
+        if self.inherits(group, after) {
+            return;
+        }
         let known = self.group(group).branches.iter().find(|it| it.has(after));
         let violation = match known
             .and_then(|it| it.step(before.count))
@@ -374,8 +392,12 @@ impl Order {
     /// Records that a replica has loaded a state. The first one is the copy.
     pub(crate) fn loaded(&mut self, point: Point) {
         if self.is_copy && self.inherited.is_none() {
-            (self.inherited, self.seen, self.branches[0].base) = (Some(point.count), point, point);
+            self.begin_with(point);
         }
+    }
+
+    fn begin_with(&mut self, point: Point) {
+        (self.inherited, self.seen, self.branches[0].base) = (Some(point.count), point, point);
     }
 
     fn follows(&self, later: Point, earlier: Point) -> bool {

@@ -118,6 +118,13 @@ pub(super) const OF_9F77F3F: &[Exception] = &[
         scope: Scope::Test("simulation::the_list_of_groups_survives_crashes"),
         reason: "expects that one seed selects a scenario; that scenario is now a test with the same name",
     },
+    Exception {
+        part: Part::Host,
+        scope: Scope::Test(
+            "cluster::services::commands_are_applied_while_a_snapshot_is_encoded_and_keys_are_in_it",
+        ),
+        reason: "blocks the first encoding of the state, which now stores the first state; a restart could otherwise change the state",
+    },
 ];
 
 /// The exceptions among the tests of commit 2f2ccf8.

@@ -13,10 +13,14 @@ fn begin(world: &mut World<'_>) {
     world.operator.rollout = Rollout::Manual;
 }
 
-fn install(world: &mut World<'_>, at: usize, is_new: bool) {
+fn start_with(world: &mut World<'_>, at: usize, is_new: bool) {
     world.cluster.end_process(at, false);
     world.operate(|_, console| console.install(at, is_new));
     world.start(at);
+}
+
+fn install(world: &mut World<'_>, at: usize, is_new: bool) {
+    start_with(world, at, is_new);
     world.pass(3 * SECOND);
 }
 
@@ -120,9 +124,10 @@ pub(super) fn a_version_waits_until_all_logs_are_read(world: &mut World<'_>) {
     world.calm();
     (0..3).for_each(|_| world.write(0, FIRST, 0));
     world.pass(SECOND);
-    (0..2).for_each(|at| install(world, at, true));
+    (0..2).for_each(|at| start_with(world, at, true));
     world.cluster.machines[2].add_defect(Defect::new(Hook::Apply, Mishap::Hangs, FOREVER));
     install(world, 2, true);
+    world.pass(SECOND);
     assert_eq!(
         version(world, 0, FIRST),
         Some(1),
