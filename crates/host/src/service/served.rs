@@ -1,6 +1,7 @@
 //! The state machine that runs a [`Service`].
 
 use std::any::type_name;
+use std::cmp::Ordering;
 use std::fmt;
 use std::io::{self, Read};
 use std::ops::Deref;
@@ -130,7 +131,12 @@ impl<S: Service> Served<S> {
 
     /// Replaces the supplied state by a stored one, unless they are equal. The supplied object can have more than its encoding.
     fn adopt(&mut self, writer: u32, stored: &[u8], own: &[u8]) -> Result<(), String> {
-        match self.decode::<S>(writer, stored) {
+        // Without a version, a group can still begin with a further field that has no value yet.
+        let without_blanks = |error| match reading::stored(stored, Ordering::Greater) {
+            Ok((state, lost)) if lost.iter().all(|it| it.is_blank) => Ok(state),
+            _ => Err(error),
+        };
+        match self.decode::<S>(writer, stored).or_else(without_blanks) {
             Ok(state) if self.state == state => {}
             Ok(_)
                 if own.len() == stored.len()

@@ -21,7 +21,14 @@ pub(super) fn cause_one(world: &mut World<'_>) -> bool {
         (Fault::LostMajority, 9),
         (Fault::LostCluster, 4),
         (Fault::LostReplicas, 6),
-        (Fault::Divergence, 2),
+        (
+            Fault::Divergence,
+            if world.plan.sorts[0] == Sort::Service {
+                6
+            } else {
+                2
+            },
+        ),
         (Fault::StuckTimer, 2),
     ];
     let enabled = disasters

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use almadia_harness::Dice;
 use almadia_host::{
-    CallError, OpenError, Placed, Policy, Problem, Served, ServiceHandle, State, Status,
+    CallError, Notice, OpenError, Placed, Policy, Problem, Served, ServiceHandle, State, Status,
 };
-use almadia_host_tests::PATIENCE;
+use almadia_host_tests::{PATIENCE, wait_until};
 use pollster::block_on;
 
 use super::programs::{CHANGES, Careless, Change, Command, List, New, Old, Value};
@@ -248,6 +248,8 @@ fn run(seed: u64) {
     let plan = Plan::draw(seed);
     println!("seed {seed}: {plan:?}");
     let (order, compacts, rollback) = (plan.order, plan.compacts, plan.rollback);
+    // The operator reads the notice, and does not upgrade the last host. Otherwise the values would be set aside.
+    let is_stopped = plan.change == Change::ForgottenAlias && plan.is_declared;
     let mut case = Case {
         plan,
         three: Three::new(),
@@ -268,13 +270,15 @@ fn run(seed: u64) {
     for (count, is_trial) in rollback
         .map(|it| (it, true))
         .into_iter()
-        .chain([(3, false)])
+        .chain([(if is_stopped { 2 } else { 3 }, false)])
     {
         for (step, &at) in order[..count].iter().enumerate() {
             case.upgrade(at);
-            // After the last step, a snapshot would set the values of a forgotten alias aside.
             case.write(at, compacts.get(step + 1) == Some(&true));
             case.write(order[2], false);
+            let is_notice = |it: &Notice| matches!(it, Notice::Drops { .. });
+            let status = || case.nodes[at].as_ref().unwrap().status();
+            wait_until(|| !is_stopped || status().notices.iter().any(is_notice));
         }
         for &at in order[..count].iter().filter(|_| is_trial) {
             case.install::<Old, 1>(at);
