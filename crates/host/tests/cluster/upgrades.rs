@@ -72,7 +72,7 @@ fn a_forgotten_alias_is_found_in_a_backup_and_its_values_are_set_aside() {
 }
 
 #[test]
-fn an_old_leader_refuses_a_question_with_a_new_field() {
+fn an_old_leader_refuses_a_question_with_a_new_name() {
     let three = Three::new();
     let old = [0, 1].map(|at| with_kind::<Old, 1>(&three, at));
     let new = with_kind::<New, 2>(&three, 2).placement();
@@ -87,6 +87,19 @@ fn an_old_leader_refuses_a_question_with_a_new_field() {
         assert_ne!(answer, Ok(1));
         answer.is_err_and(|it| it.to_string().contains("`size`"))
     });
+    for unknown in [
+        Change::AddedVariant,
+        Change::RenamedField,
+        Change::RenamedVariant,
+    ] {
+        assert!(
+            block_on(group.query(New::of(unknown, 1))).is_err(),
+            "{unknown:?}"
+        );
+    }
+    for known in [Change::WiderNumber, Change::Optional, Change::Bytes] {
+        assert_eq!(block_on(group.query(New::of(known, 1))), Ok(0), "{known:?}");
+    }
     block_on(new.request_leader("list", "c")).unwrap();
     wait_until(|| block_on(group.query(New::Job { id: 1, size: 7 })) == Ok(0));
     assert_eq!(block_on(known.query(Old::Job { id: 1 })), Ok(1));
