@@ -19,8 +19,8 @@ use super::writing::WritePath;
 use crate::machine::{Machine, QUEUE_BYTES};
 use crate::node::event::Destination;
 use crate::placement::{
-    GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, decode_answer,
-    encode_limited,
+    CHECKS_PIECES, GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question,
+    decode_answer, encode_limited,
 };
 use crate::runtime::block_on;
 use crate::service::{Served, Service, decode_reply, encode_call};
@@ -322,8 +322,15 @@ impl<'a, M: Machine + Placeable> Fetch<'a, M> {
     async fn advance(&mut self) -> Outcome<bool> {
         let question = Question::Piece(self.copy, self.next);
         self.piece = self.group.ask(question).await?;
+        let is_checked = self.piece.ends_with(&[CHECKS_PIECES]);
+        let checksum = if is_checked {
+            crc32fast::hash(&self.piece)
+        } else {
+            0
+        };
+        self.next = u64::from(checksum) << 32 | u64::from(self.next as u32 + 1);
         let flag = self.piece.split_off(self.piece.len().saturating_sub(1));
-        (self.next, self.is_last) = (self.next + 1, *flag == [1]);
+        self.is_last = *flag == [1];
         Ok(!flag.is_empty())
     }
 }

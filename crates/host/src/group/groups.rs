@@ -76,6 +76,8 @@ pub(crate) struct Groups {
     /// The services that have applied commands since their last encoding, and those whose states lack something new.
     pub(super) untried: VecDeque<GroupId>,
     pub(super) with_losses: Vec<GroupId>,
+    /// The number of entries that all groups have applied since the last tick.
+    pub(super) applied_entries: u64,
     pub(crate) jobs: Jobs<GroupDone>,
 }
 
@@ -98,6 +100,7 @@ impl Groups {
             has_new_problem: false,
             untried: VecDeque::new(),
             with_losses: Vec::new(),
+            applied_entries: 0,
             jobs: Jobs::new(),
         }
     }

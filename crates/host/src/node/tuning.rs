@@ -175,6 +175,10 @@ pub(crate) const MAX_TRIALS: usize = 256;
 pub(crate) const TRIAL_PAUSE_FACTOR: f64 = 100.0;
 pub(crate) const TRIAL_TICKS: u64 = ELECTION_TICKS / 2;
 
+/// While the host applies more entries than this in a tick, the pause is longer.
+pub(crate) const BUSY_ENTRIES: u64 = 50;
+pub(crate) const BUSY_TRIAL_PAUSE_FACTOR: f64 = 1000.0;
+
 /// After this number of ticks, the next job begins even if the last one has not ended.
 pub(crate) const LOST_TRIAL_TICKS: u64 = 600 * ELECTION_TICKS;
 

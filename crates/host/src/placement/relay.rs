@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::view::Sighting;
 use crate::storage::log::GroupId;
 
+pub(crate) const CHECKS_PIECES: u8 = 2;
+
 /// Identifies a request of a host: the number of its start, and its own number.
 pub(crate) type Ticket = (u32, u64);
 
@@ -33,6 +35,9 @@ pub(crate) enum Question {
     /// Asks for a piece of the copy with this id, by its number. Piece 0 takes the copy.
     ///
     /// The answer is empty if the leader no longer has the copy. Otherwise it ends with one byte, which is 1 after the last piece.
+    ///
+    /// A question that is sent again can take a second copy, with other bytes. So if that byte is [`CHECKS_PIECES`], the upper half of the next
+    /// number is the CRC-32 of this answer. Earlier releases end the answer with 0.
     Piece(u64, u64),
     /// Like `Query`, but the leader does not rely on its lease.
     Confirmed(Bytes),

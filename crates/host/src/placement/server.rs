@@ -16,11 +16,11 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::kinds::Kind;
 use super::reconciler::Reconciler;
-use super::relay::{Outbox, Outgoing, Question, Relay, Ticket};
+use super::relay::{CHECKS_PIECES, Outbox, Outgoing, Question, Relay, Ticket};
 use crate::api::error::{MAX_WRITE_BYTES, ReadError};
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
-use crate::machine::{AnyReplica, Applied, Delivery};
+use crate::machine::{Applied, Delivery};
 use crate::membership::{host_of, is_route};
 use crate::node::tuning::{ELECTION_TICKS, GUEST_TICKS};
 use crate::storage::log::GroupId;
@@ -64,18 +64,25 @@ pub(crate) struct Server {
 }
 
 impl Fetch {
-    fn piece(&mut self, replica: &dyn AnyReplica, number: u64, size: u64) -> io::Result<Bytes> {
+    fn piece(
+        &mut self,
+        take_copy: impl FnOnce() -> io::Result<Box<dyn Read + Send>>,
+        number: u64,
+        size: u64,
+    ) -> io::Result<Bytes> {
+        let (checksum, number) = ((number >> 32) as u32, number & u64::from(u32::MAX));
+        let continues = |piece| checksum == 0 || checksum == crc32fast::hash(piece);
         match &self.last {
             Some((last, piece)) if *last == number => return Ok(piece.clone()),
-            Some((last, _)) if last + 1 == number => {}
-            None if number == 0 => self.reader = Some(replica.backup()?),
+            Some((last, piece)) if last + 1 == number && continues(piece) => {}
+            None if number == 0 => self.reader = Some(take_copy()?),
             Some(_) | None => return Ok(Bytes::new()),
         }
         let (Some(mut reader), mut piece) = (self.reader.take(), Vec::new()) else {
             return Ok(Bytes::new());
         };
         let is_last = (reader.by_ref().take(size).read_to_end(&mut piece)? as u64) < size;
-        piece.push(is_last.into());
+        piece.push(if is_last { 1 } else { CHECKS_PIECES });
         self.reader = (!is_last).then_some(reader);
         Ok(self.last.insert((number, piece.into())).1.clone())
     }
@@ -238,7 +245,10 @@ impl Guests {
                         waiting.kind.answer(&*replica, &it)
                     }
                     Question::Piece(copy, number) => {
-                        let piece = copies[&copy].0.lock().piece(&*replica, number, size);
+                        let piece = copies[&copy]
+                            .0
+                            .lock()
+                            .piece(|| replica.backup(), number, size);
                         Some(piece.map_err(|it| it.to_string()))
                     }
                 };
@@ -246,5 +256,22 @@ impl Guests {
                 (worker.report)((waiting.from, id, relay));
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_does_not_continue_with_another_copy() {
+        let begin = |content: &'static [u8]| {
+            let mut fetch = Fetch::default();
+            let first = fetch.piece(|| Ok(Box::new(content)), 0, 2).unwrap();
+            (fetch, u64::from(crc32fast::hash(&first)) << 32 | 1)
+        };
+        let ((mut own, next), (mut other, _)) = (begin(b"abc"), begin(b"xyz"));
+        assert_eq!(other.piece(|| unreachable!(), next, 2).unwrap(), b""[..]);
+        assert_eq!(own.piece(|| unreachable!(), next, 2).unwrap(), b"c\x01"[..]);
     }
 }

@@ -14,7 +14,8 @@ use crate::jobs::{Queue, TypedJob};
 use crate::machine::{Flaw, Purpose};
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{
-    LOST_TRIAL_TICKS, MAX_GROUP_PROBLEMS, MAX_TRIALS, TRIAL_PAUSE_FACTOR, TRIAL_TICKS,
+    BUSY_ENTRIES, BUSY_TRIAL_PAUSE_FACTOR, LOST_TRIAL_TICKS, MAX_GROUP_PROBLEMS, MAX_TRIALS,
+    TRIAL_PAUSE_FACTOR, TRIAL_TICKS,
 };
 use crate::storage::log::GroupId;
 
@@ -23,8 +24,9 @@ pub(crate) type Tried = (ReplicaKey, io::Result<()>, Option<Flaw>);
 
 #[derive(Default)]
 pub(super) struct Trials {
-    /// The tick of the next job.
+    /// The tick of the next job, and the later one for a host that is busy.
     next: u64,
+    next_if_busy: u64,
     /// The replicas whose last encoding has changed their state, with the description.
     mismatches: BTreeMap<GroupId, (ReplicaKey, String)>,
 }
@@ -50,7 +52,10 @@ impl Trials {
 
 impl Compaction {
     pub(super) fn tick_trials(&mut self, groups: &mut Groups) {
-        if groups.now() < self.trials.next.max(TRIAL_TICKS) {
+        let is_busy = std::mem::take(&mut groups.applied_entries) > BUSY_ENTRIES;
+        if groups.now() < self.trials.next.max(TRIAL_TICKS)
+            || is_busy && groups.now() < self.trials.next_if_busy
+        {
             return;
         }
         self.trials.next = groups.now() + TRIAL_TICKS;
@@ -85,8 +90,10 @@ impl Compaction {
     }
 
     pub(super) fn tried(&mut self, results: Vec<Tried>, took: Duration, groups: &mut Groups) {
-        let pause = TRIAL_PAUSE_FACTOR * took.div_duration_f64(self.settings.tick());
-        self.trials.next = groups.now() + TRIAL_TICKS.max(pause as u64);
+        let ticks = took.div_duration_f64(self.settings.tick());
+        let after = |factor: f64| groups.now() + TRIAL_TICKS.max((factor * ticks) as u64);
+        (self.trials.next, self.trials.next_if_busy) =
+            (after(TRIAL_PAUSE_FACTOR), after(BUSY_TRIAL_PAUSE_FACTOR));
         for (key, result, flaw) in results {
             let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
                 continue;

@@ -149,6 +149,7 @@ impl Groups {
             Ok(results) => results,
             Err(error) => return self.check(key.group, Err(error)),
         };
+        let count = index.0.saturating_sub(group.applied.0);
         group.applied(index);
         if is_restored {
             counter!("almadia_snapshots_restored").increment(1);
@@ -157,6 +158,7 @@ impl Groups {
         group.services_finished(&results);
         let directed = summary.directed.take();
         let has_split_changed = directed.is_some_and(|it| group.raft.set_directed(it));
+        self.applied_entries += count;
         Some(Finished {
             id: key.group,
             summary,
