@@ -336,7 +336,7 @@ impl<'a> Walk<'a> {
             .for_each(|old| compare(self, old, new.next()));
     }
 
-    /// Records a change at the current path. Returns the position of its difference if this value is the best example so far.
+    /// Records a change at the current path. Returns the position of its difference if this value is the best example until now.
     fn note(&mut self, change: Change, value: Value<'a>, owner: u64) -> Option<usize> {
         let key = |it: &Step<'a>| {
             if let Step::Key(key) = it {
