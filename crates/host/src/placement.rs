@@ -48,7 +48,7 @@ pub(crate) use self::kinds::{Kinds, decode_answer, encode_limited};
 pub(crate) use self::orders::{GroupOrder, Order};
 pub(crate) use self::reconciler::{Local, Mark, Reconciler, read_mark, write_mark};
 pub(crate) use self::record::{Continuation, Description, Record};
-pub(crate) use self::relay::{CHECKS_PIECES, Outbox, Outgoing, Question, Relay};
+pub(crate) use self::relay::{Outbox, Outgoing, Question, Relay};
 pub(crate) use self::report::PlacementReport;
 pub(crate) use self::request::{Orderer, Outlook, PlacedReplica, PlacementRequest};
 pub(crate) use self::router::Router;

@@ -19,8 +19,8 @@ use super::writing::WritePath;
 use crate::machine::{Machine, QUEUE_BYTES};
 use crate::node::event::Destination;
 use crate::placement::{
-    CHECKS_PIECES, GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question,
-    decode_answer, encode_limited,
+    GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, decode_answer,
+    encode_limited,
 };
 use crate::runtime::block_on;
 use crate::service::{Served, Service, decode_reply, encode_call};
@@ -257,8 +257,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let command = encode_call::<S>(&command, Some(&self.client.host.key(key.as_ref(), false)))?;
-        decode_reply::<S>(&self.write_bytes(command).await?)
+        self.call_with_key(key.as_ref(), false, command).await
     }
 
     /// Like [`Replicated::call_once_strict`](crate::Replicated::call_once_strict).
@@ -271,7 +270,16 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let command = encode_call::<S>(&command, Some(&self.client.host.key(key.as_ref(), true)))?;
+        self.call_with_key(key.as_ref(), true, command).await
+    }
+
+    async fn call_with_key(
+        &self,
+        key: &[u8],
+        is_strict: bool,
+        command: S::Command,
+    ) -> Result<S::Reply, CallError> {
+        let command = encode_call::<S>(&command, Some(&self.client.host.key(key, is_strict)))?;
         decode_reply::<S>(&self.write_bytes(command).await?)
     }
 
@@ -322,13 +330,7 @@ impl<'a, M: Machine + Placeable> Fetch<'a, M> {
     async fn advance(&mut self) -> Outcome<bool> {
         let question = Question::Piece(self.copy, self.next);
         self.piece = self.group.ask(question).await?;
-        let is_checked = self.piece.ends_with(&[CHECKS_PIECES]);
-        let checksum = if is_checked {
-            crc32fast::hash(&self.piece)
-        } else {
-            0
-        };
-        self.next = u64::from(checksum) << 32 | u64::from(self.next as u32 + 1);
+        self.next = Question::next_piece(self.next, &self.piece);
         let flag = self.piece.split_off(self.piece.len().saturating_sub(1));
         self.is_last = *flag == [1];
         Ok(!flag.is_empty())

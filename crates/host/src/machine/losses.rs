@@ -59,9 +59,10 @@ impl Lacks {
         self.has_ignored || self.has_dropped && self.is_ahead
     }
 
-    /// Returns whether the history has to be set aside before a snapshot replaces it.
-    pub(crate) const fn needs_copy(self, leave: Leave) -> bool {
-        self.has_values || (self.has_ignored || self.has_dropped) && !leave.is_over_limit
+    /// Returns whether the history has to be set aside before a snapshot replaces it. A blank value counts too, because the default of its
+    /// field can be another value.
+    pub(crate) const fn needs_copy(self) -> bool {
+        self.has_ignored || self.has_dropped
     }
 
     /// Returns whether a snapshot should not wait until the log is full. Otherwise the replicas could later begin with different data.
@@ -71,7 +72,7 @@ impl Lacks {
 
     /// Returns [`dropped_by`](Self::dropped_by) for a snapshot of this state.
     pub(crate) const fn dropped_by_snapshot(self) -> u32 {
-        match self.has_ignored || self.has_dropped {
+        match self.needs_copy() {
             true => self.program,
             false => self.dropped_by,
         }
@@ -189,5 +190,31 @@ impl Lacks {
     const fn forget(&mut self, dropped_by: u32) {
         (self.has_ignored, self.has_dropped, self.has_values) = (false, false, false);
         (self.first_state, self.dropped_by) = (false, dropped_by);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_lost_value_leaves_the_history_without_a_copy() {
+        let over_limit = Leave {
+            is_over_limit: true,
+            ..Leave::default()
+        };
+        for (writer, is_blank) in [(1, false), (1, true), (3, false), (3, true)] {
+            let (losses, (field, path)) = (Losses::new(2), Default::default());
+            let value = LostValue {
+                field,
+                path,
+                count: 1,
+                is_blank,
+            };
+            losses.add(writer, vec![value]);
+            let lacks = losses.lacks();
+            assert!(lacks.keeps_history(Leave::default()) && lacks.needs_copy());
+            assert_eq!(lacks.keeps_history(over_limit), !is_blank);
+        }
     }
 }

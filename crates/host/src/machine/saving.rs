@@ -143,7 +143,7 @@ impl OfService {
     /// Returns the beginning of the name under which the history has to be set aside.
     fn label(&self) -> io::Result<Option<String>> {
         let group = self.history.log.id();
-        if self.lacks.needs_copy(self.leave) {
+        if self.lacks.needs_copy() {
             return Ok(Some(format!("before-upgrade-{group}")));
         }
         let Some(Flaw::Changes(mismatch)) = self.inspection.flaw() else {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::view::Sighting;
 use crate::storage::log::GroupId;
 
-pub(crate) const CHECKS_PIECES: u8 = 2;
+pub(super) const CHECKS_PIECES: u8 = 2;
 
 /// Identifies a request of a host: the number of its start, and its own number.
 pub(crate) type Ticket = (u32, u64);
@@ -41,6 +41,22 @@ pub(crate) enum Question {
     Piece(u64, u64),
     /// Like `Query`, but the leader does not rely on its lease.
     Confirmed(Bytes),
+}
+
+impl Question {
+    /// Returns the number of the [piece](Self::Piece) after the one with this number and this answer.
+    pub(crate) fn next_piece(number: u64, answer: &[u8]) -> u64 {
+        let checksum = match answer.last() {
+            Some(&CHECKS_PIECES) => crc32fast::hash(answer),
+            _ => 0,
+        };
+        u64::from(checksum) << 32 | u64::from(number as u32 + 1)
+    }
+
+    /// Returns whether `next` asks for the piece after the one with this number and this answer.
+    pub(super) fn continues(next: u64, number: u64, answer: &[u8]) -> bool {
+        next == Self::next_piece(number, answer) || next == u64::from(number as u32 + 1)
+    }
 }
 
 /// A message for a host, about a group.

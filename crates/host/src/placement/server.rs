@@ -70,11 +70,9 @@ impl Fetch {
         number: u64,
         size: u64,
     ) -> io::Result<Bytes> {
-        let (checksum, number) = ((number >> 32) as u32, number & u64::from(u32::MAX));
-        let continues = |piece| checksum == 0 || checksum == crc32fast::hash(piece);
         match &self.last {
             Some((last, piece)) if *last == number => return Ok(piece.clone()),
-            Some((last, piece)) if last + 1 == number && continues(piece) => {}
+            Some((last, piece)) if Question::continues(number, *last, piece) => {}
             None if number == 0 => self.reader = Some(take_copy()?),
             Some(_) | None => return Ok(Bytes::new()),
         }
@@ -268,7 +266,7 @@ mod tests {
         let begin = |content: &'static [u8]| {
             let mut fetch = Fetch::default();
             let first = fetch.piece(|| Ok(Box::new(content)), 0, 2).unwrap();
-            (fetch, u64::from(crc32fast::hash(&first)) << 32 | 1)
+            (fetch, Question::next_piece(0, &first))
         };
         let ((mut own, next), (mut other, _)) = (begin(b"abc"), begin(b"xyz"));
         assert_eq!(other.piece(|| unreachable!(), next, 2).unwrap(), b""[..]);

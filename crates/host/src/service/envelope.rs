@@ -170,9 +170,7 @@ fn seal<S: Service>(
         return Err(WriteError::TooLarge(out.len()).into());
     }
     // In the log, such a command would pause every host.
-    let checked = Reading::<S::Command>::of(&out[start..], &Steps::default())
-        .and_then(|it| it.check_complete());
-    checked.map_err(CallError::Command)?;
+    reading::check_command::<S::Command>(&out[start..]).map_err(CallError::Command)?;
     let bytes = encoder.take(COMMAND_BLOCK_BYTES);
     let _ = COMMANDS.try_with(|it| it.set(encoder));
     Ok(bytes)

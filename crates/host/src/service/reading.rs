@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::depth::{Survey, survey};
 use super::format::{decode_and_compare, encode};
-use super::structure::{Change, Difference};
+use super::structure::{Change, Difference, has_all_values};
 use crate::api::notice::LostValue;
 use crate::machine::Steps;
 
@@ -47,7 +47,11 @@ pub(super) struct Reading<'a, T> {
 
 impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
     pub(super) fn of(bytes: &'a [u8], steps: &'a Steps) -> Result<Self, String> {
-        let (value, mut differences) = decode_and_compare::<T>(bytes, steps)?;
+        decode_and_compare(bytes, steps).map(|it| Self::new(bytes, steps, it))
+    }
+
+    fn new(bytes: &'a [u8], steps: &'a Steps, decoded: (T, Vec<Difference>)) -> Self {
+        let (value, mut differences) = decoded;
         let needs_survey = |it: &Difference| matches!(it.change, Change::Lost | Change::Widened);
         let Survey {
             skipped,
@@ -61,13 +65,13 @@ impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
             Change::Widened => has_huge_number,
             Change::Gained | Change::Renamed | Change::Corrupted | Change::Converted => true,
         });
-        Ok(Self {
+        Self {
             bytes,
             steps,
             value,
             differences,
             skipped,
-        })
+        }
     }
 
     /// Returns an error for the first number that has changed, and for the first difference that `is_refused` selects.
@@ -115,10 +119,18 @@ pub(super) fn stored<T: Serialize + DeserializeOwned>(
     writer: Ordering,
 ) -> Result<(T, Vec<LostValue>), String> {
     let steps = Steps::default();
-    let mut reading = Reading::<T>::of(bytes, &steps)?;
-    if reading.differences.is_empty() {
-        return Ok((reading.value, Vec::new()));
+    match decode_and_compare::<T>(bytes, &steps)? {
+        (value, differences) if differences.is_empty() => Ok((value, Vec::new())),
+        decoded => accept(Reading::new(bytes, &steps, decoded), writer),
     }
+}
+
+/// Applies the rules for [`stored`] data.
+#[cold]
+fn accept<T: Serialize + DeserializeOwned>(
+    mut reading: Reading<'_, T>,
+    writer: Ordering,
+) -> Result<(T, Vec<LostValue>), String> {
     match writer {
         Ordering::Less => reading.refuse(|_| false),
         Ordering::Equal if planted!(ServiceUnknownField) => Ok(()),
@@ -141,10 +153,49 @@ pub(super) fn stored<T: Serialize + DeserializeOwned>(
     Ok((reading.value, lost.collect()))
 }
 
+/// Like [`stored`] for the first state of a group. Returns no state if the supplied one, whose encoding is `own`, has to take its place.
+pub(super) fn first_state<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    own: &[u8],
+    writer: Ordering,
+) -> Result<(Option<T>, Vec<LostValue>), String> {
+    let error = match stored(bytes, writer) {
+        Ok((state, lost)) => return Ok((Some(state), lost)),
+        Err(error) => error,
+    };
+    match stored(bytes, Ordering::Greater) {
+        // Without a version, a group can still begin with a further field that has no value yet.
+        Ok((state, lost)) if lost.iter().all(|it| it.is_blank) => Ok((Some(state), lost)),
+        // The newer program has only renamed or added fields, so a group can begin during such an upgrade.
+        _ if writer.is_gt() && has_all_values(bytes, own) => {
+            let unknown = LostValue {
+                field: String::new(),
+                path: String::new(),
+                count: 1,
+                is_blank: false,
+            };
+            Ok((None, vec![unknown]))
+        }
+        _ => Err(error),
+    }
+}
+
+/// Returns an error unless a command comes back complete from its encoding.
+pub(super) fn check_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(), String> {
+    let steps = Steps::default();
+    match decode_and_compare::<T>(bytes, &steps)? {
+        (_, differences) if differences.is_empty() => Ok(()),
+        decoded => Reading::new(bytes, &steps, decoded).check_complete(),
+    }
+}
+
 /// Decodes a reply or an answer.
 pub(crate) fn reply<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let steps = Steps::default();
-    let reading = Reading::<T>::of(bytes, &steps)?;
+    let reading = match decode_and_compare::<T>(bytes, &steps)? {
+        (value, differences) if differences.is_empty() => return Ok(value),
+        decoded => Reading::new(bytes, &steps, decoded),
+    };
     reading.refuse(|it| reading.may_be_renamed(it))?;
     Ok(reading.value)
 }

@@ -1,7 +1,6 @@
 //! The state machine that runs a [`Service`].
 
 use std::any::type_name;
-use std::cmp::Ordering;
 use std::fmt;
 use std::io::{self, Read};
 use std::ops::Deref;
@@ -16,7 +15,6 @@ use serde::de::DeserializeOwned;
 use super::envelope::{self, Encoder, Envelope, Kind, NOTHING, REPLY, STAMP};
 use super::keys::{Digest, Keys};
 use super::snapshot::{self, Header, Lazy, Remarks};
-use super::structure::has_all_values;
 use super::value::{Value, hash_of};
 use super::{Context, Service, equality, format, milliseconds_of, reading, time_of};
 use crate::api::error::MAX_WRITE_BYTES;
@@ -131,31 +129,13 @@ impl<S: Service> Served<S> {
 
     /// Replaces the supplied state by a stored one, unless they are equal. The supplied object can have more than its encoding.
     fn adopt(&mut self, writer: u32, stored: &[u8], own: &[u8]) -> Result<(), String> {
-        // Without a version, a group can still begin with a further field that has no value yet.
-        let without_blanks = |error| match reading::stored(stored, Ordering::Greater) {
-            Ok((state, lost)) if lost.iter().all(|it| it.is_blank) => Ok(state),
-            _ => Err(error),
+        let (state, lost) = reading::first_state::<S>(stored, own, writer.cmp(&S::VERSION))?;
+        self.losses.add(writer, lost);
+        let is_same = || {
+            own.len() == stored.len() && equality::is_same::<S>(own, stored, false) == Some(true)
         };
-        match self.decode::<S>(writer, stored).or_else(without_blanks) {
-            Ok(state) if self.state == state => {}
-            Ok(_)
-                if own.len() == stored.len()
-                    && equality::is_same::<S>(own, stored, false) == Some(true) => {}
-            Ok(state) => self.state = state,
-            // The newer program has only renamed or added fields, so a group can begin during such an upgrade.
-            Err(_) if writer > S::VERSION && has_all_values(stored, own) => {
-                let (field, path) = Default::default();
-                self.losses.add(
-                    writer,
-                    vec![LostValue {
-                        field,
-                        path,
-                        count: 1,
-                        is_blank: false,
-                    }],
-                );
-            }
-            Err(error) => return Err(error),
+        if let Some(state) = state.filter(|it| self.state != *it && !is_same()) {
+            self.state = state;
         }
         Ok(())
     }

@@ -30,6 +30,12 @@ pub(super) struct Header {
     pub(super) keys: Vec<Kept>,
 }
 
+/// The time in a [`Header`], without the keys.
+#[derive(Deserialize)]
+struct Time {
+    time: u64,
+}
+
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Remarks {
@@ -55,7 +61,7 @@ pub(super) fn is_same<S: Service>(
 ) -> Option<bool> {
     let ((header, mine, own), (_, theirs, other)) = (split(own)?, split(other)?);
     // The first state of the leader will replace the supplied ones.
-    if format::decode(header).is_ok_and(|it: Header| it.time == 0) {
+    if format::decode(header).is_ok_and(|it: Time| it.time == 0) {
         return Some(true);
     }
     let is_same = equality::is_same::<S>(own, other, is_other_version)?;

@@ -24,9 +24,10 @@ pub(crate) type Tried = (ReplicaKey, io::Result<()>, Option<Flaw>);
 
 #[derive(Default)]
 pub(super) struct Trials {
-    /// The tick of the next job, and the later one for a host that is busy.
+    /// The tick of the next job.
     next: u64,
-    next_if_busy: u64,
+    /// The busy ticks that have to pass before a job may begin in such a tick. Idle ones do not count, so a burst of writes ends first.
+    busy_ticks_left: u64,
     /// The replicas whose last encoding has changed their state, with the description.
     mismatches: BTreeMap<GroupId, (ReplicaKey, String)>,
 }
@@ -53,9 +54,11 @@ impl Trials {
 impl Compaction {
     pub(super) fn tick_trials(&mut self, groups: &mut Groups) {
         let is_busy = std::mem::take(&mut groups.applied_entries) > BUSY_ENTRIES;
-        if groups.now() < self.trials.next.max(TRIAL_TICKS)
-            || is_busy && groups.now() < self.trials.next_if_busy
-        {
+        if is_busy && self.trials.busy_ticks_left > 0 {
+            self.trials.busy_ticks_left -= 1;
+            return;
+        }
+        if groups.now() < self.trials.next.max(TRIAL_TICKS) {
             return;
         }
         self.trials.next = groups.now() + TRIAL_TICKS;
@@ -91,9 +94,9 @@ impl Compaction {
 
     pub(super) fn tried(&mut self, results: Vec<Tried>, took: Duration, groups: &mut Groups) {
         let ticks = took.div_duration_f64(self.settings.tick());
-        let after = |factor: f64| groups.now() + TRIAL_TICKS.max((factor * ticks) as u64);
-        (self.trials.next, self.trials.next_if_busy) =
-            (after(TRIAL_PAUSE_FACTOR), after(BUSY_TRIAL_PAUSE_FACTOR));
+        let pause = |factor: f64| TRIAL_TICKS.max((factor * ticks) as u64);
+        self.trials.next = groups.now() + pause(TRIAL_PAUSE_FACTOR);
+        self.trials.busy_ticks_left = pause(BUSY_TRIAL_PAUSE_FACTOR);
         for (key, result, flaw) in results {
             let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
                 continue;
