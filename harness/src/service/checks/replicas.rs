@@ -136,8 +136,9 @@ impl Replicas {
             totals.replicas_destroyed += u64::from(self.destroyed.insert(key));
             return self.check_removal(view, visit);
         }
+        // An old copy of a directory opens its replicas before the other hosts reject it.
         assert!(
-            !self.destroyed.contains(&key),
+            !self.destroyed.contains(&key) || view.cluster.machines[*machine].is_old_copy,
             "a destroyed replica comes back on {}: {group:?}",
             name(*machine)
         );
