@@ -123,6 +123,9 @@ pub trait Service:
     /// The group applies the command when its [time](Context::time) has reached this one, unless this method no longer returns a timer
     /// that is due. The command must remove or postpone the timer. Each command is an entry of the log, so it is cheaper to let
     /// one command handle everything that is due.
+    ///
+    /// A timer that [needs a higher version](Self::needs_version) waits for it, and so do all later ones. So let `apply` create such a
+    /// timer only if [`Context::version`] allows it.
     fn next_timer(&self) -> Option<(SystemTime, Self::Command)> {
         None
     }

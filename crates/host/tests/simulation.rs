@@ -141,6 +141,12 @@ fn find((id, first, words): (&str, u64, &str)) {
     assert_eq!(failure(seed, &without), None, "{id}");
 }
 
+/// In this run, the leaders keep their entries during an upgrade, and the logs of their followers are nearly full.
+#[test]
+fn a_leader_that_keeps_its_entries_does_not_outrun_its_followers() {
+    assert_eq!(failure(4299, &Selection::default().with_upgrade()), None);
+}
+
 #[test]
 fn overlaps_of_faults_and_operations_are_counted() {
     let (totals, pairs) = check_world(0, &Selection::default());

@@ -64,10 +64,13 @@ impl fmt::Display for LostValue {
         let Self {
             field, path, count, ..
         } = self;
-        write!(
-            f,
-            "`{field}` is lost or changed in {count} places, such as `{path}`"
-        )
+        match count {
+            1 => write!(f, "`{field}` is lost or changed at `{path}`"),
+            _ => write!(
+                f,
+                "`{field}` is lost or changed in {count} places, such as `{path}`"
+            ),
+        }
     }
 }
 
@@ -93,6 +96,9 @@ impl fmt::Display for Notice {
                     "the next version of {subject} waits for {}",
                     members.join(", ")
                 )
+            }
+            Self::KeepsEntries { groups: 1, bytes } => {
+                write!(f, "a group keeps {bytes} bytes of entries beside the log")
             }
             Self::KeepsEntries { groups, bytes } => {
                 write!(

@@ -286,7 +286,7 @@ impl Problem {
             }
             Self::Certificates { .. } => "Renew or correct the file. The host reads it again",
             Self::NeedsUpgrade { .. } => {
-                "Install the program that the other hosts use, and start this host again"
+                "Install the program that the other hosts use, and start this host again. If this one is the newest, go back or correct it"
             }
             Self::Diverged { .. } => {
                 "Make `apply` depend only on the state and the command. Then start this host with an empty directory, and keep the old one"

@@ -278,7 +278,7 @@ impl Checks {
         Some(Supplement {
             allows: self.allows(own.has_read),
             is_incomplete: lacks.is_incomplete(),
-            dropped_by: lacks.dropped_by,
+            dropped_by: lacks.dropped_by_snapshot(),
         })
     }
 
@@ -527,9 +527,14 @@ impl Checks {
         let Some(own) = self.losses().map(Losses::lacks) else {
             return Some(span);
         };
-        // The snapshots of the peer can lack values that its current program knows.
-        let is_complete = [0, own.dropped_by, peer.version].contains(&peer.dropped_by);
-        let is_comparable = !needs_same_version || peer.version == self.version();
+        let has_same_version = peer.version == self.version();
+        let drops_alike = peer.dropped_by == own.dropped_by_snapshot();
+        // The peer can lack values that its current program knows, or that a corrected one with the same version keeps.
+        let is_complete = drops_alike
+            || [0, own.dropped_by].contains(&peer.dropped_by)
+            || peer.dropped_by == peer.version && !has_same_version;
+        let is_same_program = has_same_version && (drops_alike || !own.needs_copy());
+        let is_comparable = !needs_same_version || is_same_program;
         (is_complete && is_comparable && peer.verdicts[kind].differs.is_some()).then_some(span)
     }
 

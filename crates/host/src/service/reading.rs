@@ -8,18 +8,24 @@
 //! | another number | refused | refused | refused | refused | refused |
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::depth::{Survey, survey};
-use super::format::{decode_and_compare, encode};
+use super::format::{decode, decode_and_compare, encode};
 use super::structure::{Change, Difference, has_all_values};
+use super::value::Value;
 use crate::api::notice::LostValue;
 use crate::machine::Steps;
 
-/// With more missing fields than this, an unknown field counts as renamed without a test.
+/// With more missing fields than this, an unknown field counts as renamed without a test. Further changed names count as lost.
 const MAX_PROBES: usize = 32;
+/// `[{[nil]: nil}]`, which only an ignored field accepts.
+const ODD_VALUE: &[u8] = &[0x91, 0x81, 0x91, 0xc0, 0xc0];
+/// A text that no variant has as its name.
+const ODD_NAME: &[u8] = &[0xa1, 0];
 
 pub(super) fn describe(difference: &Difference) -> String {
     let Difference { field, path, .. } = difference;
@@ -102,6 +108,40 @@ impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
             && (names.clone().count() > MAX_PROBES || names.clone().any(fits))
     }
 
+    /// Returns the error for the bytes with another value in this range.
+    fn error_with(&self, range: Range<usize>, other: &[u8]) -> Option<String> {
+        let bytes = [&self.bytes[..range.start], other, &self.bytes[range.end..]].concat();
+        self.steps.add();
+        decode::<T>(&bytes).err()
+    }
+
+    /// Returns whether the program knows the former name of a field or a variant, usually as an alias.
+    fn knows_name(&self, difference: &Difference) -> bool {
+        let Range { start, end } = difference.key;
+        if difference.change == Change::Converted {
+            // Otherwise the type accepts any text, for example with `serde(other)`.
+            let error = self.error_with(start..end, ODD_NAME);
+            return error.is_some_and(|it| it.starts_with("unknown variant"));
+        }
+        let value = Value::split(&self.bytes[end..]).map_or(0, |it| it.0.0.len());
+        self.error_with(end..end + value, ODD_VALUE).is_some()
+    }
+
+    /// Decides which names have only changed. The bytes do not show this: a lost value can equal the default of a new field.
+    fn examine_names(&mut self) {
+        let (mut differences, mut probes) = (std::mem::take(&mut self.differences), 0..MAX_PROBES);
+        for it in differences.iter_mut().filter(|it| !it.key.is_empty()) {
+            let loss = match it.change {
+                Change::Renamed => Change::Lost,
+                Change::Converted => Change::Converted,
+                Change::Lost | Change::Gained | Change::Corrupted | Change::Widened => continue,
+            };
+            let is_known = probes.next().is_some() && self.knows_name(it);
+            it.change = if is_known { Change::Renamed } else { loss };
+        }
+        self.differences = differences;
+    }
+
     /// Returns an error unless the value has everything.
     pub(super) fn check_complete(&self) -> Result<(), String> {
         self.refuse(is_loss)
@@ -131,6 +171,9 @@ fn accept<T: Serialize + DeserializeOwned>(
     mut reading: Reading<'_, T>,
     writer: Ordering,
 ) -> Result<(T, Vec<LostValue>), String> {
+    if writer.is_le() {
+        reading.examine_names();
+    }
     match writer {
         Ordering::Less => reading.refuse(|_| false),
         Ordering::Equal if planted!(ServiceUnknownField) => Ok(()),
@@ -203,7 +246,8 @@ pub(crate) fn reply<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, 
 /// Decodes a question. An unknown field would often make the answer wrong, unless it is `None`.
 pub(crate) fn question<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let steps = Steps::default();
-    let checked = Reading::<T>::of(bytes, &steps).and_then(|reading| {
+    let checked = Reading::<T>::of(bytes, &steps).and_then(|mut reading| {
+        reading.examine_names();
         reading.refuse(|it| is_loss(it) && (!it.is_nil || reading.may_be_renamed(it)))?;
         Ok(reading.value)
     });
@@ -278,6 +322,34 @@ mod tests {
             assert!(question::<Tagged>(&encoded(&added)).is_err(), "{added}");
         }
         assert!(question::<Tagged>(&encoded(&json!({"kind": "Mail", "filter": null}))).is_ok());
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Role {
+        #[serde(alias = "Admin")]
+        Owner,
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct User {
+        #[serde(default)]
+        blocked: bool,
+        #[serde(default, alias = "mail")]
+        email: String,
+        role: Option<Role>,
+        last: Option<Tagged>,
+    }
+
+    #[test]
+    fn only_a_known_name_counts_as_renamed() {
+        let lost = |value: Value| {
+            let (_, lost) = stored::<User>(&encoded(&value), Ordering::Less).unwrap();
+            Vec::from_iter(lost.into_iter().map(|it| it.path))
+        };
+        assert_eq!(lost(json!({"mail": "", "role": "Admin"})), [""; 0]);
+        assert_eq!(lost(json!({"locked": false, "mail": "a"})), ["locked"]);
+        assert_eq!(lost(json!({"last": {"kind": "Take"}})), ["last.kind"]);
+        assert!(question::<User>(&encoded(&json!({"locked": false}))).is_err());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::envelope::{self, Encoder, Envelope, Kind, NOTHING, REPLY, STAMP};
+use super::envelope::{self, Encoder, Envelope, Key, Kind, NOTHING, REPLY, STAMP};
 use super::keys::{Digest, Keys};
 use super::snapshot::{self, Header, Lazy, Remarks};
 use super::value::{Value, hash_of};
@@ -46,7 +46,7 @@ pub struct Served<S: Service> {
 enum Action<C> {
     Nothing,
     Refuse(u32),
-    Apply(Kind, C, Option<Digest>),
+    Apply(Option<Box<Key>>, C, Option<Digest>),
 }
 
 impl<S: Service> Served<S> {
@@ -140,9 +140,31 @@ impl<S: Service> Served<S> {
         Ok(())
     }
 
-    fn due_timer(&self, now: u64) -> Option<S::Command> {
-        let (time, command) = self.state.next_timer()?;
-        (milliseconds_of(time) <= now).then_some(command)
+    /// Returns the timer for an entry in which the program `writer` has stored the timer `stored`. That one may be outdated.
+    fn due_timer(
+        &self,
+        (writer, stored): (u32, &S::Command),
+        now: u64,
+        version: u32,
+    ) -> Result<Option<S::Command>, String> {
+        let timer = self.state.next_timer();
+        let Some((_, due)) = timer.filter(|it| milliseconds_of(it.0) <= now) else {
+            return Ok(None);
+        };
+        let encoded = |it: &S::Command| {
+            let mut out = Vec::new();
+            format::encode(it, &mut out).map(|()| out)
+        };
+        match S::needs_version(&due) {
+            needs if needs <= version => Ok(Some(due)),
+            needs if needs <= writer => Ok(None),
+            // The writer has known it under another name.
+            _ if encoded(&due)? == encoded(stored)? => Ok(Some(due)),
+            needs => Err(format!(
+                "an older program has applied a timer here, but `next_timer` returns another one that needs version {needs}. \
+                 Create such a timer only if `context.version` allows it"
+            )),
+        }
     }
 
     fn apply(&mut self, index: LogIndex) -> Bytes {
@@ -152,13 +174,7 @@ impl<S: Service> Served<S> {
         let (key, command, digest) = match action {
             Action::Nothing => (None, None, None),
             Action::Refuse(needs) => return envelope::encode_refusal(needs),
-            // The command in the entry may be outdated. It only shows whether this program knows such commands.
-            Action::Apply(Kind::Timer, ..) => {
-                let timer = self.due_timer(self.time);
-                let is_allowed = |it: &S::Command| S::needs_version(it) <= self.version;
-                (None, timer.filter(is_allowed), None)
-            }
-            Action::Apply(Kind::Call(key), command, digest) => (key, Some(command), digest),
+            Action::Apply(key, command, digest) => (key, Some(command), digest),
         };
         if let Some(result) = key
             .as_ref()
@@ -237,11 +253,13 @@ impl<S: Service> Machine for Served<S> {
             Some(it) => {
                 let command = self.decode(it.writer, it.command)?;
                 let value = it.is_strict().then(|| Value::split(it.command)).flatten();
-                Action::Apply(
-                    it.kind,
-                    command,
-                    value.map(|value| (it.writer, value.0.digest())),
-                )
+                let digest = value.map(|value| (it.writer, value.0.digest()));
+                match it.kind {
+                    Kind::Call(key) => Action::Apply(key, command, digest),
+                    Kind::Timer => self
+                        .due_timer((it.writer, &command), stamp.time.max(self.time), version)?
+                        .map_or(Action::Nothing, |due| Action::Apply(None, due, None)),
+                }
             }
         };
         if self.supplied.take().is_some() {

@@ -11,6 +11,8 @@ use super::value::{Shape, Value, Values, hash_of, whole};
 
 /// Further differences are left out. This many occur only if the keys of a map are data.
 const MAX_DIFFERENCES: usize = 256;
+/// This number of changed texts get a difference each, because they can be variants with different fates.
+const MAX_TEXTS: usize = 16;
 const MAX_NAME_CHARS: usize = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -19,7 +21,7 @@ pub(super) enum Change {
     Lost,
     /// Only the copy has a field.
     Gained,
-    /// The copy has the value of a field under another name.
+    /// The copy has the value of a field under another name, possibly by chance.
     Renamed,
     /// The copy has another number.
     Corrupted,
@@ -40,8 +42,9 @@ pub(super) struct Difference {
     /// Whether all these values are [blank](Value::is_blank), and whether all are `None`.
     pub(super) is_blank: bool,
     pub(super) is_nil: bool,
-    /// For a lost field: the position of one key in the original, and the names that the copy has gained beside it.
+    /// The position of one lost or renamed key in the original, or of a changed text if all places have this text. Otherwise empty.
     pub(super) key: Range<usize>,
+    /// For a lost field: the names that the copy has gained beside it.
     pub(super) rivals: Vec<String>,
 }
 
@@ -58,6 +61,7 @@ struct Walk<'a> {
     path: Vec<Step<'a>>,
     found: Vec<Difference>,
     positions: HashMap<(Change, u64), usize>,
+    texts: Vec<Value<'a>>,
 }
 
 /// Returns how `copy` differs from the first value in `original`.
@@ -182,6 +186,31 @@ impl<'a> Walk<'a> {
             path: Vec::new(),
             found: Vec::new(),
             positions: HashMap::new(),
+            texts: Vec::new(),
+        }
+    }
+
+    /// Records a change of the value under a key, or of a text, together with the position of that name.
+    fn note_name(
+        &mut self,
+        change: Change,
+        (name, value): Entry<'a>,
+        owner: u64,
+    ) -> Option<&mut Difference> {
+        let at = self.note(change, value, owner)?;
+        let start = name.0.as_ptr().addr() - self.original.as_ptr().addr();
+        self.found[at].key = start..start + name.0.len();
+        Some(&mut self.found[at])
+    }
+
+    fn note_value(&mut self, change: Change, value: Value<'a>) {
+        let has_room = value.name().is_some() && self.texts.len() < MAX_TEXTS;
+        if has_room && !self.texts.contains(&value) {
+            self.texts.push(value);
+        }
+        match self.texts.contains(&value) {
+            true => drop(self.note_name(change, (value, value), hash_of(value.0))),
+            false => drop(self.note(change, value, 0)),
         }
     }
 
@@ -192,7 +221,7 @@ impl<'a> Walk<'a> {
             (Shape::List(original), Shape::List(copy)) => self.compare_lists(original, copy),
             _ => {
                 if let Some(change) = change_of(original, copy) {
-                    self.note(change, original, 0);
+                    self.note_value(change, original);
                 }
             }
         }
@@ -275,20 +304,18 @@ impl<'a> Walk<'a> {
                 renamed.extend(lost.pop().zip(gained.pop()));
             }
         }
-        for ((key, value), _) in renamed {
-            self.inside(Step::Key(key), |it| it.note(Change::Renamed, value, owner));
+        for (old, _) in renamed {
+            self.inside(Step::Key(old.0), |it| {
+                it.note_name(Change::Renamed, old, owner);
+            });
         }
-        for (key, value) in lost {
-            let start = key.0.as_ptr().addr() - self.original.as_ptr().addr();
-            if let Some(at) = self.inside(Step::Key(key), |it| it.note(Change::Lost, value, owner))
-            {
-                let rivals = gained
-                    .iter()
-                    .take(64)
-                    .filter_map(|it| Some(it.0.name()?.to_owned()));
-                (self.found[at].key, self.found[at].rivals) =
-                    (start..start + key.0.len(), rivals.collect());
-            }
+        for old in lost {
+            self.inside(Step::Key(old.0), |it| {
+                if let Some(difference) = it.note_name(Change::Lost, old, owner) {
+                    let names = gained.iter().take(64).filter_map(|it| it.0.name());
+                    difference.rivals = names.map(str::to_owned).collect();
+                }
+            });
         }
         for (key, value) in gained {
             self.inside(Step::Key(key), |it| it.note(Change::Gained, value, owner));

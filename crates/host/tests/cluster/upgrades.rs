@@ -1,10 +1,12 @@
-//! The upgrades of services in `docs/upgrades.md`. `cases` has the changes of values, and this file has the other rows.
+//! The upgrades of services in `docs/upgrades.md`. `cases` has the changes of values, `timers` those of timers, and this file has the other rows.
 
 mod cases;
 mod programs;
+mod timers;
 
 use almadia_host::{
-    BackupFile, Notice, Placed, PlacementError, Policy, Served, ServiceHandle, check_backup,
+    BackupFile, Notice, Placed, PlacementError, Policy, Problem, Served, ServiceHandle,
+    check_backup,
 };
 use almadia_host_tests::{PATIENCE, wait_until};
 use pollster::block_on;
@@ -69,6 +71,44 @@ fn a_forgotten_alias_is_found_in_a_backup_and_its_values_are_set_aside() {
         values,
         Ok([1, 2, 3].map(|id| New::of(Change::RenamedField, id)).into())
     );
+}
+
+#[test]
+fn a_corrected_program_with_the_same_version_condemns_no_replica() {
+    let three = Three::new();
+    let old = [0, 1, 2].map(|at| three.host(at).serve(List::<Old, 1>::default()).unwrap());
+    let value = Old::of(Change::ForgottenAlias, 1);
+    old[0].call_blocking(Command::Put(value)).unwrap();
+    drop(old);
+    let careless = |at| three.host(at).serve(List::<Careless, 2>::default());
+    let [first, second, third] = [0, 1, 2].map(|at| careless(at).unwrap());
+    for host in [&first, &second, &third] {
+        wait_for(host, |it| it.version == Some(2));
+    }
+    let correct = |at| {
+        let host = three.host(at).serve(List::<New, 2>::default());
+        host.unwrap().with_timeout(PATIENCE)
+    };
+    let differ = |host: &ServiceHandle<_>, count| {
+        wait_until(|| block_on(host.verify()).unwrap().different.len() == count);
+    };
+    drop(first);
+    let first = correct(0);
+    differ(&first, 2);
+    drop(second);
+    let second = correct(1);
+    block_on(second.verify()).unwrap();
+    // The majority has the values now, so the last host waits for the same program.
+    wait_until(|| {
+        let is_pause = |it: &Problem| matches!(it, Problem::NeedsUpgrade { .. });
+        block_on(first.verify()).unwrap();
+        third.status().problems.iter().any(is_pause)
+    });
+    drop(third);
+    for host in [&first, &second, &correct(2)] {
+        let values = host.read_blocking(|it| it.values.clone());
+        assert_eq!(values, Ok(vec![New::of(Change::RenamedField, 1)]));
+    }
 }
 
 #[test]

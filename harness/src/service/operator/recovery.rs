@@ -328,9 +328,14 @@ impl Operator {
         };
         recovery.due = Some(console.now() + SECOND);
         let is_listed = |host: &String| recovery.lost.iter().any(|&it| name(it) == *host);
+        let was_emptied = console.directory(at) != at as u64;
         match error {
             OpenError::StillRuns(host) if is_listed(&host) => {
                 self.recovery_failed(console, &RecoveryError::StillAnswers(host))
+            }
+            // The host has not joined yet.
+            OpenError::Identity if was_emptied => {
+                self.recovery_failed(console, &RecoveryError::Stopped)
             }
             OpenError::StillRuns(_) | OpenError::LaterLog(_) | OpenError::Outdated(_) => {
                 console.note(format_args!("the recovery fails: {error}"));

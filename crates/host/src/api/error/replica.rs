@@ -63,7 +63,9 @@ pub enum ReplicaError {
         message: String,
     },
     /// The program does not know a command, a snapshot, or the version of the group.
-    #[error("this program cannot use {0}. Install the program that the other hosts use")]
+    #[error(
+        "this program cannot use {0}. Install the program that the other hosts use, or correct this one if it is the newest"
+    )]
     NeedsUpgrade(String),
     /// The replica has [diverged](crate::Problem::Diverged) between these two indexes.
     #[error(

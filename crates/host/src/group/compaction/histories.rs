@@ -50,6 +50,17 @@ impl Compaction {
         keeps || group.is_unsavable
     }
 
+    /// Estimates the part of its kept history that a leader has not committed. Without a limit on that, it would outrun its followers.
+    pub(super) fn uncommitted_history(&self, id: GroupId, kept_bytes: u64, groups: &Groups) -> u64 {
+        let is_keeping = self.histories.keeping.contains_key(&id);
+        let Some(leader) = groups.get(id).filter(|it| is_keeping && it.is_leader()) else {
+            return 0;
+        };
+        let (node, start) = (leader.raft.node(), leader.raft.log_start());
+        let last = node.last_log().index.0;
+        kept_bytes / last.saturating_sub(start).max(1) * (last - node.commit_index().0)
+    }
+
     /// Finds the groups that keep their entries, among those that have old ones.
     pub(super) fn review_histories(&mut self, groups: &Groups) {
         let (earlier, mut bytes) = (mem::take(&mut self.histories.keeping), 0);

@@ -58,9 +58,11 @@ impl Room {
 
 impl Compaction {
     /// Returns the number of bytes that the log still accepts for the writes of this group.
-    fn room_of(&self, id: GroupId, now: u64, storage: &Storage) -> u64 {
-        let stuck = self.demands.get(&id).filter(|it| it.is_stuck(now));
-        let charged = stuck.map_or(0, |_| self.charged_bytes(id));
+    fn room_of(&self, id: GroupId, groups: &Groups, storage: &Storage) -> u64 {
+        let stuck = self.demands.get(&id).filter(|it| it.is_stuck(groups.now()));
+        let charged = stuck.map_or(0, |it| {
+            self.charged_bytes(id) + self.uncommitted_history(id, it.kept_bytes, groups)
+        });
         storage.room().saturating_sub(charged)
     }
 
@@ -77,8 +79,7 @@ impl Compaction {
             || storage.used_bytes() + self.charged_bytes(id) + groups.len() as u64 * GROUP_BYTES;
         let may_probe =
             self.room.probes.contains(&id) && needed() < storage.max_bytes().saturating_mul(15) / 8;
-        self.room_of(id, groups.now(), storage)
-            .max(may_probe.into())
+        self.room_of(id, groups, storage).max(may_probe.into())
     }
 
     /// Decides whether a follower takes a message from its leader. If not, the leader sends its entries again.
@@ -95,7 +96,7 @@ impl Compaction {
         };
         // A group that has only uncommitted entries needs further ones to commit them. Its leader limits their size.
         let room = match group.raft.node().commit_index().0 > group.raft.log_start() {
-            true => self.room_of(id, groups.now(), storage),
+            true => self.room_of(id, groups, storage),
             false => storage.room(),
         };
         match room {
@@ -112,7 +113,7 @@ impl Compaction {
         storage: &Storage,
     ) -> Option<GroupId> {
         self.room.queued.front().filter(|_| !self.room.is_paused)?;
-        let has_room = |&id| self.room_of(id, groups.now(), storage) > 0;
+        let has_room = |&id| self.room_of(id, groups, storage) > 0;
         let position = (storage.room() > 0).then(|| self.room.queued.iter().position(has_room));
         let queued = &mut self.room.queued;
         let Some(id) = position.flatten().and_then(|at| queued.remove(at)) else {

@@ -128,7 +128,7 @@ impl Groups {
             let (_, last) =
                 (stops && !group.is_paused()).then(|| checks.diverged(members, false))??;
             let reason = format!(
-                "its own results: at index {last}, they differ from those of a majority with another version"
+                "its own results: at index {last}, they differ from those of a majority with another program"
             );
             group.pause(Pause::NeedsUpgrade(reason));
         }
