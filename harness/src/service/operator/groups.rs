@@ -190,7 +190,14 @@ impl Operator {
             .iter()
             .find(|it| it.1.is_to_delete)
             .map(|it| *it.0);
-        let Some(group) = doomed.filter(|_| !console.is_calling("delete group")) else {
+        // The call on a broken host may never return.
+        let is_given_up = |group| {
+            let mut callers = console.callers(("delete group", group));
+            self.broken.is_some() && callers.all(|at| Some(at) == self.broken)
+        };
+        let Some(group) =
+            doomed.filter(|&it| !console.is_calling("delete group") || is_given_up(it))
+        else {
             return;
         };
         let Some((at, host)) = self.any_host(console) else {
