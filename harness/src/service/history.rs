@@ -578,6 +578,17 @@ impl Order {
         self.closed = self.recoveries.len();
     }
 
+    /// Like [`close_recoveries`](Self::close_recoveries), if the group may continue. Later calls then have to see only the floor.
+    pub(crate) fn skip_outcome(&mut self) {
+        let floor = self.lowest_floor(self.closed).map(|it| it.count);
+        if let Some(floor) = floor.filter(|&it| it < self.seen.count) {
+            let branch = self.current();
+            let last = floor.checked_sub(1).and_then(|it| branch.step(it));
+            self.seen = last.map_or(branch.base, |it| it.after);
+        }
+        self.close_recoveries();
+    }
+
     /// Returns whether the group may have gone back at some time.
     pub(crate) fn is_recovered(&self) -> bool {
         self.lowest_floor(0).is_some()

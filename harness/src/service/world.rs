@@ -362,7 +362,7 @@ impl<'a> World<'a> {
         let mut unread = facts.ids();
         unread.retain(|it| self.operator.sort_of(*it).is_none() || is_doomed(it));
         for group in unread {
-            facts.group(group).close_recoveries();
+            facts.group(group).skip_outcome();
         }
     }
 }

@@ -109,7 +109,17 @@ impl Mover<'_> {
         match old == self.leader {
             _ if !is_safe || goal.lacks_voter || goal.voters.is_empty() => None,
             true => self.transfer(goal),
-            false => Some(change([retirement(old, goal)])),
+            false if keeps_majority => Some(change([retirement(old, goal)])),
+            // The leader cannot know which of them will work again, so none of them may stay behind.
+            false => {
+                let is_leaving =
+                    |it: &NodeId| !goal.voters.contains(it) && !goal.successors.contains_key(it);
+                let leaving = voters.iter().copied().filter(is_leaving);
+                let all = leaving.filter(|&it| it == old || !(self.works)(it));
+                Some(Step::Change(MembershipChange::of(
+                    all.map(|it| retirement(it, goal)),
+                )))
+            }
         }
     }
 
@@ -188,6 +198,15 @@ mod tests {
     fn stopped_members_leave_before_running_ones() {
         assert_eq!(step(&[1, 2, 3], &[], &[3], &goal(&[1], true)), removal(3));
         assert_eq!(step(&[1, 2], &[], &[3], &goal(&[1], true)), removal(2));
+    }
+
+    #[test]
+    fn stopped_members_that_the_majority_needs_leave_together() {
+        let both = [2, 3].map(|id| MemberChange::Remove(nodes(&[id])[0]));
+        assert_eq!(
+            step(&[1, 2, 3], &[], &[2, 3], &goal(&[1], false)),
+            Some(change(both))
+        );
     }
 
     #[test]
