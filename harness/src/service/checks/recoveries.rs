@@ -26,6 +26,8 @@ pub(super) struct Recoveries {
     listed: BTreeSet<u64>,
     /// The directories that earlier recoveries have excluded.
     former: BTreeSet<u64>,
+    /// The directories that were still empty when the last recovery began. They can join the recovered cluster.
+    empty: BTreeSet<u64>,
     /// A machine that has remained in the last recovery.
     recovered: Option<usize>,
     /// For each group: an excluded machine and another one that have answered a call since the recovery.
@@ -164,6 +166,9 @@ impl Recoveries {
                 .for_each(|&it| facts.group(it).lower_recovery());
             groups.extend(std::mem::take(&mut self.groups));
         }
+        let machines = view.cluster.machines.iter();
+        let empty = machines.filter(|it| it.file_names().is_empty());
+        self.empty = empty.map(|it| it.directory).collect();
         groups.retain(|&it| self.groups.insert(it));
         begin(view, &groups, |at| self.is_former(view, at));
         self.has_happened = true;
@@ -269,7 +274,8 @@ impl Recoveries {
                 .is_some_and(|it| it.max(view.faults.connected_from()) + CONTACT_TIME < cluster.now)
         };
         // Nothing can stop lost hosts that reach no remaining one.
-        let is_final = self.former.contains(&cluster.machines[at].directory);
+        let directory = cluster.machines[at].directory;
+        let is_final = self.former.contains(&directory) && !self.empty.contains(&directory);
         let is_excused = is_former
             && !(is_final
                 && is_reachable(at)
