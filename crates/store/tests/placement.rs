@@ -358,11 +358,10 @@ async fn find_damage(cluster: &Processes, at: usize, key: &str, count: usize) {
     }
 }
 
-/// The key `b` is damaged on two nodes, and `y` in another region on all three. The keys around them let the files open.
-#[tokio::test]
-async fn regions_with_a_damaged_majority_are_salvaged_and_recovered() {
-    let directory = TempDir::new().unwrap();
-    let cluster = Processes::local(directory.path(), 3, None, vec!["--replicas=3".to_owned()]);
+/// Returns three stopped nodes and their content. The key `y` is damaged on all of them, and `b` is in another region. The keys around
+/// these two let damaged files open.
+async fn with_damaged_region(directory: &Path) -> (Processes, BTreeMap<String, String>) {
+    let cluster = Processes::local(directory, 3, None, vec!["--replicas=3".to_owned()]);
     let mut cluster = cluster.unwrap().with_program(Path::new(PROGRAM));
     cluster.start_all().await.unwrap();
     at_rest(&cluster, 3).await;
@@ -385,11 +384,54 @@ async fn regions_with_a_damaged_majority_are_salvaged_and_recovered() {
         )
         .await;
     }
-    let mut data = content(&cluster, 0).await;
+    let data = content(&cluster, 0).await;
     assert!(cli(&cluster, &["verify"]).0);
     cluster.stop_all().await;
-    (0..2).for_each(|at| damage(&cluster, at, b'b'));
     (0..3).for_each(|at| damage(&cluster, at, b'y'));
+    (cluster, data)
+}
+
+/// The third replica has no command that would stop it, so the first recovery continues with it.
+#[tokio::test]
+async fn a_recovery_does_not_return_to_replicas_that_it_has_stopped() {
+    let directory = TempDir::new().unwrap();
+    let (mut cluster, mut data) = with_damaged_region(directory.path()).await;
+    (0..2).for_each(|at| cluster.start(at).unwrap());
+    for at in 0..2 {
+        find_damage(&cluster, at, "y", 1).await;
+    }
+    // Both replicas stop at this command.
+    let put = json!({ "key": "y", "value": "new" });
+    drop(
+        cluster
+            .client(0, Duration::from_secs(2))
+            .call("put", put)
+            .await,
+    );
+    let recover = json!({ "lost": [], "empty": true });
+    let (mut client, deadline) = (cluster.client(0, PATIENCE), Instant::now() + PATIENCE);
+    loop {
+        let result = format!(
+            "{:?}",
+            client.call("cluster.recover", recover.clone()).await
+        );
+        if result.contains("node 3 does not answer") {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{result}");
+    }
+    cluster.start(2).unwrap();
+    find_damage(&cluster, 2, "y", 1).await;
+    call(&cluster, 0, "cluster.recover", recover).await;
+    data.split_off("m");
+    assert!(content(&cluster, 1).await == data);
+}
+
+#[tokio::test]
+async fn regions_with_a_damaged_majority_are_salvaged_and_recovered() {
+    let directory = TempDir::new().unwrap();
+    let (mut cluster, mut data) = with_damaged_region(directory.path()).await;
+    (0..2).for_each(|at| damage(&cluster, at, b'b'));
     let folders = [0, 2, 1].map(|at| cluster.dir(at).join("regions"));
     let output = Command::new(PROGRAM)
         .arg("salvage")

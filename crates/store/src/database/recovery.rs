@@ -146,7 +146,9 @@ impl Database {
         loop {
             sleep(ANSWERS).await;
             let loses_leader = |it: &&GroupReport| {
-                it.leader.is_some() && 2 * self.stopped_in(it).len() >= it.replicas.len()
+                let mut voters = self.stopped_in(it);
+                voters.retain(|node| it.replicas.contains(node));
+                it.leader.is_some() && 2 * voters.len() >= it.replicas.len()
             };
             let report = self.placing.new_report().await?;
             match report.groups.iter().find(loses_leader) {
@@ -166,30 +168,27 @@ impl Database {
         }
     }
 
-    /// Returns the nodes that have stopped their replica of a region.
+    /// Returns the nodes that have stopped their replica of a region. This includes replicas that have lost their vote in an earlier
+    /// recovery, because the next one would otherwise continue with them.
     fn stopped_in(&self, group: &GroupReport) -> Vec<String> {
         let stopped = self.placing.stopped.lock();
         let nodes = stopped
             .iter()
             .filter(|it| it.1.iter().any(|id| id.to_string() == group.name));
-        nodes
-            .map(|it| it.0.to_string())
-            .filter(|it| group.replicas.contains(it))
-            .collect()
+        nodes.map(|it| it.0.to_string()).collect()
     }
 
-    /// A damaged replica still answers until its next command, which needs a leader. If there is no intact replica, it becomes that leader.
+    /// A damaged replica still answers until its next command, which needs a leader. So it takes part, and can become that leader.
     async fn recover_region(
         &self,
         group: &GroupReport,
         listed: &[String],
     ) -> Result<(), PlacementError> {
         let mut lost = [listed, &self.stopped_in(group)].concat();
-        let has_intact = group.replicas.iter().any(|it| !lost.contains(it));
         loop {
             match self.placing.host.recover(&group.name, lost.clone()).await {
                 Err(PlacementError::Member(node, _))
-                    if !has_intact && lost.contains(&node) && !listed.contains(&node) =>
+                    if lost.contains(&node) && !listed.contains(&node) =>
                 {
                     lost.retain(|it| *it != node)
                 }
