@@ -107,4 +107,5 @@ pub(crate) enum Fault {
     ServiceHistoryReplaced,
     ServiceNotSetAside,
     ServiceIncompleteCopy,
+    ServiceSplitOnTrial,
 }

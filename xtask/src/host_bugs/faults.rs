@@ -101,11 +101,12 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-diverged-reads", "a diverged replica can be read", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-starts", "a diverged replica starts again", Scenario("a_replica_with_other_replies_stops")),
     // An upgrade loses no value.
-    ("service-renamed-field", "an old program ignores a renamed field", Test("a_renamed_field_is_not_an_added_one")),
+    ("service-renamed-field", "an old program ignores a renamed field", Test("the_simulator_finds_a_renamed_command_that_is_not_declared")),
     ("service-first-state", "a replica keeps its own first state", Runs(SERVICES, 0)),
     ("service-unread-log", "the version rises before a new program has read its log", Scenario("a_version_waits_until_all_logs_are_read")),
     ("service-kind-ignored", "a placed group rises without the other hosts of its kind", Scenario("a_version_belongs_to_the_kind")),
     ("service-history-replaced", "a snapshot replaces entries with ignored values", Scenario("ignored_values_outlast_snapshots")),
     ("service-not-set-aside", "a snapshot drops values that are not set aside", Scenario("an_undone_upgrade_sets_its_values_aside")),
     ("service-incomplete-copy", "a backup lacks ignored values", Scenario("a_backup_contains_ignored_values")),
+    ("service-split-on-trial", "a split writes a snapshot that a rollback may not read", Scenario("a_split_waits_for_the_end_of_an_upgrade")),
 ];

@@ -285,7 +285,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
 
     /// Like [`split`](Self::split), with typed commands. The group must have the [version](Service::needs_version) that they need.
     ///
-    /// During an upgrade, the split is given up while a replica ignores or drops values, because its copy would lack them.
+    /// During an upgrade of its replicas, the split is given up, because the old program may be unable to read their copies.
     ///
     /// # Errors
     ///

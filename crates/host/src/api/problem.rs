@@ -299,7 +299,8 @@ impl Problem {
                 "Correct the serde attributes or `PartialEq` of the state before the next restart"
             }
             Self::EntriesPileUp { .. } => {
-                "Complete the upgrade or take it back, or correct the state that cannot be saved. Otherwise the disk fills"
+                "Complete the upgrade or take it back, or correct the state that cannot be saved. Otherwise the disk fills. \
+                 The old program may be unable to read the snapshots from now on, so try a rollback on one host first"
             }
             Self::Clock => "Synchronize the clocks of all hosts",
             Self::Refused { .. } => "Correct the settings of one of the two hosts",

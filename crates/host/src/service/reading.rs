@@ -353,6 +353,17 @@ mod tests {
     }
 
     #[test]
+    fn a_blank_field_of_a_first_state_is_recorded_without_a_version() {
+        let own = encoded(&json!({"kind": "Put", "key": "a", "count": 0}));
+        let read = |ttl| {
+            let stored = json!({"kind": "Put", "key": "a", "count": 0, "ttl": ttl});
+            first_state::<Tagged>(&encoded(&stored), &own, Ordering::Equal)
+        };
+        assert!(read(0).is_ok_and(|it| it.1.len() == 1 && it.1[0].field == "ttl"));
+        assert!(read(1).is_err());
+    }
+
+    #[test]
     fn a_negative_number_does_not_become_a_huge_one() {
         assert_eq!(
             stored::<i128>(&encoded(&-1), Ordering::Less),

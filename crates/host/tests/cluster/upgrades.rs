@@ -1,7 +1,9 @@
 //! The upgrades of services in `docs/upgrades.md`. `cases` has the changes of values, `timers` those of timers, and this file has the other rows.
+//! `renamed` runs changed names in the simulator.
 
 mod cases;
 mod programs;
+mod renamed;
 mod timers;
 
 use almadia_host::{

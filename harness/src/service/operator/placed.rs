@@ -48,6 +48,7 @@ pub(crate) struct Placing {
     /// The time before which a report need not show the last change of the catalog.
     changed: Time,
     pub(crate) trusts_status: bool,
+    may_rename: bool,
 }
 
 impl Placing {
@@ -55,6 +56,7 @@ impl Placing {
         Self {
             replicas: plan.replicas,
             trusts_status: plan.trusts_status,
+            may_rename: plan.may_rename,
             ..Self::default()
         }
     }
@@ -65,6 +67,7 @@ impl Placing {
         *self = Self {
             replicas,
             trusts_status,
+            may_rename: self.may_rename,
             to_create: 1,
             report_period: self.report_period,
             ..Self::default()
@@ -223,6 +226,7 @@ impl Operator {
         match task {
             Task::Create if may_add => self.create_something(console, at),
             Task::Split if may_add => self.split_placed(console, at, id),
+            Task::Copy if self.placed.may_rename && !self.is_upgraded(console) => {}
             Task::Copy if may_add => self.copy_placed(console, at, id),
             Task::Delete => {
                 self.delete_placed(console, at, id, self.placed.known[&id].name.clone())

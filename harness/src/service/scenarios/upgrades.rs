@@ -2,7 +2,7 @@
 
 use almadia_host::{Notice, Policy};
 
-use super::placement::{begin_with_group, restart, use_group};
+use super::placement::{begin_with_group, restart, split_now, use_group};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES};
 use crate::service::code::{Defect, Hook, Mishap, Sort};
 use crate::service::operator::{Operator, Rollout};
@@ -192,5 +192,37 @@ pub(super) fn a_version_belongs_to_the_kind(world: &mut World<'_>) {
         Some(2),
         "a new group lacks the version of its kind"
     );
+    finish(world);
+}
+
+/// The child would begin with a snapshot of the new program, which the old one may be unable to read.
+pub(super) fn a_split_waits_for_the_end_of_an_upgrade(world: &mut World<'_>) {
+    begin(world);
+    let id = begin_with_group(world, 4);
+    (1..4).for_each(|at| install(world, at, true));
+    world.split_placed(0, id);
+    world.wait_for_calls("split");
+    assert_eq!(world.totals().splits_aborted, 1, "a rollback loses a half");
+
+    // The hosts get the new program after the parent has frozen, and before they have copied it.
+    (1..4).for_each(|at| install(world, at, false));
+    for at in 1..4 {
+        world.cluster.machines[at].add_defect(Defect::new(Hook::Open, Mishap::Fails, FOREVER));
+    }
+    world.split_placed(0, id);
+    world.pass(2 * SECOND);
+    for at in 1..4 {
+        world.cluster.machines[at].broken_until = world.cluster.now;
+        start_with(world, at, true);
+    }
+    world.wait_for_calls("split");
+    assert_eq!(world.totals().splits_aborted, 2, "a rollback loses a half");
+
+    install(world, 0, true);
+    world.wait_until("the version does not rise", 20 * SECOND, |world| {
+        version(world, 1, id) == Some(2)
+    });
+    let child = split_now(world, id);
+    use_group(world, 0, child);
     finish(world);
 }

@@ -64,10 +64,11 @@ impl RunningGroup {
         Some(self.service()?.losses()?.lacks())
     }
 
-    /// Returns whether all replicas that this one has heard could give a complete copy of their state.
+    /// Returns whether all replicas that this one has heard could give a complete copy of their state, which every allowed program reads.
     pub(crate) fn can_be_copied(&self) -> bool {
+        let now = self.raft.now();
         self.service()
-            .is_none_or(|it| it.are_complete(self.raft.now()))
+            .is_none_or(|it| it.are_complete(now) && !it.has_trial(now))
     }
 
     /// Returns whether the program has applied all entries that this replica had when it was opened.

@@ -110,6 +110,11 @@ impl Reconciler {
         let split = parent.and_then(|it| it.raft.split().filter(|it| it.child == id.0));
         let stage = split.map(|it| it.stage);
         if let Some(parent) = parent.filter(|_| stage == Some(SplitStage::Frozen)) {
+            // This host was upgraded after the freeze. A split that has succeeded without it needs the copy more than a rollback.
+            if parent.service().is_some_and(|it| it.may_go_back()) && !parent.applier.awaits_child()
+            {
+                return None;
+            }
             let (parent, replica) = (parent.id(), Arc::clone(&parent.applier.replica));
             attempt.parent = Some(parent);
             local.groups.pin(parent);

@@ -51,6 +51,23 @@ impl Checks {
         self.agenda().version < self.version()
     }
 
+    /// Returns whether the hosts can still go back from the program with this version. The old one may be unable to read its snapshots.
+    fn is_on_trial(&self, program: u32) -> bool {
+        let allowed = self.kind().map_or(0, |it| it.allowed);
+        program > allowed.max(self.agenda().version) && !planted!(ServiceSplitOnTrial)
+    }
+
+    pub(crate) fn may_go_back(&self) -> bool {
+        self.is_on_trial(self.version())
+    }
+
+    /// Returns whether this replica, or one that it has heard, may go back. A group without commands may only await its first version.
+    pub(crate) fn has_trial(&self, tick: u64) -> bool {
+        let peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
+        let mut programs = peers.map(|it| it.version).chain([self.version()]);
+        self.agenda().time > 0 && programs.any(|it| self.is_on_trial(it))
+    }
+
     /// Returns the highest version that this replica allows.
     pub(super) fn allows(&self, has_read: bool) -> u32 {
         match has_read || planted!(ServiceUnreadLog) {
