@@ -108,4 +108,5 @@ pub(crate) enum Fault {
     ServiceNotSetAside,
     ServiceIncompleteCopy,
     ServiceSplitOnTrial,
+    ServiceSplitRefused,
 }

@@ -32,7 +32,7 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::consistency::{
     CheckResult, Checks, Condition, Due, KindVersion, Likeness, Moment, Progress,
 };
-pub use self::envelope::{Key, NOTHING, REPEATED, decode_reply, encode_call};
+pub use self::envelope::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
 pub use self::served::Served;
 
 /// A replicated service with typed commands. The host encodes commands, replies and snapshots with serde.

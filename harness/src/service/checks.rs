@@ -178,7 +178,7 @@ impl Checks {
             Record::BackedUp(ticket, point) => calls.read(view, ticket, point),
             Record::UnreadableBackup(error) => panic!("a host cannot read a backup: {error}"),
             Record::Copied(ticket, group) => calls.copied(view, ticket, group),
-            Record::Splitting(split) => calls.splits.push(split),
+            Record::Splitting(split) => calls.split_begins(view, split),
             Record::Split(groups, number) => calls::check_split_returned(view, groups, number),
             Record::Verified(group, result) => hosts.verified(view, group, result, totals),
             Record::Refused(what, group, error) => {

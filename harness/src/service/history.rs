@@ -7,10 +7,10 @@
 //! the remaining disks could supply.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use almadia_host::host_engine::{CheckKind, IsSame, NOTHING};
+use almadia_host::host_engine::{CheckKind, IsSame, NOTHING, REFUSED};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +44,8 @@ pub(crate) struct Facts {
     /// For placed services of a user: the last state of each group, for the old and for the new program.
     pub(crate) states: BTreeMap<(u64, bool), Box<dyn Any + Send>>,
     pub(crate) has_undeclared_upgrade: bool,
+    /// The numbers of the commands of splits.
+    pub(crate) splitting: BTreeSet<u64>,
     /// The number of timers that have fired.
     pub(crate) duties: u64,
 }
@@ -245,6 +247,12 @@ impl Facts {
         (number, index): (u64, u64),
         result: &Bytes,
     ) {
+        let is_refused = self.group(group).is_service && result.first() == Some(&REFUSED);
+        if is_refused && self.splitting.contains(&number) {
+            self.violate(format!(
+                "group {group} has split without applying its command"
+            ));
+        }
         if self.inherits(group, after) {
             return;
         }

@@ -283,9 +283,10 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         decode_reply::<S>(&self.write_bytes(command).await?)
     }
 
-    /// Like [`split`](Self::split), with typed commands. The group must have the [version](Service::needs_version) that they need.
+    /// Like [`split`](Self::split), with typed commands.
     ///
-    /// During an upgrade of its replicas, the split is given up, because the old program may be unable to read their copies.
+    /// The split is given up if the group lacks the [version](Service::needs_version) that a command needs. It is also given up during an
+    /// upgrade of its replicas, because the old program may be unable to read their copies.
     ///
     /// # Errors
     ///

@@ -57,6 +57,8 @@ pub enum CheckKind {
 /// if their programs have different versions.
 pub type IsSame = Arc<dyn Fn(CheckKind, &[u8], &[u8], bool) -> Option<bool> + Send + Sync>;
 
+type NeedsVersion = Arc<dyn Fn(&[u8]) -> u32 + Send + Sync>;
+
 /// The properties of a service that never change.
 #[derive(Clone)]
 pub struct Rules {
@@ -66,6 +68,8 @@ pub struct Rules {
     pub program: u64,
     /// A command without any effect.
     pub stamp_command: Bytes,
+    /// Returns the version that a command needs.
+    pub needs: NeedsVersion,
     /// Compares results and states whose bytes differ.
     pub is_same: IsSame,
     /// What the state lacks.

@@ -27,7 +27,7 @@ const STRICT_CALL: u8 = 5;
 
 pub(super) const REPLY: u8 = 1;
 /// The command needs the version that follows, in 4 bytes.
-const REFUSED: u8 = 2;
+pub const REFUSED: u8 = 2;
 /// The reply cannot be encoded, for the reason that follows.
 const BAD_REPLY: u8 = 3;
 /// An earlier call had the same key. Its result follows, if that was kept. Replicas do not compare it again, because another version of

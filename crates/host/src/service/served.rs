@@ -218,6 +218,7 @@ impl<S: Service> Machine for Served<S> {
             version: S::VERSION,
             program: hash_of(type_name::<S>().as_bytes()) ^ u64::from(S::VERSION),
             stamp_command: Bytes::from_static(STAMP),
+            needs: Arc::new(|command| Envelope::open(command).map_or(0, |it| it.needs)),
             is_same: Arc::new(Self::is_same),
             losses: Arc::clone(&self.losses),
         })

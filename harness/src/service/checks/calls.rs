@@ -40,6 +40,11 @@ impl Calls {
             .insert(ticket.number, (!is_former).then_some(before));
     }
 
+    pub(super) fn split_begins(&mut self, view: View<'_, '_>, split: Split) {
+        view.cluster.history.lock().splitting.extend(split.numbers);
+        self.splits.push(split);
+    }
+
     pub(super) fn had_data(&self, ticket: Ticket) -> bool {
         self.begun[&ticket.number].is_some_and(|it| it.seen.count > 0)
     }

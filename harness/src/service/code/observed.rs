@@ -8,6 +8,7 @@ use std::io::{self, Cursor, Read};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use almadia::LogIndex;
 use almadia_host::host_engine::{Agenda, CheckKind, Inspection, Rules, Stamp};
 use almadia_host::{Command, Machine, Output, Placeable};
 use bytes::{Buf, BufMut, Bytes};
@@ -334,7 +335,9 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
             POINT_BYTES + self.0.padding as usize,
             Arc::clone(&rules.is_same),
         );
+        let needs = Arc::clone(&rules.needs);
         Some(Rules {
+            needs: Arc::new(move |data| needs(decode(&Command::new(LogIndex::ZERO, data)).1.data)),
             stamp_command: encode(0, &rules.stamp_command, 0).into(),
             is_same: Arc::new(move |evidence, own, other, flag| {
                 let head = if evidence == CheckKind::States {

@@ -2,7 +2,7 @@
 
 use almadia_host::{Notice, Policy};
 
-use super::placement::{begin_with_group, restart, split_now, use_group};
+use super::placement::{begin_with_group, cast, restart, split_now, use_group};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES};
 use crate::service::code::{Defect, Hook, Mishap, Sort};
 use crate::service::operator::{Operator, Rollout};
@@ -224,5 +224,39 @@ pub(super) fn a_split_waits_for_the_end_of_an_upgrade(world: &mut World<'_>) {
     });
     let child = split_now(world, id);
     use_group(world, 0, child);
+    finish(world);
+}
+
+/// Only a host without a replica has the new program. Some of its random commands need the new version.
+pub(super) fn a_split_needs_the_version_of_its_commands(world: &mut World<'_>) {
+    begin(world);
+    let id = begin_with_group(world, 4);
+    install(world, 0, true);
+    while world.totals().splits_aborted == 0 {
+        assert!(world.totals().splits < 100, "no split is given up");
+        world.split_placed(0, id);
+        world.wait_for_calls("split");
+    }
+    finish(world);
+}
+
+/// Its own copy would be a snapshot of the new program.
+pub(super) fn an_upgraded_host_receives_the_child_that_it_has_missed(world: &mut World<'_>) {
+    begin(world);
+    let id = begin_with_group(world, 4);
+    let [_, _, late] = cast(world, id);
+    // Only in some attempts, the host sees the frozen parent before it opens the child.
+    for _ in 0..4 {
+        install(world, late, false);
+        world.stop_for_long(late);
+        let child = split_now(world, id);
+        install(world, late, true);
+        world.wait_until("the child does not arrive", 20 * SECOND, |world| {
+            world.view().progress(late, child) > Some(0)
+        });
+        let snapshot = world.cluster.machines[late].set_aside(&format!("{child:016x}-"));
+        let is_new = snapshot.map(|bytes| bytes.windows(5).any(|it| it == b"bonus"));
+        assert_eq!(is_new, Some(false), "a rollback may lose the child");
+    }
     finish(world);
 }

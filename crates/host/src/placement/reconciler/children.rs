@@ -36,6 +36,19 @@ fn has_other_copies(group: &RunningGroup, storage: &Storage) -> bool {
     group.raft.node().leader().is_some() && interruption(group, storage).is_none()
 }
 
+/// A replica that applies an old split again after a start soon hears its leader.
+fn is_alone(group: &RunningGroup, storage: &Storage) -> bool {
+    interruption(group, storage).is_some()
+        || !has_other_copies(group, storage) && group.raft.now() > 2 * ELECTION_TICKS
+}
+
+/// Returns whether a frozen parent may give its state to the child. After a rollback, the copy of a newer program could be unreadable. So
+/// this program leaves the copy to the other hosts, unless the split has succeeded and they may be lost.
+pub(super) fn may_copy(parent: &RunningGroup, storage: &Storage) -> bool {
+    parent.service().is_none_or(|it| !it.may_go_back())
+        || parent.applier.awaits_child() && is_alone(parent, storage)
+}
+
 impl Reconciler {
     /// Returns whether this host still lacks the first data of a group whose id is above `known`, and can get it. A child of `parent` after
     /// `last_child` does not count, because it waits for the parent.
@@ -76,9 +89,7 @@ impl Reconciler {
         // After a disaster, an operator deletes a child of which no copy is left.
         let is_deleted = !is_wanted && local.catalog.record(child).is_none();
         let has_copies = has_other_copies(group, storage);
-        // A replica that applies an old split again after a start soon hears its leader.
-        let is_alone = interruption(group, storage).is_some()
-            || !has_copies && group.raft.now() > 2 * ELECTION_TICKS;
+        let is_alone = is_alone(group, storage);
         let lacks_descendant = || self.lacks_descendant(id, [child.0; 2], local.catalog, storage);
         if storage.has_entries(child)
             || !is_wanted && (!is_deleted || is_due && has_copies) && !lacks_descendant()
@@ -87,7 +98,7 @@ impl Reconciler {
         } else if !is_wanted && is_due && (is_alone || !has_copies && lacks_descendant()) {
             group.applier.set_state_aside_first();
             local.groups.release_child(id, child.0);
-        } else if is_wanted && (is_due || storage.hold(id).is_none()) {
+        } else if is_wanted && (is_due || storage.hold(id).is_none()) && may_copy(group, storage) {
             // A recovery can commit a freeze that the child has never seen. The command of the split rules this out.
             self.offer_state(child, id, local);
         }

@@ -7,6 +7,7 @@ use almadia::{ConfState, NodeId};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
+use super::children::may_copy;
 use super::{Local, Reconciler, Stage};
 use crate::api::error::OpenError;
 use crate::api::error::replica::ReplicaError;
@@ -109,12 +110,9 @@ impl Reconciler {
         let parent = parent.and_then(|it| local.groups.get(it));
         let split = parent.and_then(|it| it.raft.split().filter(|it| it.child == id.0));
         let stage = split.map(|it| it.stage);
-        if let Some(parent) = parent.filter(|_| stage == Some(SplitStage::Frozen)) {
-            // This host was upgraded after the freeze. A split that has succeeded without it needs the copy more than a rollback.
-            if parent.service().is_some_and(|it| it.may_go_back()) && !parent.applier.awaits_child()
-            {
-                return None;
-            }
+        if let Some(parent) =
+            parent.filter(|it| stage == Some(SplitStage::Frozen) && may_copy(it, local.storage))
+        {
             let (parent, replica) = (parent.id(), Arc::clone(&parent.applier.replica));
             attempt.parent = Some(parent);
             local.groups.pin(parent);

@@ -49,6 +49,35 @@ fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut L
     }
 }
 
+/// Decides whether a parent freezes for this child, or gives the split up. Returns `None` if it has to wait.
+fn first_directive(
+    id: GroupId,
+    record: &Record,
+    child: u64,
+    local: &mut Local<'_>,
+) -> Option<Directive> {
+    let (group, new) = (
+        local.groups.touch(id)?,
+        local.catalog.record(GroupId(child)),
+    );
+    // A recovered parent may have lost an earlier freeze, of which other hosts have a copy.
+    let mut is_possible = new.map(|it| hosts_of(&it.founders)) == Some(hosts_of(&record.voters));
+    let seed = new.and_then(|it| it.seed.as_deref());
+    // Otherwise a group would refuse its command, and keep both halves.
+    if let Some((service, Seed::Split(_, commands))) = group.service().zip(seed) {
+        let has_version = commands.iter().all(|it| service.accepts(it));
+        let is_new = service.agenda().time == 0 && group.raft.now() < SPLIT_TICKS;
+        if !has_version && is_new {
+            return None;
+        }
+        is_possible &= has_version;
+    }
+    Some(match is_possible && group.can_be_copied() {
+        true => Directive::Freeze(child),
+        false => Directive::Abort(child),
+    })
+}
+
 impl Reconciler {
     pub(super) fn advance_split(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
         let Some(group) = local.groups.get(id) else {
@@ -84,16 +113,7 @@ impl Reconciler {
                 return local.catalog.propose_for(id, ended);
             }
             (_, Some(child)) if split.is_none_or(|it| it.child < child) => {
-                // A recovered parent may have lost an earlier freeze, of which other hosts have a copy.
-                let new = local.catalog.record(GroupId(child));
-                let founders = new.map(|it| hosts_of(&it.founders));
-                let can_copy = local.groups.get(id).is_some_and(|it| it.can_be_copied());
-                Some(
-                    match can_copy && founders == Some(hosts_of(&record.voters)) {
-                        true => Directive::Freeze(child),
-                        false => Directive::Abort(child),
-                    },
-                )
+                first_directive(id, record, child, local)
             }
             _ => None,
         };

@@ -68,6 +68,12 @@ impl Checks {
         self.agenda().time > 0 && programs.any(|it| self.is_on_trial(it))
     }
 
+    /// Returns whether the group has the version that a command needs.
+    pub(crate) fn accepts(&self, command: &[u8]) -> bool {
+        let needs = self.rules.as_ref().map_or(0, |it| (it.needs)(command));
+        needs <= self.agenda().version || planted!(ServiceSplitRefused)
+    }
+
     /// Returns the highest version that this replica allows.
     pub(super) fn allows(&self, has_read: bool) -> u32 {
         match has_read || planted!(ServiceUnreadLog) {
