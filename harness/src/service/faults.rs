@@ -532,7 +532,11 @@ impl Faults {
                 self.mark(Fault::ClockJump, cluster.now + SECOND / 2);
             }
             // Only one machine ever has a wrong clock, so every majority of several members contains a correct one.
-            1 | 2 if is_outvoted && self.is_enabled(Fault::WrongClock) => {
+            1 | 2
+                if is_outvoted
+                    && self.is_enabled(Fault::WrongClock)
+                    && !has_single_voter(cluster) =>
+            {
                 let error = [-86_400_000, -3000, 0, 3000, 3_600_000][self.dice.position(5)];
                 cluster.note(format_args!("the clock of a is wrong by {error} ms"));
                 cluster.machines[0].clock_error.store(error, Relaxed);
@@ -574,4 +578,12 @@ impl Faults {
         self.active.retain(|it| it.1 > limit);
         self.connected_from = self.connected_from.min(now + 5 * SECOND);
     }
+}
+
+/// A placed group has only one voter for some time after its recovery.
+fn has_single_voter(cluster: &Cluster<'_>) -> bool {
+    let mut replicas = cluster
+        .running()
+        .flat_map(|it| it.1.engine.placed_replicas(None));
+    replicas.any(|it| it.members.voters.len() == 1)
 }
