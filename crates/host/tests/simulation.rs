@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use almadia_harness::service::simulate;
 use almadia_harness::service::{
-    KNOWN_FAULTS, Selection, Totals, check_engine, check_large_cluster, check_placement,
+    KNOWN_FAULTS, SCENARIOS, Selection, Totals, check_engine, check_large_cluster, check_placement,
     check_services, check_world, reads_with_full_disks, remembers_change_of_members,
     simulate_placed, simulate_placed_upgrade, simulate_service, ticks_until_leadership_moves,
 };
@@ -258,6 +258,16 @@ fn placed_services_are_upgraded() {
         totals.programs_changed > 6 && totals.replicas_destroyed > 0,
         "{totals}"
     );
+}
+
+/// With the first seed, which the named test uses, the host never sees its parent frozen before it opens the child.
+#[test]
+fn an_upgraded_host_does_not_copy_its_parent() {
+    let name = "an_upgraded_host_receives_the_child_that_it_has_missed";
+    let scenario = SCENARIOS.iter().find(|it| it.name == name).unwrap();
+    for seed in 1..3 {
+        assert_eq!(scenario.check(seed).splits, 4);
+    }
 }
 
 /// Version 2 doubles each amount. With `FAULT`, it does so too early, and version 1 panics at a question.
