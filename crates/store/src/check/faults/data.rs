@@ -111,6 +111,15 @@ impl Faults {
     }
 
     pub(super) async fn stop_disk(&mut self, time: Duration) -> Result<(), CheckError> {
+        // The last fault may have restarted the node. Its start writes to the disk before it answers any request.
+        if let Some(at) = self
+            .disk
+            .as_ref()
+            .map(|it| it.0)
+            .filter(|&it| it != self.spare)
+        {
+            self.processes.wait_for(at..at + 1).await?;
+        }
         if let Some((at, disk)) = &self.disk {
             let node = self.processes.nodes[*at].id;
             self.last = format!("the disk of node {node} did not finish its writes");
