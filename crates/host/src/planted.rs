@@ -109,4 +109,5 @@ pub(crate) enum Fault {
     ServiceIncompleteCopy,
     ServiceSplitOnTrial,
     ServiceSplitRefused,
+    ServiceRestoreOnTrial,
 }

@@ -123,8 +123,6 @@ pub(crate) struct Plan {
     pub(crate) tasks: BTreeSet<Task>,
     /// Whether the operator takes a healthy status for a sign that placed groups are complete. Otherwise, it also asks for a report.
     pub(crate) trusts_status: bool,
-    /// Whether the program may rename fields of its state. The operator then restores no group during the upgrade, as the manual says.
-    pub(crate) may_rename: bool,
     /// Whether some calls of the clients have a time limit.
     pub(crate) has_time_limits: bool,
     /// Whether the run has to end with the recovery of the cluster.
@@ -144,7 +142,6 @@ impl Plan {
             permanent: Vec::new(),
             tasks: BTreeSet::new(),
             trusts_status: false,
-            may_rename: false,
             has_time_limits: false,
             has_recovery: false,
         }
@@ -211,7 +208,6 @@ impl Plan {
         // Only the simulator's own state machines can deviate on request.
         plan.faults
             .retain(|it| !matches!(it, Fault::Divergence | Fault::StuckTimer));
-        plan.may_rename = upgrade == Upgrade::Declared;
         plan.avoid(&Selection::default());
         plan
     }

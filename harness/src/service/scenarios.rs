@@ -200,6 +200,7 @@ scenarios! {
     upgrades::a_held_version_lets_all_hosts_go_back: Upgrade, SERVICE;
     upgrades::a_version_belongs_to_the_kind: Upgrade, SERVICE;
     upgrades::a_split_waits_for_the_end_of_an_upgrade: Upgrade, SERVICE;
+    upgrades::a_restore_waits_for_the_end_of_an_upgrade: Upgrade, SERVICE;
     upgrades::a_split_needs_the_version_of_its_commands: Upgrade, SERVICE;
     upgrades::an_upgraded_host_receives_the_child_that_it_has_missed: Upgrade, SERVICE;
     keys::keys_are_kept_for_their_time: Services(Upgrade::None), SERVICE;

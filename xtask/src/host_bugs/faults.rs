@@ -110,4 +110,5 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-incomplete-copy", "a backup lacks ignored values", Scenario("a_backup_contains_ignored_values")),
     ("service-split-on-trial", "a split writes a snapshot that a rollback may not read", Scenario("a_split_waits_for_the_end_of_an_upgrade")),
     ("service-split-refused", "a split succeeds without a command that needs a higher version", Scenario("a_split_needs_the_version_of_its_commands")),
+    ("service-restore-on-trial", "a restore writes a snapshot that a rollback may not read", Scenario("a_restore_waits_for_the_end_of_an_upgrade")),
 ];

@@ -16,6 +16,7 @@ use super::status::Status;
 use super::status::published::{GroupStatus, Published};
 use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, host_of};
+use crate::node::tuning::RISE_TICKS;
 use crate::placement::{
     Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
     PlacementRequest, Policy,
@@ -303,7 +304,8 @@ impl Placement {
     ///
     /// # Errors
     ///
-    /// The same errors as [`create`](Self::create). Also if this host cannot take a replica, or the backup cannot be read.
+    /// The same errors as [`create`](Self::create). Also if this host cannot take a replica, or the backup cannot be read. During
+    /// the upgrade of a service, a host with the new program refuses the call until the version has risen.
     pub async fn restore<M: Machine + Placeable>(
         &self,
         kind: &str,
@@ -335,11 +337,26 @@ impl Placement {
         backup: impl Fn() -> Backup,
     ) -> Result<Placed<M>, PlacementError> {
         let about = self.describe::<M>(kind, name, policy)?;
-        let id = self
-            .0
-            .in_time(self.0.restore(Order::Restore, about, backup))
-            .await?;
+        let restore = async {
+            self.wait_for_version(&about).await?;
+            self.0.restore(Order::Restore, about, backup).await
+        };
+        let id = self.0.in_time(restore).await?;
         Ok(Placed::new(&self.0, id, name))
+    }
+
+    /// A restored group begins with a snapshot of this program. After a rollback, the old one may be unable to read it.
+    async fn wait_for_version(&self, about: &Description) -> Outcome<()> {
+        self.0.read().await?;
+        let (kind, own) = (about.kind.clone(), self.0.host.kinds.version(&about.kind));
+        let has_risen = self.0.watch(move |it| {
+            let has_risen = it.view.has_risen(&kind, own) || planted!(ServiceRestoreOnTrial);
+            (has_risen || it.waited > RISE_TICKS).then_some(has_risen)
+        });
+        let reason = "cannot be restored on this host before the version of its kind has risen, because the old program could be \
+            unable to read it. Complete the upgrade, or use a host with the old program. `Status::notices` shows what the version waits for";
+        let refusal = PlacementError::Group(about.name.clone(), reason);
+        has_risen.await?.then_some(()).ok_or(refusal)
     }
 
     /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the same data.

@@ -353,6 +353,9 @@ pub(crate) const MAX_REOPEN_TICKS: u64 = 10 * ELECTION_TICKS;
 /// the child keeps the old state of the parent for the same time.
 pub(crate) const SPLIT_TICKS: u64 = 10 * ELECTION_TICKS;
 
+/// A restore waits for this number of ticks for the version of its kind. In a new cluster, the version rises within a few ticks.
+pub(crate) const RISE_TICKS: u64 = 5 * ELECTION_TICKS;
+
 /// A route without calls remembers its leader for this number of ticks.
 pub(crate) const ROUTE_IDLE_TICKS: u64 = 2 * ELECTION_TICKS;
 

@@ -84,6 +84,11 @@ impl Kinds {
         services.map(|(name, kind)| (name.clone(), kind.version))
     }
 
+    /// Returns the version of the program of a kind, or 0 unless it is a service.
+    pub(crate) fn version(&self, name: &str) -> u32 {
+        self.0.get(name).map_or(0, |it| it.version)
+    }
+
     pub(crate) fn add<M: Machine + Placeable>(
         &mut self,
         name: String,

@@ -48,7 +48,6 @@ pub(crate) struct Placing {
     /// The time before which a report need not show the last change of the catalog.
     changed: Time,
     pub(crate) trusts_status: bool,
-    may_rename: bool,
 }
 
 impl Placing {
@@ -56,7 +55,6 @@ impl Placing {
         Self {
             replicas: plan.replicas,
             trusts_status: plan.trusts_status,
-            may_rename: plan.may_rename,
             ..Self::default()
         }
     }
@@ -67,7 +65,6 @@ impl Placing {
         *self = Self {
             replicas,
             trusts_status,
-            may_rename: self.may_rename,
             to_create: 1,
             report_period: self.report_period,
             ..Self::default()
@@ -226,7 +223,6 @@ impl Operator {
         match task {
             Task::Create if may_add => self.create_something(console, at),
             Task::Split if may_add => self.split_placed(console, at, id),
-            Task::Copy if self.placed.may_rename && !self.is_upgraded(console) => {}
             Task::Copy if may_add => self.copy_placed(console, at, id),
             Task::Delete => {
                 self.delete_placed(console, at, id, self.placed.known[&id].name.clone())
@@ -445,7 +441,7 @@ impl Operator {
     }
 
     /// Takes a backup, and restores it under another name.
-    fn copy_placed(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64) {
+    pub(crate) fn copy_placed(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64) {
         let (sort, policy) = (self.placed.known[&id].sort, self.any_policy(console));
         let ticket = Ticket {
             number: console.next_number(),

@@ -115,7 +115,7 @@ impl Operator {
         !console.settings().lacks_features() || self.is_upgraded(console)
     }
 
-    pub(super) fn is_upgraded(&self, console: &Console<'_, '_>) -> bool {
+    fn is_upgraded(&self, console: &Console<'_, '_>) -> bool {
         let is_new = |at| console.has_new_software(at) || console.starts_at(at).is_none();
         self.rollout == Rollout::Forward && console.machines().all(is_new)
     }

@@ -227,6 +227,26 @@ pub(super) fn a_split_waits_for_the_end_of_an_upgrade(world: &mut World<'_>) {
     finish(world);
 }
 
+/// The group would begin with a snapshot of the new program.
+pub(super) fn a_restore_waits_for_the_end_of_an_upgrade(world: &mut World<'_>) {
+    begin(world);
+    let id = begin_with_group(world, 4);
+    let copy_on = |world: &mut World<'_>, at| {
+        world.operate(|operator, console| operator.copy_placed(console, at, id));
+        world.wait_for_calls("backup");
+        world.wait_for_calls("restore");
+        world.totals().groups_restored
+    };
+    install(world, 0, true);
+    assert_eq!(copy_on(world, 0), 0, "a rollback loses the group");
+    assert_eq!(copy_on(world, 1), 1, "the old program restores nothing");
+    (1..3).for_each(|at| install(world, at, true));
+    // The version rises during the call.
+    start_with(world, 3, true);
+    assert_eq!(copy_on(world, 0), 2, "the new program restores nothing");
+    finish(world);
+}
+
 /// Only a host without a replica has the new program. Some of its random commands need the new version.
 pub(super) fn a_split_needs_the_version_of_its_commands(world: &mut World<'_>) {
     begin(world);
