@@ -1,8 +1,12 @@
 //! Work that can block. A part of the engine describes such work as a job, and receives its result as an event.
 
+mod schedule;
+
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
+
+pub(crate) use self::schedule::Schedule;
 
 /// The place of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,19 +7,21 @@
 //! 3. The leader of the group changes its members. Each remaining voter confirms this to the catalog.
 //! 4. The catalog drops the old replica, and its host destroys it.
 //!
-//! The catalog, the planner, the orders and the `report` are pure functions of a `view` of the cluster. These parts act on them:
+//! The catalog, the planner, the orders and the `report` are pure functions of a `view` of the cluster, which includes its `health`. These parts
+//! act on them:
 //!
 //! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader.
 //! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
 //! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
 //! * A recovery tells the catalog its result with an [`Amendment`].
-//! * `surveys` asks all hosts about their replicas.
+//! * `surveys` asks all hosts about their replicas, and `sizes` measures them.
 
 mod catalog;
 mod choice;
 mod coordinator;
 mod copy;
 mod error;
+mod health;
 pub(crate) mod kinds;
 pub(crate) mod machine;
 mod orders;
@@ -31,6 +33,7 @@ pub(crate) mod report;
 pub(crate) mod request;
 mod router;
 mod server;
+mod sizes;
 pub(crate) mod surveys;
 mod view;
 
@@ -53,7 +56,7 @@ pub(crate) use self::report::PlacementReport;
 pub(crate) use self::request::{Orderer, Outlook, PlacedReplica, PlacementRequest};
 pub(crate) use self::router::Router;
 pub(crate) use self::server::{Server, send_results};
-pub(crate) use self::surveys::{Surveys, local_replicas};
+pub(crate) use self::surveys::{SurveyDone, Surveys, local_replicas};
 use crate::machine::OnDisk;
 use crate::service::{Served, Service};
 

@@ -9,7 +9,7 @@ mod driver;
 pub(crate) mod lock;
 pub(crate) mod mailbox;
 mod network;
-mod queue;
+mod pool;
 mod standby;
 pub(crate) mod tls;
 mod workers;
@@ -52,7 +52,8 @@ fn run_engine<'a>(driver: Driver<'a>, runtime: &Runtime, workers: &Workers) {
         while let Some(mut driver) = own.or_else(|| standby.wait()) {
             let start = |job| workers.start_or_claim(job, || standby.is_ready());
             // Tokio would postpone writes beyond its budget, and forget them when `block_on` returns.
-            let drive = tokio::task::unconstrained(driver.drive(start));
+            let drive =
+                tokio::task::unconstrained(driver.drive(start, || workers.appliers.relieve()));
             // After a panic, the engine tells its callers when it is dropped.
             let driven = catch_unwind(AssertUnwindSafe(|| runtime.block_on(drive)));
             let Ok(Some(job)) = driven else {
@@ -135,7 +136,7 @@ impl Environment for Blocking {
             let (runtime, mut mailbox) = (new_runtime()?, Mailbox::new());
             let network = Network::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
             let mut driver = Driver::new(process, &mut mailbox.events, &network, &runtime);
-            runtime.block_on(driver.drive(|_| None::<()>));
+            runtime.block_on(driver.drive(|_| None::<()>, || ()));
             Ok(())
         };
         // The caller can be inside another runtime.

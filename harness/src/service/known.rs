@@ -48,13 +48,7 @@ pub const KNOWN_FAULTS: &[KnownFault] = &[
         id: "B3",
         combination: "a call that never returns, and that opens, restores or removes a state machine or shares its thread",
         failure: "other groups stop too",
-        turn_off: |plan| {
-            plan.drop_permanent(stops_others);
-            let hangs = |it: &Fault| matches!(it, Fault::Code(_, Mishap::Hangs));
-            if plan.permanent.iter().any(hangs) {
-                plan.climate.apply_threads = None;
-            }
-        },
+        turn_off: |plan| plan.drop_permanent(stops_others),
     },
     KnownFault {
         id: "B4",

@@ -252,8 +252,6 @@ impl Plan {
     /// These dimensions have their own dice. So a further one changes only the runs that get it, and known seeds often stay valid.
     fn draw_extras(&mut self, dice: &mut Dice) {
         let climate = &mut self.climate;
-        // The runtime has one to four threads. With a thread for each group, the jobs can have the most orders.
-        climate.apply_threads = Some(1 + dice.below(4)).filter(|_| dice.chance(500));
         self.has_time_limits = dice.chance(400);
         let later = &Features::RELEASED[1..];
         if dice.chance(200) && !climate.has_old_release {

@@ -15,7 +15,7 @@ use super::replicated::Replicated;
 use super::status::Status;
 use super::status::published::{GroupStatus, Published};
 use crate::machine::{AnyReplica, Backup, Machine};
-use crate::membership::{CATALOG, host_of};
+use crate::membership::host_of;
 use crate::node::tuning::RISE_TICKS;
 use crate::placement::{
     Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
@@ -154,6 +154,8 @@ impl Placement {
     }
 
     /// Creates a group of a [kind](crate::HostBuilder::kind), on the hosts with the fewest replicas. The name has 1 to 255 bytes.
+    ///
+    /// If too few hosts run, a minority of the replicas goes to members that are down. The group lacks them until these return.
     ///
     /// # Errors
     ///
@@ -441,9 +443,8 @@ impl Placement {
     pub async fn report(&self) -> Result<PlacementReport, PlacementError> {
         let report = async {
             let is_current = self.0.try_read().await?;
-            let survey = |caller| PlacementRequest::Survey(CATALOG, caller);
-            let sightings = self.0.ask(survey).await?;
-            let request = |caller| PlacementRequest::Report(sightings, is_current, caller);
+            let findings = self.0.ask(PlacementRequest::Survey).await?;
+            let request = |caller| PlacementRequest::Report(findings, is_current, caller);
             self.0.ask(request).await
         };
         self.0.in_time(report).await

@@ -36,7 +36,8 @@ pub enum Problem {
         /// The error of the state machine or of the disk.
         error: String,
     },
-    /// A state machine has made no progress with its commands or with its snapshot for five election timeouts.
+    /// A state machine has made no progress with its commands, its snapshot or its opening for five election timeouts. Or the function
+    /// that removes its data does not return.
     #[non_exhaustive]
     MachineHanging {
         /// The id of the group.
@@ -206,6 +207,14 @@ pub enum Problem {
         /// The size of the entries.
         bytes: u64,
     },
+    /// Placed groups have fewer working replicas than their policies say, so they tolerate fewer failures.
+    #[non_exhaustive]
+    ReplicasMissing {
+        /// The number of these groups.
+        count: usize,
+        /// The names of the first of them.
+        names: Vec<String>,
+    },
 }
 
 /// An operation of a state machine.
@@ -251,7 +260,10 @@ impl Problem {
         match self {
             Self::DiskFull | Self::DiskNearlyFull => "Free some space on the disk",
             Self::MajorityLost { .. } => {
-                "Start its hosts. If they are lost forever, call `plan_recovery` on any remaining host. If the plan shows no copy of a group that was split off, look for its data in the other half. Otherwise delete the group, and restore it from a backup"
+                "Start its hosts, or check their status. If they are lost forever, call `plan_recovery` on any remaining host. If the plan shows no copy of a group that was split off, look for its data in the other half. Otherwise delete the group, and restore it from a backup"
+            }
+            Self::ReplicasMissing { .. } => {
+                "Stop no further host. `Placement::report` shows the repair, which begins after `repair_after` if a spare host has the kind and free space"
             }
             Self::AwaitsRecovery { .. } => {
                 "If the recovery was interrupted, repeat it on any remaining host. Otherwise, check the host from which the group continues"
@@ -323,6 +335,10 @@ impl fmt::Display for Problem {
                 f,
                 "group {group} ({name:?}) has lost the majority of its replicas"
             ),
+            Self::ReplicasMissing { count, names } => match count - names.len() {
+                0 => write!(f, "placed groups lack replicas: {names:?}"),
+                more => write!(f, "placed groups lack replicas: {names:?}, and {more} more"),
+            },
             Self::ReplicaFailed { group, error } => {
                 write!(f, "the replica of group {group} has failed: {error}")
             }
@@ -362,7 +378,7 @@ impl fmt::Display for Problem {
             Self::Timer { group, error } => write!(f, "group {group} has a fault: {error}"),
             Self::MachineHanging { group } => write!(
                 f,
-                "the state machine of group {group} does not finish its commands or its snapshot"
+                "the state machine of group {group} does not finish its commands, its snapshot, its opening or its removal"
             ),
             Self::CallsWait { group, members } => write!(
                 f,

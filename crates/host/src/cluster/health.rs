@@ -21,6 +21,8 @@ pub(crate) struct Neighbors {
     settings: Arc<Settings>,
     me: u64,
     pub(crate) hosts: Liveness,
+    /// Whether this host cannot follow the catalog, and so opens no placed replica.
+    pub(crate) lacks_catalog: bool,
     /// The last epoch of each other host.
     epochs: BTreeMap<NodeId, u64>,
     /// The other members that were lost at the last tick.
@@ -35,6 +37,7 @@ impl Neighbors {
             settings,
             me,
             hosts: Liveness::default(),
+            lacks_catalog: false,
             epochs: BTreeMap::new(),
             lost: BTreeSet::new(),
             strangers: BTreeMap::new(),
@@ -128,7 +131,7 @@ impl Neighbors {
         let life = Life {
             last_write: storage.log(FIRST_GROUP).last_write(),
             is_disk_full: storage.is_disk_full(),
-            is_unfit: groups.is_leaving() || storage.is_failing(),
+            is_unfit: groups.is_leaving() || storage.is_failing() || self.lacks_catalog,
         };
         let members = groups.member_ids().into_iter();
         for other in members.filter(|it| it.get() != self.me) {

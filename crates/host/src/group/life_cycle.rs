@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 
 use self::attempts::Attempts;
 pub(crate) use self::attempts::{OpenRequest, Opened};
-use self::removal::Removals;
+use self::removal::{Removals, RemoveData};
 use super::groups::Groups;
 use super::opener::OpenResult;
 use super::running::RunningGroup;
@@ -62,8 +62,9 @@ pub(crate) enum LifeDone {
     Refused(Vec<GroupId>),
     /// The state machine of a group that has ended was dropped.
     Released(GroupId),
-    /// The files of these groups were removed, or could not be removed. The flag is true for placed replicas.
-    Removed(Vec<(GroupId, Result<(), String>)>, bool),
+    /// The files of these groups were removed, or could not be removed. Placed replicas still have their own data.
+    FilesRemoved(Vec<(GroupId, Option<RemoveData>)>, Result<(), String>),
+    DataRemoved(GroupId, Result<(), String>),
 }
 
 /// A group that no longer runs, but still has its state machine.
@@ -166,6 +167,19 @@ impl LifeCycle {
     /// Returns whether a job is reading the log of a group, to open it.
     pub(crate) fn is_opening(&self, id: GroupId) -> bool {
         self.attempts.has_job(id)
+    }
+
+    /// Returns the number of ticks for which the opening of a group has shown no progress, or 0.
+    pub(crate) fn stalled_ticks(&self, id: GroupId, now: u64) -> u64 {
+        self.attempts.stalled_ticks(id, now)
+    }
+
+    /// Records that a group is reading or writing a whole state.
+    pub(crate) fn note_progress(&mut self, id: GroupId, groups: &mut Groups) {
+        self.attempts.note_progress(id);
+        if let Some(group) = groups.get_mut(id) {
+            group.note_progress();
+        }
     }
 
     /// Returns the groups on all hosts that exist or are being opened, as far as this host knows.
@@ -359,12 +373,15 @@ impl LifeCycle {
                 self.ended.remove(&id);
                 self.due.insert(id);
             }
-            LifeDone::Removed(results, are_placed) => self.files_removed(results, are_placed),
+            LifeDone::FilesRemoved(all, result) => self.files_removed(all, &result, groups.now()),
+            LifeDone::DataRemoved(id, result) => self.data_removed(id, result, groups.now()),
         }
     }
 
     pub(crate) fn tick(&mut self, now: u64, storage: &Storage, transport: &Transport) {
         self.drop_cancelled(now);
+        self.attempts.tick(now);
+        self.call_next_removal(now);
         self.due.extend(self.closing.keys());
         self.start_removals(storage, transport);
     }
@@ -377,8 +394,10 @@ impl LifeCycle {
         all.for_each(|it| it.release());
     }
 
-    pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
-        self.ended.iter().filter_map(|(id, ended)| {
+    pub(crate) fn problems(&self, now: u64) -> impl Iterator<Item = Problem> {
+        let hanging = self.attempts.hanging(now).chain(self.removals.hanging(now));
+        let hanging = hanging.map(|it| Problem::MachineHanging { group: it.0 });
+        let failed = self.ended.iter().filter_map(|(id, ended)| {
             let error = match &ended.status.lock().state {
                 State::Failed(error) => error.clone(),
                 State::Outdated => OUTDATED.to_owned(),
@@ -389,7 +408,8 @@ impl LifeCycle {
                 | State::Closed => return None,
             };
             Some(Problem::GroupFailed { group: id.0, error })
-        })
+        });
+        failed.chain(hanging)
     }
 
     /// Asserts that a group has at most one state machine, and that no deleted group runs.

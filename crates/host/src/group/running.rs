@@ -23,7 +23,8 @@ use crate::jobs::reply;
 use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer};
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{
-    APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, HELD_TICKS, MAX_SAVE_FAILURES,
+    APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, HELD_TICKS, LOADING_TICKS, MAX_SAVE_FAILURES,
+    REFUSAL_TICKS,
 };
 use crate::service::Checks;
 use crate::storage::files::AnyFiles;
@@ -63,6 +64,8 @@ pub(crate) struct RunningGroup {
     save_failure: Option<Box<(Failure, Purpose)>>,
     /// The last error of reading the log, and its tick.
     read_failure: Option<Box<(String, u64)>>,
+    /// The first and the last tick at which this follower has had no room for the entries of its leader.
+    refusals: Option<Box<(u64, u64)>>,
     pause: Option<Box<Pause>>,
     /// The tick since which the disk is full.
     full_since: Option<u64>,
@@ -117,6 +120,7 @@ impl RunningGroup {
             apply_failure: None,
             save_failure: None,
             read_failure: None,
+            refusals: None,
             has_bad_snapshot: false,
             retentions: BTreeMap::new(),
             is_queued: false,
@@ -307,6 +311,10 @@ impl RunningGroup {
         self.applier
     }
 
+    pub(super) fn note_acceptance(&mut self) {
+        self.refusals = None;
+    }
+
     /// Records that the state machine has applied all entries up to `index`.
     pub(crate) fn applied(&mut self, index: LogIndex) {
         (self.applied, self.progressed, self.apply_failure) = (index, self.raft.now(), None);
@@ -407,6 +415,7 @@ impl RunningGroup {
         }
         self.read_failure
             .take_if(|it| now - it.1 > 2 * ELECTION_TICKS);
+        self.refusals.take_if(|it| now - it.1 > REFUSAL_TICKS);
         let save_failure = self.save_failure.as_deref();
         let cannot_save = save_failure.is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
         let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || cannot_save;
@@ -426,9 +435,29 @@ impl RunningGroup {
         self.apply_failure.is_some() || self.is_paused() || self.is_machine_hanging()
     }
 
-    /// Returns whether only a new replica can help, if this lasts.
+    /// Records that the state machine is reading a state.
+    pub(super) const fn note_progress(&mut self) {
+        self.progressed = self.raft.now();
+    }
+
+    pub(super) fn note_refusal(&mut self) {
+        let now = self.raft.now();
+        self.refusals.get_or_insert_with(|| Box::new((now, now))).1 = now;
+    }
+
+    /// Returns whether this replica stores and applies what its leader sends.
+    pub(crate) fn makes_progress(&self) -> bool {
+        let is_refusing = |it: &(u64, u64)| it.1 - it.0 > HANGING_TICKS;
+        let stores = !self.refusals.as_deref().is_some_and(is_refusing);
+        stores && self.read_failure.is_none() && !self.is_machine_stuck()
+    }
+
+    /// Returns whether only a new replica can help, if this lasts. A replica that needs an upgrade gets one, and a restore can be slow.
     pub(crate) fn is_broken(&self) -> bool {
-        self.is_sealed() || self.apply_failure.is_some() || self.read_failure.is_some()
+        let is_restoring = self.applied.0 < self.raft.log_start()
+            && self.is_machine_hanging()
+            && self.raft.now() - self.progressed <= LOADING_TICKS;
+        !self.makes_progress() && !is_restoring && (!self.is_paused() || self.is_sealed())
     }
 
     const fn is_machine_hanging(&self) -> bool {

@@ -124,7 +124,9 @@ impl Opening {
             Beginning::Derived(has_state) => self.derive(machine, has_state)?,
             Beginning::Backup(open) => {
                 let mut replica = self.replica(machine);
-                replica.restore_backup(open()?).map_err(OpenError::State)?;
+                replica
+                    .restore_backup(self.watched(open()?))
+                    .map_err(OpenError::State)?;
                 self.begin_again(replica)?
             }
         };
@@ -185,6 +187,10 @@ impl Opening {
         Err(ReplicaError::NeedsUpgrade(unknown))
     }
 
+    fn watched(&self, state: Box<dyn Read>) -> impl Read + use<> {
+        io::BufReader::new(self.snapshots.traffic.watch(self.log.id(), state))
+    }
+
     fn replica<M: Machine>(&self, machine: M) -> Replica<M> {
         let mut replica = Replica::new(machine);
         replica.set_owner(self.owner, &self.former_clusters);
@@ -216,7 +222,7 @@ impl Opening {
         let mut replica = self.replica(machine);
         let child = placed.is_child.then_some(self.log.id().0);
         let batch = replica
-            .begin_with_copy(copy()?, self.voters.clone(), child)
+            .begin_with_copy(self.watched(copy()?), self.voters.clone(), child)
             .and_then(|()| begin_with_state(&mut replica, &self.log, &self.snapshots));
         self.writer.write_now(&batch.map_err(OpenError::State)?)?;
         Ok(replica.into_machine())

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::NodeId;
 
 use super::placed::known_host;
-use crate::node::tuning::{ELECTION_TICKS, SILENCE_TICKS};
+use crate::node::tuning::{ELECTION_TICKS, GO_BETWEEN_TICKS, SILENCE_TICKS};
 
 /// The number of ticks between two keepalive messages of a host with several groups.
 pub const ALIVE_TICKS: u32 = 2;
@@ -63,6 +63,13 @@ impl Liveness {
     /// Returns the hosts that are not [lost](Self::is_lost).
     pub(crate) fn running(&self) -> impl Iterator<Item = NodeId> {
         self.heard.keys().copied().filter(|&it| !self.is_lost(it))
+    }
+
+    /// Returns a host that may still reach a lost one. The running hosts take turns, because some of them may be cut off from it too.
+    pub(crate) fn go_between(&self, host: NodeId) -> Option<NodeId> {
+        let count = self.is_lost(host).then(|| self.running().count())?;
+        let turn = (self.now / GO_BETWEEN_TICKS).checked_rem(count as u64)?;
+        self.running().nth(turn as usize)
     }
 
     /// Returns whether a host has been silent for an election timeout, so that its groups need other leaders.

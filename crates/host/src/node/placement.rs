@@ -5,6 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use almadia::NodeId;
+use bytes::Bytes;
 
 use super::Engine;
 use crate::api::status::published::Published;
@@ -105,9 +106,9 @@ impl Engine {
                     catalog.adopt(about, group, caller);
                 }
             }
-            PlacementRequest::Survey(id, caller) => surveys.begin(id, caller, catalog, now, outbox),
-            PlacementRequest::Report(sightings, is_current, caller) => {
-                surveys.report(sightings, is_current, caller, catalog)
+            PlacementRequest::Survey(caller) => surveys.begin(caller, catalog, now, outbox),
+            PlacementRequest::Report(findings, is_current, caller) => {
+                surveys.report(findings, is_current, caller, catalog)
             }
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
@@ -136,10 +137,29 @@ impl Engine {
                 server.serve(to, calls, reconciler, groups, &mut parts.outbox);
             }
             Relay::Survey(ticket) => {
+                let stalled = reconciler.stalled(groups, &self.life_cycle);
+                if !stalled.is_empty() {
+                    parts
+                        .outbox
+                        .push_back((from, id, Relay::Stalled(ticket, stalled)));
+                }
                 let survey = (from, ticket, self.storage.log(id));
                 surveys.answer(survey, reconciler, groups, hosts, &self.transport);
             }
             Relay::Sightings(ticket, sightings) => surveys.receive(from, ticket, sightings),
+            Relay::Stalled(ticket, replicas) => surveys.receive_stalled(ticket, replicas),
+            Relay::Via(origin, to, content) if to == self.storage.me() => {
+                let relay = decode(&content).filter(|it| !matches!(it, Relay::Via(..)));
+                relay
+                    .into_iter()
+                    .for_each(|it| self.relayed(origin, id, it));
+            }
+            Relay::Via(origin, to, _) => {
+                if let Some(to) = NodeId::new(to).filter(|_| origin == from) {
+                    self.transport
+                        .send(to, Frame::Relay(id, encode(&relay).into()));
+                }
+            }
             Relay::Leads(_) | Relay::Dropped(_) | Relay::Results(_) | Relay::Answer(..) => {
                 parts.router.receive(id, relay, groups.now())
             }
@@ -152,14 +172,23 @@ impl Engine {
         for id in mem::take(&mut placement.catalog.changed) {
             placement.reconciler.due.insert(id);
             placement.router.record_changed(id);
+            placement
+                .coordinator
+                .record_changed(id, &placement.catalog, self.groups.now());
         }
         while let Some((host, id, relay)) = placement.outbox.pop_front() {
-            match NodeId::new(host).filter(|_| host != self.storage.me()) {
-                Some(to) => self
-                    .transport
-                    .send(to, Frame::Relay(id, encode(&relay).into())),
-                None => placement.loopback.push_back((id, relay)),
+            let me = self.storage.me();
+            let Some(to) = NodeId::new(host).filter(|_| host != me) else {
+                placement.loopback.push_back((id, relay));
+                continue;
+            };
+            let content = Bytes::from(encode(&relay));
+            if let Some(other) = self.neighbors.hosts.go_between(to) {
+                let relay = Relay::Via(me, host, content.clone());
+                self.transport
+                    .send(other, Frame::Relay(id, encode(&relay).into()));
             }
+            self.transport.send(to, Frame::Relay(id, content));
         }
     }
 
@@ -211,7 +240,9 @@ impl Engine {
             };
             parts.router.tick(catalog, is_full, now);
             parts.server.tick(now);
-            parts.surveys.tick(now);
+            parts
+                .surveys
+                .tick(&parts.reconciler, groups, &mut parts.outbox);
         }
         catalog.run_watchers(groups);
     }

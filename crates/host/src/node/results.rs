@@ -34,6 +34,12 @@ impl Engine {
             }
             Outcome::Agent(done) => self.with_agent(|agent, host| agent.done(*done, host)),
             Outcome::Relay(outgoing) => self.placement.outbox.push_back(*outgoing),
+            Outcome::Survey(done) => {
+                let parts = &mut self.placement;
+                parts
+                    .surveys
+                    .done(*done, &parts.reconciler, groups, &mut parts.outbox);
+            }
         }
     }
 

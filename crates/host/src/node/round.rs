@@ -91,7 +91,7 @@ impl Engine {
         let placement = &mut self.placement;
         take(&mut self.groups.jobs, Outcome::Group, jobs);
         take(&mut placement.server.jobs, Outcome::Relay, jobs);
-        take(&mut placement.surveys.jobs, Outcome::Relay, jobs);
+        take(&mut placement.surveys.jobs, Outcome::Survey, jobs);
         take(&mut placement.coordinator.jobs, Outcome::Coordinator, jobs);
         take(&mut self.compaction.jobs, Outcome::Compaction, jobs);
         take(&mut self.agent.jobs, Outcome::Agent, jobs);

@@ -19,7 +19,7 @@ impl Engine {
 
     fn problems(&self) -> Vec<Problem> {
         let (placement, now) = (&self.placement, self.groups.now());
-        let of_groups = (self.life_cycle.problems())
+        let of_groups = (self.life_cycle.problems(now))
             .chain(placement.catalog.problem())
             .chain(placement.coordinator.problems())
             .chain(placement.reconciler.problems(&self.life_cycle))

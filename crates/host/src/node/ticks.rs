@@ -42,6 +42,9 @@ impl Engine {
     fn tick(&mut self, ticks: u32) {
         let takes_part = |it: &RunningGroup| it.raft.takes_part(it.raft.node().id());
         self.storage.tick(self.groups.all().any(takes_part));
+        for id in self.storage.snapshots.traffic.take() {
+            self.life_cycle.note_progress(id, &mut self.groups);
+        }
         self.tick_groups(ticks);
         let now = self.groups.now();
         self.life_cycle.tick(now, &self.storage, &self.transport);
@@ -54,6 +57,7 @@ impl Engine {
             (&mut self.groups, &mut self.storage, &mut self.transport);
         self.compaction.tick(groups, storage, transport);
         let stage = (self.bootstrap.is_some(), self.life_cycle.has_placement());
+        self.neighbors.lacks_catalog = self.placement.catalog.has_failed();
         self.neighbors.tick(stage, groups, storage, transport);
         self.bootstrap.iter_mut().for_each(Bootstrap::tick);
         self.advance_bootstrap();

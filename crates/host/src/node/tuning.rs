@@ -131,6 +131,16 @@ pub(crate) const GREETING_INTERVAL: Duration = Duration::from_millis(500);
 
 // State machines and consistency checks
 
+/// The maximum number of threads that apply entries at the same time. A machine with fewer processors has one for each processor.
+pub(crate) const MAX_APPLIERS: usize = 4;
+
+/// A thread that has had the same job for once or twice this time no longer counts, so another one takes its place.
+pub(crate) const RELIEF_PERIOD: Duration = Duration::from_millis(40);
+
+/// This number of calls of the user's code can hang without stopping other groups. It applies separately to applying and answering,
+/// opening, removing, and measuring sizes.
+pub(crate) const MAX_HANGING_CALLS: usize = 64;
+
 /// A state machine in memory gets as many entries at once as it applies in about this time. Readers and callers then do not wait
 /// for a whole backlog. A state machine on a disk gets all entries, because each transaction has a fixed cost.
 pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
@@ -217,7 +227,7 @@ pub(crate) const DECLINE_TICKS: u64 = 10;
 /// A turn ends after this number of ticks, so that groups without a majority do not hold up the others.
 pub(crate) const TURN_TICKS: u64 = 10;
 
-/// The weight of an opening that reads or writes a state. All others have the weight 1, and share jobs.
+/// The weight of an opening that reads or writes a state. All others have the weight 1, and share threads.
 pub(crate) const HEAVY_OPENING: usize = 64;
 
 /// A group becomes idle after this number of ticks without requests and without messages other than heartbeats.
@@ -273,6 +283,15 @@ pub(crate) const APPLY_RETRY_TICKS: u64 = 4;
 
 /// A state machine hangs if it finishes no task for this number of ticks.
 pub(crate) const HANGING_TICKS: u64 = 5 * ELECTION_TICKS;
+
+/// An opening or a restore can need long before and after it reads the state. It counts as broken only after this number of ticks.
+pub(crate) const LOADING_TICKS: u64 = 30 * ELECTION_TICKS;
+
+/// A follower counts as stalled while the refusals of its entries follow each other within this number of ticks.
+pub(crate) const REFUSAL_TICKS: u64 = 3 * ELECTION_TICKS;
+
+/// The next removal of a replica begins after this number of ticks, even if the last one has not ended.
+pub(crate) const REMOVAL_TICKS: u64 = ELECTION_TICKS;
 
 /// After this number of failed attempts to save its state, a replica passes its leadership on.
 pub(crate) const MAX_SAVE_FAILURES: u32 = 5;
@@ -334,8 +353,14 @@ pub(crate) const PLAN_TICKS: u64 = 2;
 /// Balancing waits for this number of ticks after a host has come or gone, because further ones often follow.
 pub(crate) const CALM_TICKS: u64 = 2 * ELECTION_TICKS;
 
-/// The number of groups without a majority that a status names.
-pub(crate) const MAX_STRANDED: usize = 16;
+/// The number of groups without a majority that a status names. The same for groups that lack replicas.
+pub(crate) const MAX_NAMED: usize = 16;
+
+/// The pause before a group returns to a host doubles with each failure there, up to this number of times.
+pub(crate) const MAX_SETBACKS: u32 = 4;
+
+/// A survey waits for this number of ticks for the size of one state.
+pub(crate) const MEASURE_TICKS: u64 = ELECTION_TICKS / 2;
 
 /// The number of ticks between two measurements of the free space.
 pub(crate) const SPACE_TICKS: u64 = 2 * ELECTION_TICKS;
@@ -367,6 +392,9 @@ pub(crate) const MAX_ROUTE_PATIENCE: u64 = 400;
 
 /// The longest pause between two searches for the leader, in ticks. A replica also reports by itself when it is elected.
 pub(crate) const MAX_SEARCH_PAUSE: u64 = ELECTION_TICKS;
+
+/// The calls for a silent host go through the same other host for this number of ticks.
+pub(crate) const GO_BETWEEN_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// The routed writes that are on their way fill at most this number of messages.
 pub(crate) const ROUTE_WINDOW: u64 = 16;

@@ -8,9 +8,10 @@ use metrics::{counter, gauge};
 
 use super::catalog::{Change, GroupChange, Profile, Roster};
 use super::copy::{Author, CatalogCopy};
+use super::health::{Health, Observations};
 use super::planner::plan;
 use super::reconciler::Reconciler;
-use super::view::{ClusterView, Health};
+use super::view::ClusterView;
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
 use crate::cluster::PlacedGroups;
@@ -18,9 +19,10 @@ use crate::group::Groups;
 use crate::jobs::{Jobs, TypedJob};
 use crate::membership::{CATALOG, ClusterChange, FIRST_GROUP, Liveness, Wanted, host_of};
 use crate::node::tuning::{
-    AMPLE_BYTES, CALM_TICKS, ELECTION_TICKS, MAX_STRANDED, PLAN_TICKS, SPACE_TICKS,
+    AMPLE_BYTES, CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS,
 };
 use crate::storage::Storage;
+use crate::storage::log::GroupId;
 
 /// The result of a job.
 pub(crate) enum CoordinatorDone {
@@ -39,8 +41,9 @@ pub(crate) struct Coordinator {
     planned: Option<(u64, Health, bool)>,
     /// The tick from which the planner may balance.
     calm_from: u64,
-    /// Some of the groups that the planner cannot repair.
-    stranded: Vec<Problem>,
+    observations: Observations,
+    /// The groups that lack replicas, and some of those that the planner cannot repair.
+    problems: Vec<Problem>,
     pub(crate) jobs: Jobs<CoordinatorDone>,
 }
 
@@ -53,12 +56,14 @@ fn health(roster: &Roster, hosts: &Liveness, groups: &Groups, storage: &Storage)
             .collect()
     };
     let mut unfit: BTreeSet<u64> = hosts.unable_to_lead().map(NodeId::get).collect();
-    unfit.extend((groups.is_leaving() || storage.is_disk_full()).then_some(storage.me()));
+    let is_unfit = groups.is_leaving() || storage.is_disk_full() || storage.is_failing();
+    unfit.extend(is_unfit.then_some(storage.me()));
     unfit.retain(|it| roster.names.contains_key(it));
     Health {
         silent: silent_for(ELECTION_TICKS),
         lost: silent_for(groups.settings.repair_ticks()),
         unfit,
+        ..Health::default()
     }
 }
 
@@ -120,7 +125,11 @@ impl Coordinator {
         if now % PLAN_TICKS != 0 || !catalog.is_usable() {
             return Vec::new();
         }
-        catalog.view.health = health(&catalog.view.catalog.head.roster, hosts, groups, storage);
+        let view = &mut catalog.view;
+        let health = health(&view.catalog.head.roster, hosts, groups, storage);
+        view.health = self
+            .observations
+            .judge(health, &view.catalog, settings.repair_ticks(), now);
         self.register(catalog, own, &settings.zone, storage.me());
         let view = &catalog.view;
         let leads = groups
@@ -143,6 +152,12 @@ impl Coordinator {
             self.start_plan(catalog, settings.max_moves, now >= self.calm_from);
         }
         releases(catalog, groups.wanted())
+    }
+
+    pub(crate) fn record_changed(&mut self, id: GroupId, catalog: &CatalogCopy, now: u64) {
+        if let Some(record) = catalog.record(id).filter(|_| catalog.is_usable()) {
+            self.observations.record_changed(id.0, record, now);
+        }
     }
 
     fn register(
@@ -224,15 +239,23 @@ impl Coordinator {
             group,
             name: it.about.name.clone(),
         });
-        self.stranded = stranded.take(MAX_STRANDED).collect();
-        let lacking = view.catalog.groups().filter(|it| view.missing(it.1) > 0);
+        self.problems = stranded.take(MAX_NAMED).collect();
+        let mut lacking = view
+            .catalog
+            .groups()
+            .filter(|it| view.missing(it.1, &[]) > 0);
+        let names = lacking.by_ref().take(MAX_NAMED);
+        let names = Vec::from_iter(names.map(|it| it.1.about.name.clone()));
+        let count = names.len() + lacking.count();
+        self.problems
+            .extend((count > 0).then_some(Problem::ReplicasMissing { count, names }));
         gauge!("almadia_placed_groups").set(view.catalog.names.len() as f64);
-        gauge!("almadia_placed_groups_lacking").set(lacking.count() as f64);
+        gauge!("almadia_placed_groups_lacking").set(count as f64);
         gauge!("almadia_moves").set(view.catalog.moving.len() as f64);
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
         let full = (self.is_nearly_full == Some(true)).then_some(Problem::DiskNearlyFull);
-        full.into_iter().chain(self.stranded.iter().cloned())
+        full.into_iter().chain(self.problems.iter().cloned())
     }
 }

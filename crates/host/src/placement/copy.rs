@@ -99,6 +99,11 @@ impl CatalogCopy {
         self.is_lost
     }
 
+    /// Returns whether the replica of the catalog has stopped, or cannot be opened.
+    pub(crate) const fn has_failed(&self) -> bool {
+        self.is_lost || self.error.is_some()
+    }
+
     /// Returns whether this host may act on its copy.
     pub(super) fn is_usable(&self) -> bool {
         self.is_running && (self.view.catalog.head.index >= self.acted || planted!(PlacedReplay))

@@ -53,10 +53,10 @@ impl ClusterView {
     pub(crate) fn decide(&self, order: Order) -> Result<Option<Change>, PlacementError> {
         Ok(match order {
             Order::Create(about) => self
-                .first_hosts(&about, None)?
+                .first_hosts(&about, None, true)?
                 .map(|it| Change::Create(about, it, None)),
             Order::Restore(about, host, ticket) => self
-                .first_hosts(&about, Some(host))?
+                .first_hosts(&about, Some(host), false)?
                 .map(|it| Change::Create(about, it, Some(ticket))),
             Order::RestoreSaved(about, host, ticket) => {
                 let mut possible = about.clone();
@@ -69,7 +69,7 @@ impl ClusterView {
                         .values()
                         .all(|it| it.zone != *zone)
                 });
-                self.first_hosts(&possible, None)?
+                self.first_hosts(&possible, None, false)?
                     .map(|it| Change::Restore(about, it, host, ticket))
             }
             Order::Adopt(about, id, [founders, voters]) => {
@@ -85,7 +85,7 @@ impl ClusterView {
                     let reason = "votes in the group, so it must register the kind first";
                     return Err(PlacementError::Member(self.name(host), reason));
                 }
-                self.first_hosts(&about, None)?
+                self.first_hosts(&about, None, false)?
                     .map(|it| Change::Adopt(about, id, [founders, voters, it]))
             }
             Order::Amend(amendment) => Some(Change::Amend(amendment)),
@@ -122,13 +122,24 @@ impl ClusterView {
         }
     }
 
+    /// With `may_lack`, a minority of the hosts can be lost members.
     fn first_hosts(
         &self,
         about: &Description,
         first: Option<u64>,
+        may_lack: bool,
     ) -> Result<Option<Vec<u64>>, PlacementError> {
         self.check_name(&about.name)?;
-        let usable: Vec<u64> = self.usable(&about.kind).collect();
+        let mut usable: Vec<u64> = self.usable(&about.kind).collect();
+        let wanted = about.policy.replicas;
+        if may_lack && (wanted / 2 + 1..wanted).contains(&usable.len()) {
+            // The group begins like one whose host was lost afterwards.
+            let lost = self.suitable(&about.kind).filter(|&it| self.is_lost(it));
+            let lost = Vec::from_iter(lost.take(wanted - usable.len()));
+            if usable.len() + lost.len() == wanted {
+                usable.extend(lost);
+            }
+        }
         let checked = match first.filter(|it| !usable.contains(it)) {
             Some(host) => Err(PlacementError::Member(self.name(host), UNUSABLE)),
             None => self.check_policy(&about.policy, usable.len()),

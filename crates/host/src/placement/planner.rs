@@ -42,8 +42,12 @@ pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -
         max_moves,
         candidates,
     };
-    for (_, record) in records.iter().filter(|it| it.1.moving.is_some()) {
-        planner.count_move(record, &hosts_of(record.target()));
+    // A move that does not end must not keep other groups from being repaired.
+    let moving = records.iter().filter(|it| it.1.moving.is_some()).cloned();
+    let (mut overdue, recent): (Vec<_>, Vec<_>) =
+        moving.partition(|it| planner.view.health.overdue.contains(&it.0));
+    for (_, record) in recent {
+        planner.count_move(&record, &hosts_of(record.target()));
     }
 
     let mut changes = Vec::new();
@@ -62,6 +66,9 @@ pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -
             changes.push(Change::Group(*id, Some(record.epoch), change));
             false
         });
+        for (_, record) in overdue.drain(..) {
+            planner.count_move(&record, &hosts_of(record.target()));
+        }
     }
     let leaders = records
         .iter()
@@ -101,10 +108,13 @@ impl Planner {
         }
     }
 
-    fn candidates(&self, record: &Record) -> Vec<u64> {
+    fn candidates(&self, id: u64, record: &Record) -> Vec<u64> {
         let is_possible = |&host: &u64| match record.replica_on(host) {
             Some(replica) => !record.broken.contains(&replica),
-            None => record.next_incarnation(host).is_some(),
+            None => {
+                record.next_incarnation(host).is_some()
+                    && !self.view.health.barred.contains(&(id, host))
+            }
         };
         let mut hosts = self.candidates[&record.about.kind].clone();
         // A voter that was about to leave can stay, even on a nearly full disk.
@@ -119,7 +129,7 @@ impl Planner {
         let (view, host) = (&self.view, host_of(replica));
         let lacks_space = !record.voters.contains(&replica)
             && view.profile(host).is_some_and(|it| it.is_nearly_full);
-        if view.is_gone(record, replica) || lacks_space {
+        if view.is_gone(record, replica) || view.health.given_up.contains(&host) || lacks_space {
             return Some(MoveReason::Repair);
         }
         (!view.catalog.head.roster.stays(host)).then_some(MoveReason::Drain)
@@ -169,10 +179,16 @@ impl Planner {
         let cost = |it| {
             let (is_new, is_busy) = (record.replica_on(it).is_none(), self.is_busy(it));
             let delays_repair = reason == MoveReason::Repair && is_busy;
-            (is_new, delays_repair, view.replicas(it), is_busy)
+            (
+                is_new,
+                view.health.avoided.contains(&it),
+                delays_repair,
+                view.replicas(it),
+                is_busy,
+            )
         };
         self.choice(id, record)
-            .resize(&mut hosts, &self.candidates(record), cost);
+            .resize(&mut hosts, &self.candidates(id, record), cost);
         // Without a replacement, a voter stays if it works or may come back. A broken one makes room for a new incarnation on its host.
         let may_return = |it| {
             !record.broken.contains(&it)
@@ -210,8 +226,8 @@ impl Planner {
         if is_for_zones && hosts.iter().all(fits) || hosts.iter().all(|&it| self.is_busy(it)) {
             return None;
         }
-        let mut candidates = self.candidates(record);
-        candidates.retain(|it| !hosts.contains(it));
+        let mut candidates = self.candidates(id, record);
+        candidates.retain(|it| !hosts.contains(it) && !view.health.avoided.contains(it));
         let exchange = |&old: &u64| {
             let mut others = hosts.clone();
             others.retain(|&it| it != old);

@@ -20,8 +20,8 @@ mod tests;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 use std::sync::Arc;
+use std::{io, mem};
 
 use metrics::gauge;
 use serde::{Deserialize, Serialize};
@@ -30,12 +30,12 @@ use tokio::sync::oneshot::Sender;
 use self::children::Refusals;
 use self::seeds::Attempt;
 use self::versions::Versions;
-use super::GroupInfo;
 use super::catalog::GroupChange;
 use super::copy::CatalogCopy;
 use super::kinds::{Kind, Kinds};
 use super::machine::{decode, encode};
 use super::record::Record;
+use super::{GroupInfo, PlacementError};
 use crate::api::problem::Problem;
 use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::machine::Backup;
@@ -43,7 +43,7 @@ use crate::membership::{CATALOG, ClusterChange, RESERVED};
 use crate::node::tuning::{ELECTION_TICKS, MAX_REOPEN_TICKS};
 use crate::storage::files::AnyFiles;
 use crate::storage::log::{Batch, GroupId, GroupLog};
-use crate::storage::{PLACED, Storage, Written, write_to_recover};
+use crate::storage::{PLACED, Storage, Written, read_on_disk, write_to_recover};
 
 /// The parts that the reconciler directs.
 pub(crate) struct Local<'a> {
@@ -110,6 +110,8 @@ struct Incarnation {
     refusals: Option<Refusals>,
     /// The group on this host that was last seen frozen with the first state of this one.
     parent: Option<GroupId>,
+    /// The tick since which the next incarnation has waited for the end of this one.
+    blocks_since: Option<u64>,
 }
 
 /// Why a replica does not work, since which tick, and the tick of the next attempt.
@@ -157,6 +159,7 @@ impl Reconciler {
             frozen_since: None,
             refusals: None,
             parent: None,
+            blocks_since: None,
         };
         self.incarnations.insert(id, incarnation);
     }
@@ -240,7 +243,7 @@ impl Reconciler {
     pub(crate) fn review(&mut self, local: &mut Local<'_>) {
         if local.catalog.is_usable() {
             for id in mem::take(&mut self.due) {
-                if self.review_one(id, local) {
+                if self.review_one(id, local) | self.report_blocked(id, local) {
                     self.waiting.insert(id);
                 }
             }
@@ -267,7 +270,12 @@ impl Reconciler {
             (Stage::Marking | Stage::Condemning | Stage::Clearing | Stage::Forgetting, _) => {
                 return false;
             }
-            (Stage::Opening(_), _) => self.poll_opening(id, local),
+            (Stage::Opening(_), _) => {
+                self.poll_opening(id, local);
+                if let Some(record) = wanted.filter(|_| local.life_cycle.is_opening(id)) {
+                    self.report_health(id, own, record, local);
+                }
+            }
             (Stage::Running, Some(record)) if local.groups.contains(id) => {
                 return self.do_duties(id, record, local)
                     | self.report_health(id, own, record, local);
@@ -303,16 +311,26 @@ impl Reconciler {
                         .store_acted(Written::Incarnation(id), local.storage);
                 }
             },
-            (Stage::Condemned, _) if self.may_retry(id, now) => {
-                let keeps_data = local.storage.hold(id).is_some_and(|it| it.keeps_data);
-                let (group, kind) = (mark.info(id), self.kind_of(mark).filter(|_| !keeps_data));
-                let remove = move || kind.map_or(Ok(()), |it| (it.remove)(&group));
-                local.life_cycle.remove_files(id, Some(Box::new(remove)));
-                self.enter(id, Stage::Clearing);
-            }
+            (Stage::Condemned, _) if self.may_retry(id, now) => self.clear(id, local),
             (Stage::Condemned, _) => {}
         }
         true
+    }
+
+    /// Begins to remove the data of a replica. Only its kind knows the data of a state machine with its own disk, so the mark waits for it.
+    fn clear(&mut self, id: GroupId, local: &mut Local<'_>) {
+        let mark = &self.incarnations[&id].mark;
+        let keeps_data = local.storage.hold(id).is_some_and(|it| it.keeps_data);
+        let has_data = read_on_disk(&local.storage.log(id)).is_some();
+        let (group, kind, name) = (mark.info(id), self.kind_of(mark), mark.kind.clone());
+        let remove = move || match kind {
+            _ if keeps_data => Ok(()),
+            Some(kind) => (kind.remove)(&group),
+            None if has_data => Err(io::Error::other(PlacementError::UnknownKind(name))),
+            None => Ok(()),
+        };
+        local.life_cycle.remove_files(id, Some(Box::new(remove)));
+        self.enter(id, Stage::Clearing);
     }
 
     /// Turns the replica of a group on all hosts into a placed one. Returns `None` if there is none, or else whether to try again.

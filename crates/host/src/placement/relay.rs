@@ -27,6 +27,10 @@ pub(crate) enum Relay {
     /// Asks for the replica of the group. For the catalog, asks for all replicas that lead.
     Survey(Ticket),
     Sightings(Ticket, Vec<Sighting>),
+    /// Precedes `Sightings`, and lists groups with their replicas that make no progress. Earlier releases ignore it, like the next one.
+    Stalled(Ticket, Vec<(u64, u64)>),
+    /// A message from the first host for the second one, which a third one passes on.
+    Via(u64, u64, Bytes),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::planner::plan;
 use super::record::Record;
-use super::view::{ClusterView, Sighting};
+use super::view::{ClusterView, Findings, Sighting};
 use super::{MoveReason, Policy};
 use crate::membership::host_of;
 
@@ -46,6 +46,9 @@ pub struct HostReport {
     pub is_draining: bool,
     /// Whether the host has too little [free space](crate::HostBuilder::min_free_bytes) for further replicas.
     pub is_nearly_full: bool,
+    /// Whether the host answers, but its replicas count as missing: it has stored nothing for an election timeout, cannot follow the
+    /// catalog, or has handed over its groups. Its own status names the cause.
+    pub is_sick: bool,
 }
 
 /// One group in a [`PlacementReport`].
@@ -64,7 +67,8 @@ pub struct GroupReport {
     pub replicas: Vec<String>,
     /// The member that leads. `None` if no leader has answered.
     pub leader: Option<String>,
-    /// The number of running replicas that the group lacks for its policy.
+    /// The number of working replicas that the group lacks for its policy. A replica works while it is open, and stores and applies
+    /// what its leader sends.
     pub missing: usize,
     /// The [size](crate::Placeable::size_bytes) of the state on the leader.
     pub size_bytes: Option<u64>,
@@ -91,14 +95,23 @@ pub struct MoveReport {
 }
 
 impl ClusterView {
-    pub(crate) fn report(self, mut sightings: Vec<Sighting>, is_current: bool) -> PlacementReport {
+    pub(crate) fn report(mut self, findings: Findings, is_current: bool) -> PlacementReport {
+        let Findings {
+            mut sightings,
+            stalled,
+        } = findings;
+        // A planner that only pauses is not at rest.
+        (self.health.avoided, self.health.barred) = Default::default();
         sightings.retain(|it| {
             let record = self.catalog.get(it.group);
             record.is_some_and(|record| record.replicas.contains(&it.replica))
         });
         sightings.sort_by_key(|it| it.term);
         let leaders: BTreeMap<u64, &Sighting> = sightings.iter().map(|it| (it.group, it)).collect();
-        let describe = |(id, record)| self.describe(id, record, leaders.get(&id).copied());
+        let describe = |(id, record)| {
+            let stalled = stalled.get(&id).map_or(&[][..], Vec::as_slice);
+            self.describe(id, record, leaders.get(&id).copied(), stalled)
+        };
         let mut groups = Vec::from_iter(self.catalog.groups().map(describe));
         groups.sort_by(|first, second| first.name.cmp(&second.name));
         let head = &self.catalog.head;
@@ -111,6 +124,7 @@ impl ClusterView {
             is_reachable: self.is_running(host),
             is_draining: !head.roster.stays(host),
             is_nearly_full: self.profile(host).is_some_and(|it| it.is_nearly_full),
+            is_sick: self.is_running(host) && self.health.sick.contains(&host),
         };
         let mut hosts: Vec<_> = head.roster.names.iter().map(describe).collect();
         hosts.sort_by(|first, second| first.name.cmp(&second.name));
@@ -141,7 +155,13 @@ impl ClusterView {
         names
     }
 
-    fn describe(&self, id: u64, record: &Record, leader: Option<&Sighting>) -> GroupReport {
+    fn describe(
+        &self,
+        id: u64,
+        record: &Record,
+        leader: Option<&Sighting>,
+        stalled: &[u64],
+    ) -> GroupReport {
         let percent = |replica: &u64| {
             let learner = leader?.learners.iter().find(|it| it.0 == *replica);
             let as_voter = leader?.voters[0].contains(replica).then_some(100);
@@ -155,7 +175,7 @@ impl ClusterView {
             policy: record.about.policy.clone(),
             replicas: self.names_without(voters, &[]),
             leader: leader.map(|it| self.name(host_of(it.replica))),
-            missing: self.missing(record),
+            missing: self.missing(record, stalled),
             size_bytes: leader.and_then(|it| it.size_bytes),
             is_splitting: record.is_splitting(),
             moving: record.moving.as_ref().map(|it| MoveReport {
@@ -187,6 +207,7 @@ impl fmt::Display for PlacementReport {
             let state = [
                 (!it.zone.is_empty(), &*zone),
                 (!it.is_reachable, "does not answer"),
+                (it.is_sick, "makes no progress"),
                 (it.is_draining, "being drained"),
                 (it.is_nearly_full, "nearly full"),
             ];

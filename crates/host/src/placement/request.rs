@@ -10,7 +10,7 @@ use super::orders::Order;
 use super::record::Description;
 use super::relay::Question;
 use super::report::PlacementReport;
-use super::view::{ClusterView, Sighting};
+use super::view::{ClusterView, Findings};
 use super::{GroupInfo, PlacementError};
 use crate::api::status::published::GroupStatus;
 use crate::machine::{AnyReplica, Backup, Reader};
@@ -54,8 +54,8 @@ pub(crate) enum PlacementRequest {
         Orderer,
     ),
     Adopt(Description, GroupId, Orderer),
-    Survey(GroupId, Sender<Vec<Sighting>>),
-    Report(Vec<Sighting>, bool, Sender<PlacementReport>),
+    Survey(Sender<Findings>),
+    Report(Findings, bool, Sender<PlacementReport>),
     Locals(Sender<Vec<LocalParts>>),
     /// Returns a number that no other call receives.
     Number(Sender<u64>),

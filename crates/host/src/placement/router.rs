@@ -118,7 +118,12 @@ impl Router {
                 route.finish(own.map(|((_, number), result)| (number, result)));
             }
             Relay::Answer(ticket, answer) if ticket.0 == start => route.answer(ticket.1, answer),
-            Relay::Answer(..) | Relay::Calls(..) | Relay::Survey(_) | Relay::Sightings(..) => {}
+            Relay::Answer(..)
+            | Relay::Calls(..)
+            | Relay::Survey(_)
+            | Relay::Sightings(..)
+            | Relay::Stalled(..)
+            | Relay::Via(..) => {}
         }
         self.touched.extend((!route.is_empty()).then_some(id));
     }

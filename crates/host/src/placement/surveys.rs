@@ -11,7 +11,8 @@ use super::reconciler::{Mark, Reconciler};
 use super::relay::{Outbox, Outgoing, Relay, Ticket};
 use super::report::PlacementReport;
 use super::request::{LocalParts, PlacedReplica};
-use super::view::Sighting;
+use super::sizes::{Measured, Sizes};
+use super::view::{Findings, Sighting};
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::{Jobs, TypedJob, reply};
 use crate::membership::{CATALOG, Liveness};
@@ -23,16 +24,36 @@ use crate::transport::Transport;
 
 struct Survey {
     awaited: BTreeSet<u64>,
-    sightings: Vec<Sighting>,
+    findings: Findings,
     since: u64,
-    caller: Sender<Vec<Sighting>>,
+    caller: Sender<Findings>,
+}
+
+/// The answer for a host, without the sizes.
+struct Answer(u64, Ticket, Vec<Sighting>);
+
+impl Answer {
+    fn with(self, sizes: &BTreeMap<u64, u64>) -> Outgoing {
+        let Self(host, ticket, mut sightings) = self;
+        for sighting in &mut sightings {
+            sighting.size_bytes = sizes.get(&sighting.group).copied();
+        }
+        (host, CATALOG, Relay::Sightings(ticket, sightings))
+    }
+}
+
+/// The result of a job.
+pub(crate) enum SurveyDone {
+    Answered(Outgoing),
+    Measured(Measured),
 }
 
 pub(crate) struct Surveys {
     /// The ticket of the last survey.
     last: Ticket,
     running: BTreeMap<Ticket, Survey>,
-    pub(crate) jobs: Jobs<Outgoing>,
+    sizes: Sizes<Answer>,
+    pub(crate) jobs: Jobs<SurveyDone>,
 }
 
 fn sighting(group: &RunningGroup, hosts: &Liveness, transport: &Transport) -> Sighting {
@@ -67,14 +88,14 @@ impl Surveys {
         Self {
             last: (start, 0),
             running: BTreeMap::new(),
+            sizes: Sizes::new(),
             jobs: Jobs::new(),
         }
     }
 
     pub(crate) fn begin(
         &mut self,
-        id: GroupId,
-        caller: Sender<Vec<Sighting>>,
+        caller: Sender<Findings>,
         catalog: &CatalogCopy,
         now: u64,
         outbox: &mut Outbox,
@@ -83,37 +104,53 @@ impl Surveys {
         let members = catalog.view.catalog.head.roster.names.keys().copied();
         let awaited: BTreeSet<u64> = members.filter(|&it| catalog.view.is_running(it)).collect();
         for &host in &awaited {
-            outbox.push_back((host, id, Relay::Survey(self.last)));
+            outbox.push_back((host, CATALOG, Relay::Survey(self.last)));
         }
         let survey = Survey {
             awaited,
-            sightings: Vec::new(),
+            findings: Findings::default(),
             since: now,
             caller,
         };
         self.running.insert(self.last, survey);
     }
 
+    pub(crate) fn receive_stalled(&mut self, ticket: Ticket, replicas: Vec<(u64, u64)>) {
+        if let Some(survey) = self.running.get_mut(&ticket) {
+            for (group, replica) in replicas {
+                survey
+                    .findings
+                    .stalled
+                    .entry(group)
+                    .or_default()
+                    .push(replica);
+            }
+        }
+    }
+
     pub(crate) fn receive(&mut self, from: u64, ticket: Ticket, sightings: Vec<Sighting>) {
         if let Some(mut survey) = self.running.remove(&ticket) {
             survey.awaited.remove(&from);
-            survey.sightings.extend(sightings);
+            survey.findings.sightings.extend(sightings);
             match survey.awaited.is_empty() {
-                true => reply(survey.caller, survey.sightings),
+                true => reply(survey.caller, survey.findings),
                 false => drop(self.running.insert(ticket, survey)),
             }
         }
     }
 
-    pub(crate) fn tick(&mut self, now: u64) {
-        let is_late = |it: &Survey| now - it.since > SURVEY_TICKS;
+    pub(crate) fn tick(&mut self, reconciler: &Reconciler, groups: &Groups, outbox: &mut Outbox) {
+        let is_late = |it: &Survey| groups.now() - it.since > SURVEY_TICKS;
         while let Some(late) = self.running.first_entry().filter(|it| is_late(it.get())) {
             let survey = late.remove();
-            reply(survey.caller, survey.sightings);
+            reply(survey.caller, survey.findings);
         }
+        let answers = self.sizes.tick(groups.now()).into_iter();
+        outbox.extend(answers.map(|it| it.with(&BTreeMap::new())));
+        self.measure(reconciler, groups);
     }
 
-    /// Answers the survey of the host `from` about the group whose log this is.
+    /// Answers the survey of the host `from` about the group whose log this is. For the catalog, describes all leaders.
     pub(crate) fn answer(
         &mut self,
         (from, ticket, log): (u64, Ticket, GroupLog<AnyFiles>),
@@ -122,34 +159,66 @@ impl Surveys {
         hosts: &Liveness,
         transport: &Transport,
     ) {
-        let (of, mut replicas) = (log.id(), Vec::new());
+        let of = log.id();
         let running = reconciler.running(of, groups);
-        for (mark, group) in running.filter(|it| of != CATALOG || it.1.is_leader()) {
-            let (kind, replica) = (reconciler.kind_of(mark), Arc::clone(&group.applier.replica));
-            replicas.push((sighting(group, hosts, transport), kind, replica));
+        let running = running.filter(|it| of != CATALOG || it.1.is_leader());
+        let mut sightings = Vec::from_iter(running.map(|it| sighting(it.1, hosts, transport)));
+        if of == CATALOG {
+            self.sizes.waiting.push(Answer(from, ticket, sightings));
+            return self.measure(reconciler, groups);
         }
         self.jobs.push(TypedJob::background(move || {
-            let sightings = replicas.into_iter().map(|(mut sighting, kind, replica)| {
-                match of {
-                    CATALOG => sighting.size_bytes = kind.and_then(|it| it.size_bytes(&*replica)),
-                    _ => sighting.reach = Reach::of(&log).ok(),
-                }
-                sighting
-            });
-            Some((from, of, Relay::Sightings(ticket, sightings.collect())))
+            for sighting in &mut sightings {
+                sighting.reach = Reach::of(&log).ok();
+            }
+            Some(SurveyDone::Answered((
+                from,
+                of,
+                Relay::Sightings(ticket, sightings),
+            )))
         }));
+    }
+
+    fn measure(&mut self, reconciler: &Reconciler, groups: &Groups) {
+        let running = reconciler.running(CATALOG, groups);
+        let leaders = running.filter(|it| it.1.is_leader() && !it.1.is_machine_stuck());
+        let subjects = leaders.filter_map(|(mark, group)| {
+            let replica = Arc::clone(&group.applier.replica);
+            Some((group.id().0, reconciler.kind_of(mark)?, replica))
+        });
+        self.jobs.extend(
+            self.sizes
+                .start(subjects, groups.now(), SurveyDone::Measured),
+        );
+    }
+
+    pub(crate) fn done(
+        &mut self,
+        done: SurveyDone,
+        reconciler: &Reconciler,
+        groups: &Groups,
+        outbox: &mut Outbox,
+    ) {
+        match done {
+            SurveyDone::Answered(answer) => outbox.push_back(answer),
+            SurveyDone::Measured((number, sizes)) => {
+                let answers = self.sizes.finish(number).into_iter();
+                outbox.extend(answers.map(|it| it.with(&sizes)));
+                self.measure(reconciler, groups);
+            }
+        }
     }
 
     pub(crate) fn report(
         &mut self,
-        sightings: Vec<Sighting>,
+        findings: Findings,
         is_current: bool,
         caller: Sender<PlacementReport>,
         catalog: &CatalogCopy,
     ) {
         let view = catalog.view.for_job();
         self.jobs.push(TypedJob::background(move || {
-            reply(caller, view.report(sightings, is_current));
+            reply(caller, view.report(findings, is_current));
             None
         }));
     }

@@ -1,30 +1,14 @@
 //! What one host knows when it makes a decision: its copy of the catalog, and the condition of the other hosts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Loads, Profile};
+use super::health::Health;
 use super::record::Record;
 use crate::membership::host_of;
 use crate::storage::Reach;
-
-/// The result of failure detection. It can be wrong, so safety never depends on it.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Health {
-    /// The members that have been silent for an election timeout, and for the time after which they are repaired.
-    pub(crate) silent: BTreeSet<u64>,
-    pub(crate) lost: BTreeSet<u64>,
-    /// The members that are about to stop, or whose disks do not work.
-    pub(crate) unfit: BTreeSet<u64>,
-}
-
-impl Health {
-    /// Returns whether each host either works or is lost.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.silent == self.lost && self.unfit.is_subset(&self.lost)
-    }
-}
 
 #[derive(Clone, Default)]
 pub(crate) struct ClusterView {
@@ -111,8 +95,13 @@ impl ClusterView {
         !names.is_empty() && names.keys().all(is_known)
     }
 
-    pub(super) fn works(&self, record: &Record, replica: u64) -> bool {
+    /// Returns whether a replica can take part in a move. The disk of a host keeps room for this even if it is full.
+    fn can_vote(&self, record: &Record, replica: u64) -> bool {
         self.is_running(host_of(replica)) && !record.broken.contains(&replica)
+    }
+
+    pub(super) fn works(&self, record: &Record, replica: u64) -> bool {
+        self.can_vote(record, replica) && !self.health.sick.contains(&host_of(replica))
     }
 
     /// Returns whether a replica has not worked for the time after which it is repaired.
@@ -120,19 +109,16 @@ impl ClusterView {
         self.is_lost(host_of(replica)) || record.broken.contains(&replica)
     }
 
-    fn working(&self, record: &Record) -> usize {
-        let voters = record.voters.iter();
-        voters.filter(|&&it| self.works(record, it)).count()
-    }
-
-    /// Returns the number of running voters that a group lacks for its policy.
-    pub(crate) fn missing(&self, record: &Record) -> usize {
+    /// Returns the number of working voters that a group lacks for its policy. The catalog does not know yet that the `stalled` ones fail.
+    pub(crate) fn missing(&self, record: &Record, stalled: &[u64]) -> usize {
+        let works = |&&it: &&u64| self.works(record, it) && !stalled.contains(&it);
         let wanted = record.about.policy.replicas;
-        wanted.saturating_sub(self.working(record))
+        wanted.saturating_sub(record.voters.iter().filter(works).count())
     }
 
     pub(super) fn has_majority(&self, record: &Record) -> bool {
-        self.working(record) > record.voters.len() / 2
+        let voters = record.voters.iter();
+        voters.filter(|&&it| self.can_vote(record, it)).count() > record.voters.len() / 2
     }
 
     /// Returns whether a group needs an operator, because no majority is left that could repair it.
@@ -156,12 +142,24 @@ impl ClusterView {
 
     /// Returns the hosts that may receive a replica of a kind. Some of them may be down for the moment.
     pub(super) fn usable(&self, kind: &str) -> impl Iterator<Item = u64> {
+        self.suitable(kind).filter(|&it| !self.is_lost(it))
+    }
+
+    /// Like [`usable`](Self::usable), but includes lost members.
+    pub(super) fn suitable(&self, kind: &str) -> impl Iterator<Item = u64> {
         let head = &self.catalog.head;
         let is_able = move |it: &Profile| !it.is_nearly_full && self.has_kind(it, kind);
         let able = head.profiles.iter().filter(move |(_, it)| is_able(it));
-        able.map(|it| *it.0)
-            .filter(|&it| head.roster.stays(it) && !self.is_lost(it))
+        able.map(|it| *it.0).filter(|&it| head.roster.stays(it))
     }
+}
+
+/// The answers to a survey.
+#[derive(Default)]
+pub(crate) struct Findings {
+    pub(super) sightings: Vec<Sighting>,
+    /// The replicas of each group that make no progress.
+    pub(super) stalled: BTreeMap<u64, Vec<u64>>,
 }
 
 /// What a running replica reports about its group.

@@ -153,7 +153,8 @@ impl Files for Directory {
     target_vendor = "apple"
 ))]
 fn reserve(file: &fs::File, bytes: u64) -> io::Result<()> {
-    rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
+    let flags = rustix::fs::FallocateFlags::empty();
+    rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, bytes))?;
     file.set_len(bytes)
 }
 

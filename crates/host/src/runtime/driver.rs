@@ -13,6 +13,7 @@ use tokio::time::{Sleep, sleep_until};
 
 use super::network::Network;
 use crate::node::event::{Effect, Event, Job, Process};
+use crate::node::tuning::RELIEF_PERIOD;
 
 /// The maximum number of events that the engine receives before it is polled again.
 const MAX_EVENTS: usize = 4096;
@@ -32,6 +33,7 @@ pub(super) struct Driver<'a> {
     /// A new timer for each wait would cost two system calls.
     timer: Pin<Box<Sleep>>,
     omissions: u8,
+    next_relief: Instant,
 }
 
 impl<'a> Driver<'a> {
@@ -49,11 +51,16 @@ impl<'a> Driver<'a> {
             network,
             timer,
             omissions: 0,
+            next_relief: Instant::now(),
         }
     }
 
     /// Drives the process until it is finished. `start` gets its jobs, and interrupts this call by returning a value.
-    pub(super) async fn drive<T>(&mut self, start: impl Fn(Job) -> Option<T>) -> Option<T> {
+    pub(super) async fn drive<T>(
+        &mut self,
+        start: impl Fn(Job) -> Option<T>,
+        relieve: impl Fn(),
+    ) -> Option<T> {
         if self.omissions >= MAX_OMISSIONS {
             self.omissions = 0;
             serve_connections().await;
@@ -62,6 +69,10 @@ impl<'a> Driver<'a> {
         loop {
             self.handle(first);
             let now = Instant::now();
+            if now >= self.next_relief {
+                self.next_relief = now + RELIEF_PERIOD;
+                relieve();
+            }
             while let Some(effect) = self.process.poll(now) {
                 match effect {
                     Effect::Net(effect) => self.network.carry_out(effect),

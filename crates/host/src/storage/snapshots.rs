@@ -7,6 +7,7 @@
 //! name only when it is complete and durable.
 
 mod aside;
+mod traffic;
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher as _, RandomState};
@@ -19,6 +20,7 @@ use almadia::LogId;
 use crc32fast::Hasher;
 use parking_lot::Mutex;
 
+use self::traffic::Traffic;
 use super::files::{is_disk_full, remove_if_exists};
 use super::log::{Directory, File, Files, GroupId};
 
@@ -48,6 +50,7 @@ pub struct Snapshots<F: Files = Directory> {
     writing: Arc<AtomicUsize>,
     /// The names of the complete files. Listing the directory for each new snapshot would take too long with many groups.
     complete: Arc<AssertUnwindSafe<Mutex<BTreeSet<String>>>>,
+    pub(crate) traffic: Traffic,
 }
 
 impl<F: Files> Snapshots<F> {
@@ -78,6 +81,7 @@ impl<F: Files> Snapshots<F> {
             sync_bytes,
             writing: Arc::default(),
             complete: Arc::new(AssertUnwindSafe(Mutex::new(complete))),
+            traffic: Traffic::default(),
         })
     }
 
@@ -90,7 +94,9 @@ impl<F: Files> Snapshots<F> {
     pub fn write(&self, group: GroupId, id: LogId, content: &mut dyn Read) -> io::Result<()> {
         let _writing = self.writing();
         let mut partial = self.begin()?;
-        write_checked(content, |piece| partial.append(piece))?;
+        write_checked(&mut self.traffic.watch(group, content), |piece| {
+            partial.append(piece)
+        })?;
         partial.finish(group, id)
     }
 
@@ -164,7 +170,10 @@ impl<F: Files> Snapshots<F> {
             size,
         };
         let capacity = content.min(PIECE_BYTES as u64) as usize;
-        Ok((content, BufReader::with_capacity(capacity, file)))
+        Ok((
+            content,
+            BufReader::with_capacity(capacity, self.traffic.watch(group, file)),
+        ))
     }
 
     /// Returns the size of the content of a snapshot, and its file. An error contains the name of the file.
@@ -181,7 +190,7 @@ impl<F: Files> Snapshots<F> {
     /// Returns the name of any snapshot file in the directory.
     pub(super) fn any_name(&self) -> io::Result<Option<String>> {
         let names = self.files.names()?;
-        Ok(names.into_iter().find(|it| it.ends_with(COMPLETE)))
+        Ok(names.into_iter().find(|it| group_of(it).is_some()))
     }
 
     /// Keeps only the snapshots in this list that have no file.
@@ -194,9 +203,7 @@ impl<F: Files> Snapshots<F> {
     /// Removes all snapshots of the groups for which `is_deleted` returns true.
     pub(crate) fn remove_groups(&self, is_deleted: impl Fn(GroupId) -> bool) -> io::Result<()> {
         for name in self.files.names()? {
-            let group = name.split_once('-').filter(|_| name.ends_with(COMPLETE));
-            let group = group.and_then(|(group, _)| u64::from_str_radix(group, 16).ok());
-            if group.is_some_and(|group| is_deleted(GroupId(group))) {
+            if group_of(&name).is_some_and(&is_deleted) {
                 // The spare file can be an older snapshot of the same group.
                 remove_if_exists(&self.files, SPARE)?;
                 remove_if_exists(&self.files, &name)?;
@@ -416,6 +423,16 @@ fn name_of(group: GroupId, id: LogId) -> String {
     format!("{:016x}-{index:016x}-{term:016x}{COMPLETE}", group.0)
 }
 
+/// Returns `None` unless a host has given a snapshot this name.
+fn group_of(name: &str) -> Option<GroupId> {
+    let number = |it: &str| u64::from_str_radix(it, 16).ok().filter(|_| it.len() == 16);
+    let numbers = Vec::from_iter(name.strip_suffix(COMPLETE)?.split('-').map(number));
+    match numbers[..] {
+        [Some(group), Some(_), Some(_)] => Some(GroupId(group)),
+        _ => None,
+    }
+}
+
 pub(crate) fn damaged() -> io::Error {
     let text = "the snapshot is damaged: it was changed on the disk or on the network";
     io::Error::new(io::ErrorKind::InvalidData, text)
@@ -521,6 +538,18 @@ mod tests {
             snapshots.write(GROUP, id, &mut &*content).unwrap();
             assert_eq!(read(&snapshots, id).unwrap(), content);
         }
+    }
+
+    #[test]
+    fn the_files_of_other_programs_are_no_snapshots() {
+        let directory = tempfile::tempdir().unwrap();
+        for name in ["old.snapshot", "7-1-1.snapshot"] {
+            std::fs::write(directory.path().join(name), "x").unwrap();
+        }
+        let snapshots = open(&directory);
+        assert_eq!(snapshots.any_name().unwrap(), None);
+        snapshots.remove_groups(|_| true).unwrap();
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::service::checks::Record;
 use crate::service::code::{Breakdown, Crashing, Hook};
 use crate::storage::Place;
 
-/// Jobs that run in their order. Each background job has a queue of its own, with a number. `Queue::Apply` names a thread here.
+/// Jobs that run in their order. Each background job has a queue of its own, with a number.
 pub(super) type JobQueue = (Queue, u64);
 
 /// The system adds this time to each sleep.
@@ -76,6 +76,11 @@ impl Context<'_> {
 }
 
 impl Running {
+    /// Returns the number of queues that have a job, and so need a thread.
+    pub(crate) fn job_count(&self) -> usize {
+        self.jobs.len()
+    }
+
     pub(crate) fn is_copying(&self) -> bool {
         self.jobs.contains_key(&(Queue::Copy, 0))
     }
@@ -179,11 +184,7 @@ impl Cluster<'_> {
                 .push_back(Signal::Record(Record::Applying(id.machine, group)));
         }
         let (queue, pause) = match job.queue {
-            Queue::Log | Queue::Copy => ((job.queue, 0), 0),
-            Queue::Apply(group) => {
-                let thread = self.climate.apply_threads.map_or(group, |it| group % it);
-                ((Queue::Apply(thread), 0), 0)
-            }
+            Queue::Log | Queue::Copy | Queue::Apply(_) => ((job.queue, 0), 0),
             Queue::Background => ((Queue::Background, self.next_number()), 0),
             Queue::After(pause) => {
                 self.totals.snapshot_pauses += 1;

@@ -35,8 +35,6 @@ pub(crate) struct Climate {
     /// The longest usual time of a job.
     pub(crate) job_time: Time,
     pub(super) latency: Time,
-    /// The number of threads that apply the entries of all groups of a host. `None` if each group has its own.
-    pub(crate) apply_threads: Option<u64>,
     pub(crate) limits: Limits,
     pub(crate) is_cramped: bool,
     /// Whether a diverged replica has to stop.
@@ -68,7 +66,6 @@ impl Climate {
             snapshot_padding: [0, 3 << 10, 40 << 10][dice.position(3)],
             job_time: [MILLISECOND, 5 * MILLISECOND, 30 * MILLISECOND][dice.position(3)],
             latency: [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)],
-            apply_threads: None,
             limits: Limits::default(),
             is_cramped: false,
             is_compared: first == Sort::Service,

@@ -34,7 +34,7 @@ pub(super) fn begin_with_group(world: &mut World<'_>, hosts: usize) -> u64 {
     id
 }
 
-fn create_with_data(world: &mut World<'_>) -> u64 {
+pub(super) fn create_with_data(world: &mut World<'_>) -> u64 {
     world.create_placed(0);
     world.wait_for_calls("create");
     let id = *world
@@ -48,7 +48,7 @@ fn create_with_data(world: &mut World<'_>) -> u64 {
     id
 }
 
-fn set_paused(world: &mut World<'_>, is_paused: bool) {
+pub(super) fn set_paused(world: &mut World<'_>, is_paused: bool) {
     world
         .complete(0, |it| async move {
             if is_paused {
@@ -295,7 +295,6 @@ pub(super) fn a_nearly_full_host_receives_nothing(world: &mut World<'_>) {
         world.pass(SECOND / 4);
     }
     (0..3).for_each(|_| world.create_placed(3));
-    // After a long election, the stopped host would count as lost, and the calls would be refused.
     world.wait_for_calls("create");
     world.stop_for_long(1);
     world.pass(7 * SECOND);

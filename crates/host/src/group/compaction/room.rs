@@ -87,7 +87,7 @@ impl Compaction {
         &mut self,
         id: GroupId,
         message: &Message,
-        groups: &Groups,
+        groups: &mut Groups,
         storage: &mut Storage,
     ) -> bool {
         let bytes = write_bytes(message);
@@ -99,9 +99,18 @@ impl Compaction {
             true => self.room_of(id, groups, storage),
             false => storage.room(),
         };
-        match room {
-            0 => self.room.note_wait(groups.now()),
-            _ => storage.accept(bytes),
+        if room == 0 {
+            self.room.note_wait(groups.now());
+            groups
+                .touch(id)
+                .into_iter()
+                .for_each(RunningGroup::note_refusal);
+        } else {
+            storage.accept(bytes);
+            groups
+                .get_mut(id)
+                .into_iter()
+                .for_each(RunningGroup::note_acceptance);
         }
         room > 0
     }

@@ -26,7 +26,7 @@ use crate::machine::{
     AnyReplica, Beginning, GroupFile, Opening, Origin, Owner, Waiter, first_voters,
 };
 use crate::membership::{FIRST_GROUP, Members, Plan, ReplicaKey};
-use crate::node::tuning::HEAVY_OPENING;
+use crate::node::tuning::{HANGING_TICKS, HEAVY_OPENING, MAX_HANGING_CALLS};
 use crate::storage::log::GroupId;
 use crate::storage::{Random, Storage, Written, has_state, read_first_voters, write_first_voters};
 
@@ -49,9 +49,15 @@ struct Attempt {
     beginning: Option<Beginning>,
     caller: OpenCaller,
     start: u32,
-    /// Zero until a job has it.
-    weight: usize,
     voters: Bytes,
+}
+
+/// An attempt that a job has.
+struct Work {
+    /// Zero if the attempt hangs, and has made room for others.
+    weight: usize,
+    /// The tick at which the job was last seen to read or write a state. `None` before the first tick.
+    progressed: Option<u64>,
 }
 
 /// An opening that ends with an error.
@@ -59,8 +65,9 @@ type Refusal = (GroupId, Arc<dyn AnyReplica>, OpenCaller, OpenError);
 
 pub(super) struct Attempts {
     all: BTreeMap<GroupId, Attempt>,
-    /// The attempts that wait for a job, and the summed weight of those in jobs.
+    /// The attempts that wait for a job, those in jobs, and their summed weight.
     ready: VecDeque<GroupId>,
+    work: BTreeMap<GroupId, Work>,
     weight: usize,
     /// Requests that wait for the first group, until their group is closed, or until a cancelled attempt has ended.
     deferred: BTreeMap<GroupId, Vec<OpenRequest>>,
@@ -81,6 +88,7 @@ impl Attempts {
         Self {
             all: BTreeMap::new(),
             ready: VecDeque::new(),
+            work: BTreeMap::new(),
             weight: 0,
             deferred: BTreeMap::new(),
             has_begun: false,
@@ -101,7 +109,34 @@ impl Attempts {
     }
 
     pub(super) fn has_job(&self, id: GroupId) -> bool {
-        self.all.get(&id).is_some_and(|it| it.weight > 0)
+        self.work.contains_key(&id)
+    }
+
+    /// Returns the number of ticks for which the job of an attempt has shown no progress.
+    pub(super) fn stalled_ticks(&self, id: GroupId, now: u64) -> u64 {
+        let progressed = self.work.get(&id).and_then(|it| it.progressed);
+        progressed.map_or(0, |it| now - it)
+    }
+
+    pub(super) fn hanging(&self, now: u64) -> impl Iterator<Item = GroupId> {
+        let ids = self.work.keys().copied();
+        ids.filter(move |&it| self.stalled_ticks(it, now) > HANGING_TICKS)
+    }
+
+    pub(super) fn note_progress(&mut self, id: GroupId) {
+        self.work.entry(id).and_modify(|it| it.progressed = None);
+    }
+
+    /// Lets other attempts take the place of those that hang.
+    pub(super) fn tick(&mut self, now: u64) {
+        let mut count = self.work.values().filter(|it| it.weight == 0).count();
+        for work in self.work.values_mut() {
+            let hangs = now - *work.progressed.get_or_insert(now) > HANGING_TICKS;
+            if hangs && work.weight > 0 && count < MAX_HANGING_CALLS {
+                self.weight -= mem::take(&mut work.weight);
+                count += 1;
+            }
+        }
     }
 
     pub(super) fn is_using(&self, id: GroupId) -> bool {
@@ -225,7 +260,8 @@ impl LifeCycle {
         storage: &Storage,
         random: &mut Random,
     ) {
-        self.run_openers(vec![self.first_opener(plan, storage, random)], now);
+        let opener = self.first_opener(plan, storage, random);
+        self.run_openers(Queue::Background, vec![opener], now);
     }
 
     pub(super) fn first_opened(
@@ -254,16 +290,15 @@ impl LifeCycle {
         self.due.extend(self.attempts.deferred.keys());
     }
 
-    fn run_openers(&mut self, openers: Vec<Opener>, now: Instant) {
+    fn run_openers(&mut self, queue: Queue, openers: Vec<Opener>, now: Instant) {
         let settings = Arc::clone(&self.settings);
         let status = self.published.first.lock().of_new_group(now);
-        self.jobs
-            .push(TypedJob::new(Queue::Background, move |worker| {
-                for opener in openers {
-                    let (key, opened) = (opener.key, opener.open(&settings, status.clone()));
-                    (worker.report)(LifeDone::Opened(key, opened));
-                }
-            }));
+        self.jobs.push(TypedJob::new(queue, move |worker| {
+            for opener in openers {
+                let (key, opened) = (opener.key, opener.open(&settings, status.clone()));
+                (worker.report)(LifeDone::Opened(key, opened));
+            }
+        }));
     }
 
     pub(crate) fn open(&mut self, request: OpenRequest, groups: &Groups, storage: &mut Storage) {
@@ -352,7 +387,6 @@ impl LifeCycle {
             beginning: Some(request.beginning),
             caller: request.caller,
             start: 0,
-            weight: 0,
             voters: Bytes::new(),
         };
         self.attempts.all.insert(id, attempt);
@@ -440,8 +474,10 @@ impl LifeCycle {
             let (replica, start) = (Arc::clone(&attempt.replica), attempt.start);
             let is_light =
                 beginning.is_empty() && !replica.has_disk() && !has_state(&storage.log(group));
-            attempt.weight = if is_light { 1 } else { HEAVY_OPENING };
-            attempts.weight += attempt.weight;
+            let (weight, progressed) = (if is_light { 1 } else { HEAVY_OPENING }, None);
+            attempts.work.insert(group, Work { weight, progressed });
+            attempts.weight += weight;
+            let is_placed = beginning.placed().is_some();
             let voters = first_voters(&attempt.voters);
             let members = Members::of_group(&voters);
             if *attempts.first_members != members {
@@ -450,12 +486,14 @@ impl LifeCycle {
             let first = (beginning, voters, Arc::clone(&attempts.first_members));
             let opener = self.opener(ReplicaKey { group, start }, replica, first, storage, random);
             match is_light {
+                // The function of its kind can hang.
+                true if is_placed => self.run_openers(Queue::Apply(group.0), vec![opener], now),
                 true => light.push(opener),
-                false => self.run_openers(vec![opener], now),
+                false => self.run_openers(Queue::Background, vec![opener], now),
             }
         }
         if !light.is_empty() {
-            self.run_openers(light, now);
+            self.run_openers(Queue::Background, light, now);
         }
     }
 
@@ -467,7 +505,7 @@ impl LifeCycle {
         storage: &mut Storage,
     ) {
         let id = key.group;
-        self.attempts.weight -= self.attempts.all.get(&id).map_or(0, |it| it.weight);
+        self.attempts.weight -= self.attempts.work.remove(&id).map_or(0, |it| it.weight);
         let (mut group, mut summary) = match opened {
             _ if self.is_deleted(id) => return self.end_attempt(id, OpenError::GroupDeleted(id.0)),
             _ if self.failure.is_some() => return self.end_attempt(id, OpenError::Stopped),

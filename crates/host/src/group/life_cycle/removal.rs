@@ -3,13 +3,14 @@
 //! A deleted group first leaves the log, and then loses its snapshots: after a crash, the first group reports the deletion again.
 //! A placed replica loses its files first, because only its mark in the log names them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
 use super::{LifeCycle, LifeDone, LifeEvent};
 use crate::jobs::{TypedJob, reply};
 use crate::machine::Waiter;
+use crate::node::tuning::{LOADING_TICKS, MAX_HANGING_CALLS, REMOVAL_TICKS};
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
 use crate::transport::Transport;
@@ -24,13 +25,23 @@ pub(super) struct Removals {
     callers: BTreeMap<GroupId, Vec<Waiter>>,
     /// The groups whose files have to be removed. Only placed replicas have a function.
     waiting: Vec<(GroupId, Option<RemoveData>)>,
-    /// Whether a job calls such functions. If one of them hangs, it occupies only one thread.
-    is_calling: bool,
+    is_removing_files: bool,
+    /// The functions that have to be called, each with the result for the files. The tick at which each running call has begun.
+    uncalled: VecDeque<(GroupId, RemoveData, Result<(), String>)>,
+    calls: BTreeMap<GroupId, u64>,
 }
 
 impl Removals {
     pub(super) fn contains(&self, id: GroupId) -> bool {
         self.callers.contains_key(&id)
+    }
+
+    pub(super) fn hanging(&self, now: u64) -> impl Iterator<Item = GroupId> {
+        let calls = self
+            .calls
+            .iter()
+            .filter(move |it| now - it.1 > LOADING_TICKS);
+        calls.map(|it| *it.0)
     }
 }
 
@@ -65,52 +76,73 @@ impl LifeCycle {
     }
 
     pub(super) fn start_removals(&mut self, storage: &Storage, transport: &Transport) {
-        if self.removals.waiting.is_empty() {
+        if self.removals.waiting.is_empty() || self.removals.is_removing_files {
             return;
         }
         // A snapshot that is arriving could get its name after the removal.
         let arriving: BTreeSet<u64> = transport.transfers().map(|it| it.group).collect();
-        for are_placed in [false, true] {
-            let may_begin = !(are_placed && self.removals.is_calling);
-            let is_due = |it: &(GroupId, Option<_>)| {
-                may_begin && it.1.is_some() == are_placed && !arriving.contains(&it.0.0)
-            };
-            let (due, later): (Vec<_>, _) = self.removals.waiting.drain(..).partition(is_due);
-            self.removals.waiting = later;
-            if due.is_empty() {
-                continue;
-            }
-            self.removals.is_calling |= are_placed;
-            let snapshots = Arc::clone(&storage.snapshots);
-            self.jobs.push(TypedJob::background(move || {
-                let ids: BTreeSet<GroupId> = due.iter().map(|it| it.0).collect();
-                let removed = snapshots
-                    .remove_groups(|id| ids.contains(&id))
-                    .map_err(|it| it.to_string());
-                let results = due.into_iter().map(|(id, remove)| {
-                    let data = remove.map_or(Ok(()), |it| it().map_err(|it| it.to_string()));
-                    (id, data.and(removed.clone()))
-                });
-                Some(LifeDone::Removed(results.collect(), are_placed))
-            }));
+        let waiting = self.removals.waiting.drain(..);
+        let (due, later): (Vec<_>, _) = waiting.partition(|it| !arriving.contains(&it.0.0));
+        self.removals.waiting = later;
+        if due.is_empty() {
+            return;
         }
+        self.removals.is_removing_files = true;
+        let snapshots = Arc::clone(&storage.snapshots);
+        self.jobs.push(TypedJob::background(move || {
+            let ids: BTreeSet<GroupId> = due.iter().map(|it| it.0).collect();
+            let removed = snapshots.remove_groups(|id| ids.contains(&id));
+            Some(LifeDone::FilesRemoved(
+                due,
+                removed.map_err(|it| it.to_string()),
+            ))
+        }));
     }
 
     pub(super) fn files_removed(
         &mut self,
-        results: Vec<(GroupId, Result<(), String>)>,
-        are_placed: bool,
+        groups: Vec<(GroupId, Option<RemoveData>)>,
+        result: &Result<(), String>,
+        now: u64,
     ) {
-        self.removals.is_calling &= !are_placed;
-        for (id, result) in results {
-            if are_placed {
-                self.events.push_back(LifeEvent::FilesRemoved(id, result));
-            } else if result.is_err() {
-                self.remove_files(id, None);
-            } else {
-                let callers = self.removals.callers.remove(&id).into_iter().flatten();
-                callers.for_each(|it| reply(it, Ok(())));
+        self.removals.is_removing_files = false;
+        for (id, remove) in groups {
+            match (remove, result) {
+                // On a full disk, this can make the room that the next attempt needs.
+                (Some(remove), _) => self
+                    .removals
+                    .uncalled
+                    .push_back((id, remove, result.clone())),
+                (None, Err(_)) => self.remove_files(id, None),
+                (None, Ok(())) => {
+                    let callers = self.removals.callers.remove(&id).into_iter().flatten();
+                    callers.for_each(|it| reply(it, Ok(())));
+                }
             }
         }
+        self.call_next_removal(now);
+    }
+
+    /// Calls one function of the user at a time. Those that take long do not count.
+    pub(super) fn call_next_removal(&mut self, now: u64) {
+        let Removals {
+            uncalled, calls, ..
+        } = &mut self.removals;
+        if calls.len() > MAX_HANGING_CALLS || calls.values().any(|it| now - it <= REMOVAL_TICKS) {
+            return;
+        }
+        if let Some((id, remove, files)) = uncalled.pop_front() {
+            calls.insert(id, now);
+            self.jobs.push(TypedJob::background(move || {
+                let data = remove().map_err(|it| it.to_string());
+                Some(LifeDone::DataRemoved(id, data.and(files)))
+            }));
+        }
+    }
+
+    pub(super) fn data_removed(&mut self, id: GroupId, result: Result<(), String>, now: u64) {
+        self.removals.calls.remove(&id);
+        self.events.push_back(LifeEvent::FilesRemoved(id, result));
+        self.call_next_removal(now);
     }
 }

@@ -65,8 +65,10 @@ impl RunningGroup {
     fn is_well(&self) -> bool {
         let has_callers =
             !(self.readers.is_empty() && self.transfers.is_empty() && self.verifying.is_empty());
-        let has_failed =
-            self.save_failure.is_some() || self.read_failure.is_some() || self.has_bad_snapshot;
+        let has_failed = self.save_failure.is_some()
+            || self.read_failure.is_some()
+            || self.refusals.is_some()
+            || self.has_bad_snapshot;
         let is_alert = |it: &Checks| it.is_alert(self.is_leader(), self.raft.now());
         let is_alert = self.is_checking && self.checks.as_deref().is_some_and(is_alert);
         let is_settled = !self.raft.is_removed() && !self.raft.declines_leadership();

@@ -120,3 +120,44 @@ fn a_host_takes_part_in_a_limited_number_of_moves() {
     let is_move = |it: &Change| matches!(it, Change::Group(_, _, GroupChange::Retarget(..)));
     assert_eq!(plan(view, 4, true).into_iter().filter(is_move).count(), 4);
 }
+
+#[test]
+fn a_sick_host_is_replaced_only_after_the_time_for_repairs_and_only_by_a_spare_host() {
+    for (zones, moves) in [("aaaa", 2), ("aaa", 0)] {
+        let mut view = cluster(zones, 2);
+        view.health.unfit.insert(3);
+        view.health.sick.insert(3);
+        assert_eq!(settle(&mut view, false), []);
+        view.health.given_up.insert(3);
+        assert_eq!(settle(&mut view, false), vec![MoveReason::Repair; moves]);
+    }
+}
+
+#[test]
+fn moves_that_do_not_end_block_no_repair() {
+    let mut view = cluster("aaaa", 2);
+    lose(&mut view, &[3]);
+    let mut carry_out = |is_overdue: bool| {
+        view.health.overdue = view.catalog.moving.clone();
+        view.health.overdue.retain(|_| is_overdue);
+        for change in plan(view.for_job(), 1, false) {
+            view.catalog.apply(change).unwrap();
+        }
+        view.catalog.moving.len()
+    };
+    assert_eq!([false, false, true].map(&mut carry_out), [1, 1, 2]);
+}
+
+#[test]
+fn a_host_on_which_replicas_have_failed_is_the_last_choice() {
+    let mut view = cluster("aaaaa", 6);
+    view.health.avoided.insert(4);
+    lose(&mut view, &[3]);
+    settle(&mut view, true);
+    assert_eq!(view.replicas(4), 0);
+    let barred = view.catalog.groups().next().unwrap().0;
+    view.health.barred.insert((barred, 4));
+    lose(&mut view, &[5]);
+    settle(&mut view, true);
+    assert_eq!(view.replicas(4), 5);
+}

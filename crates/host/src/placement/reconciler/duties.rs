@@ -1,11 +1,17 @@
 //! What a running replica does for the moves of its group, and what it reports about its health.
 
-use super::{Local, Reconciler};
-use crate::group::RunningGroup;
+use super::{Local, Reconciler, Stage};
+use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::membership::RESERVED;
+use crate::node::tuning::{HANGING_TICKS, LOADING_TICKS};
 use crate::placement::catalog::GroupChange;
 use crate::placement::record::Record;
 use crate::storage::log::GroupId;
+
+/// Returns the number of ticks after which a replica is replaced whose opening or removal shows no progress.
+fn patience(local: &Local<'_>) -> u64 {
+    LOADING_TICKS.saturating_add(local.groups.settings.repair_ticks())
+}
 
 impl Reconciler {
     /// Returns whether there is more to do.
@@ -65,12 +71,53 @@ impl Reconciler {
         let since = self.failures.get(&id).map(|it| it.since);
         let is_reported = record.broken.contains(&replica);
         let has_lasted = since.is_some_and(|it| now - it >= local.groups.settings.repair_ticks());
-        let is_broken = has_lasted && group.is_none_or(RunningGroup::is_broken);
+        let hangs = local.life_cycle.stalled_ticks(id, now) > patience(local);
+        let is_broken = hangs || has_lasted && group.is_none_or(RunningGroup::is_broken);
         if is_reported && works || !is_reported && is_broken && record.replicas.contains(&replica) {
             local
                 .catalog
                 .propose_for(id, GroupChange::Broken(replica, is_broken));
         }
         since.is_some() || is_reported
+    }
+
+    /// Reports a new replica that cannot begin, because the last one on this host does not end. Returns whether it has to be watched.
+    pub(super) fn report_blocked(&mut self, id: GroupId, local: &mut Local<'_>) -> bool {
+        let Some(old) = self.incarnations.get_mut(&id) else {
+            return false;
+        };
+        let record = local.catalog.record(id).filter(|it| !it.is_adopting);
+        let new = record.and_then(|it| {
+            let replica = it.replica_on(local.storage.me());
+            replica.filter(|new| *new != old.mark.replica && !it.broken.contains(new))
+        });
+        // A closed replica waits for a recovery.
+        let (new, now) = (
+            new.filter(|_| !matches!(old.stage, Stage::Closed)),
+            local.groups.now(),
+        );
+        old.blocks_since = new.map(|_| old.blocks_since.unwrap_or(now));
+        if let Some((new, _)) = new
+            .zip(old.blocks_since)
+            .filter(|it| now - it.1 > patience(local))
+        {
+            local
+                .catalog
+                .propose_for(id, GroupChange::Broken(new, true));
+        }
+        new.is_some()
+    }
+
+    /// Returns the groups and the ids of the replicas on this host that have failed, or make no progress.
+    pub(crate) fn stalled(&self, groups: &Groups, life_cycle: &LifeCycle) -> Vec<(u64, u64)> {
+        let is_stalled = |id| match groups.get(id) {
+            Some(group) => !group.makes_progress(),
+            None => {
+                self.failures.contains_key(&id)
+                    || life_cycle.stalled_ticks(id, groups.now()) > HANGING_TICKS
+            }
+        };
+        let all = self.incarnations.iter().filter(|it| is_stalled(*it.0));
+        all.map(|(id, it)| (id.0, it.mark.replica)).collect()
     }
 }

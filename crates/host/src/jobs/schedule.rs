@@ -1,0 +1,93 @@
+//! The order in which a few threads serve many queues. The jobs of one queue run in their order, and the queues take turns.
+//!
+//! A job that hangs holds up only its own queue: its thread stops counting, so another one takes its place.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+
+pub(crate) struct Schedule<T> {
+    /// The number of threads that work at the same time, and the limit that includes those with long jobs.
+    sizes: (usize, usize),
+    /// The jobs that can begin now, with their queues.
+    ready: VecDeque<(u64, T)>,
+    /// The further jobs of each queue that has a ready or a running job.
+    later: BTreeMap<u64, VecDeque<T>>,
+    /// The number of calls of [`age`](Self::age), and the numbers of running jobs that have seen none, one, and more of them.
+    period: u64,
+    by_age: [usize; 3],
+}
+
+/// A job that a thread is running.
+pub(crate) struct Running {
+    queue: u64,
+    since: u64,
+}
+
+impl<T> Schedule<T> {
+    pub(crate) const fn new(sizes: (usize, usize)) -> Self {
+        Self {
+            sizes,
+            ready: VecDeque::new(),
+            later: BTreeMap::new(),
+            period: 0,
+            by_age: [0; 3],
+        }
+    }
+
+    pub(crate) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub(crate) fn wanted_threads(&self) -> usize {
+        (self.sizes.0 + self.by_age[2]).min(self.sizes.1)
+    }
+
+    /// Call this regularly. A job counts as long if it has been running since before the last call.
+    pub(crate) const fn age(&mut self) {
+        let [new, old, long] = self.by_age;
+        (self.period, self.by_age) = (self.period + 1, [0, new, old + long]);
+    }
+
+    /// Returns whether the job can begin now.
+    pub(crate) fn add(&mut self, queue: u64, job: T) -> bool {
+        match self.later.entry(queue) {
+            Entry::Occupied(later) => {
+                later.into_mut().push_back(job);
+                false
+            }
+            Entry::Vacant(free) => {
+                free.insert(VecDeque::new());
+                self.ready.push_back((queue, job));
+                true
+            }
+        }
+    }
+
+    /// Holds back the later jobs of a queue until [`release`](Self::release). Returns false if other jobs come first.
+    pub(crate) fn claim(&mut self, queue: u64) -> bool {
+        let is_free = self.ready.is_empty() && !self.later.contains_key(&queue);
+        self.later.extend(is_free.then(|| (queue, VecDeque::new())));
+        is_free
+    }
+
+    pub(crate) fn release(&mut self, queue: u64) {
+        match self.later.get_mut(&queue).and_then(VecDeque::pop_front) {
+            Some(next) => self.ready.push_back((queue, next)),
+            None => drop(self.later.remove(&queue)),
+        }
+    }
+
+    pub(crate) fn begin(&mut self) -> Option<(Running, T)> {
+        let ((queue, job), since) = (self.ready.pop_front()?, self.period);
+        self.by_age[0] += 1;
+        Some((Running { queue, since }, job))
+    }
+
+    /// After a panic, the queue stays closed, because later jobs rely on the results of earlier ones.
+    pub(crate) fn end(&mut self, job: &Running, has_panicked: bool) {
+        self.by_age[(self.period - job.since).min(2) as usize] -= 1;
+        if !has_panicked {
+            self.release(job.queue);
+        }
+    }
+}

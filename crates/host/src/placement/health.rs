@@ -1,0 +1,158 @@
+//! Which hosts and moves make progress, and where replicas have failed. The planner, the report and the status share this judgement.
+//!
+//! Each host judges for itself, from the keepalives of the others and from its copy of the catalog. The result can be wrong, so safety never
+//! depends on it. A single replica is judged by its own host, which [reports](super::catalog::GroupChange::Broken) it to the catalog.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::catalog::Catalog;
+use super::record::Record;
+use crate::membership::host_of;
+use crate::node::tuning::{ELECTION_TICKS, MAX_SETBACKS};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Health {
+    /// The members that have been silent for an election timeout, and for the time after which they are repaired.
+    pub(crate) silent: BTreeSet<u64>,
+    pub(crate) lost: BTreeSet<u64>,
+    /// The members that store nothing, do not follow the catalog, or are about to stop.
+    pub(crate) unfit: BTreeSet<u64>,
+    /// Those that have been so for an election timeout, and for the time after which they are repaired.
+    pub(super) sick: BTreeSet<u64>,
+    pub(super) given_up: BTreeSet<u64>,
+    /// The groups whose moves have already taken the time after which replicas are repaired.
+    pub(super) overdue: BTreeSet<u64>,
+    /// The hosts on which a replica has failed recently. They receive replicas only if no other host can.
+    pub(super) avoided: BTreeSet<u64>,
+    /// The groups that have failed repeatedly on one of these hosts, each with that host.
+    pub(super) barred: BTreeSet<(u64, u64)>,
+}
+
+impl Health {
+    /// Returns whether each host either works or is replaced.
+    pub(crate) fn is_settled(&self) -> bool {
+        let is_replaced = |it| self.lost.contains(it) || self.given_up.contains(it);
+        self.silent == self.lost && self.unfit.iter().all(is_replaced)
+    }
+}
+
+/// The failures of one group on one host.
+#[derive(Default)]
+struct Setback {
+    /// The last replica that has failed, and the tick at which this host has learned of it.
+    replica: u64,
+    tick: u64,
+    count: u32,
+}
+
+/// What a host has to remember to judge the [`Health`].
+#[derive(Default)]
+pub(super) struct Observations {
+    unfit_since: BTreeMap<u64, u64>,
+    moving_since: BTreeMap<u64, u64>,
+    /// By the group and the host.
+    setbacks: BTreeMap<(u64, u64), Setback>,
+}
+
+/// Keeps the tick since which each key has been among the `current` ones.
+fn follow(since: &mut BTreeMap<u64, u64>, current: &BTreeSet<u64>, now: u64) {
+    since.retain(|key, _| current.contains(key));
+    for &key in current {
+        since.entry(key).or_insert(now);
+    }
+}
+
+impl Observations {
+    pub(super) fn record_changed(&mut self, id: u64, record: &Record, now: u64) {
+        for &replica in &record.broken {
+            let last = self.setbacks.entry((id, host_of(replica))).or_default();
+            if last.replica != replica {
+                (last.replica, last.tick) = (replica, now);
+                last.count = (last.count + 1).min(MAX_SETBACKS);
+            }
+        }
+    }
+
+    /// Completes a judgement that has only the silent, the lost and the unfit hosts.
+    pub(super) fn judge(
+        &mut self,
+        mut health: Health,
+        catalog: &Catalog,
+        repair_ticks: u64,
+        now: u64,
+    ) -> Health {
+        follow(&mut self.unfit_since, &health.unfit, now);
+        follow(&mut self.moving_since, &catalog.moving, now);
+        let lasting = |since: &BTreeMap<u64, u64>, ticks| {
+            let all = since.iter().filter(|it| now - it.1 >= ticks);
+            all.map(|it| *it.0).collect()
+        };
+        health.sick = lasting(&self.unfit_since, ELECTION_TICKS);
+        health.given_up = lasting(&self.unfit_since, repair_ticks);
+        health.overdue = lasting(&self.moving_since, repair_ticks);
+        self.setbacks.retain(|&(group, host), it| {
+            let pause = repair_ticks.saturating_mul(1 << it.count);
+            if now - it.tick < pause {
+                health.avoided.insert(host);
+                // A new replica on the same host often helps, for example against a damaged file.
+                health
+                    .barred
+                    .extend((it.count > 1).then_some((group, host)));
+            }
+            (now - it.tick) / 4 < pause
+        });
+        health
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Policy;
+    use crate::membership::replica_id;
+    use crate::placement::Description;
+
+    const REPAIR: u64 = 100;
+
+    #[test]
+    fn an_unfit_host_is_given_up_only_if_it_stays_so() {
+        let mut seen = Observations::default();
+        let mut judge = |is_unfit: bool, now| {
+            let health = Health {
+                unfit: is_unfit.then_some(7).into_iter().collect(),
+                ..Health::default()
+            };
+            let health = seen.judge(health, &Catalog::default(), REPAIR, now);
+            (health.sick.len(), health.given_up.len())
+        };
+        assert_eq!(judge(true, 0), (0, 0));
+        assert_eq!(judge(true, REPAIR - 1), (1, 0));
+        assert_eq!(judge(false, REPAIR), (0, 0));
+        assert_eq!(judge(true, REPAIR + 1), (0, 0));
+        assert_eq!(judge(true, 2 * REPAIR + 1), (1, 1));
+    }
+
+    #[test]
+    fn the_pauses_after_failures_grow_up_to_a_limit() {
+        let about = Description {
+            name: "group".to_owned(),
+            kind: "kind".to_owned(),
+            policy: Policy::replicas(1),
+        };
+        let mut record = Record::new(about, &[7], false).unwrap();
+        let (mut seen, mut now) = (Observations::default(), 0);
+        for (incarnation, pause) in (1..).zip([2, 4, 8, 16, 16]) {
+            record.broken = vec![replica_id(7, incarnation)];
+            (0..2).for_each(|_| seen.record_changed(1, &record, now));
+            let mut judge = |now| {
+                let health = seen.judge(Health::default(), &Catalog::default(), REPAIR, now);
+                (health.avoided.contains(&7), health.barred.contains(&(1, 7)))
+            };
+            now += pause * REPAIR;
+            assert_eq!(judge(now - 1), (true, incarnation > 1));
+            assert_eq!(judge(now), (false, false));
+        }
+        seen.judge(Health::default(), &Catalog::default(), REPAIR, 3 * now);
+        assert!(seen.setbacks.is_empty());
+    }
+}

@@ -1,0 +1,109 @@
+//! The sizes of the states for a survey. They come from the code of the user, which can hang.
+//!
+//! One job at a time measures all leaders of this host, for all surveys that wait. If it stays at one group, these surveys get no sizes.
+//! Later jobs omit this group until that job has ended. So a group that hangs occupies one thread, however many reports are requested.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::kinds::Kind;
+use crate::jobs::TypedJob;
+use crate::machine::AnyReplica;
+use crate::node::tuning::{MAX_HANGING_CALLS, MEASURE_TICKS};
+
+/// The number of a job, and the size of each group.
+pub(crate) type Measured = (u64, BTreeMap<u64, u64>);
+
+/// The id of a group, its kind and its replica.
+pub(super) type Subject = (u64, Arc<Kind>, Arc<dyn AnyReplica>);
+
+struct Measurement<T> {
+    number: u64,
+    surveys: Vec<T>,
+    /// The group that the job is measuring.
+    current: Arc<AtomicU64>,
+    /// The value at the last tick, and the tick since which it has stayed.
+    seen: (u64, u64),
+}
+
+pub(super) struct Sizes<T> {
+    pub(super) waiting: Vec<T>,
+    running: Option<Measurement<T>>,
+    count: u64,
+    /// The group at which each abandoned job hangs, by the number of the job.
+    hanging: BTreeMap<u64, u64>,
+}
+
+impl<T> Sizes<T> {
+    pub(super) const fn new() -> Self {
+        Self {
+            waiting: Vec::new(),
+            running: None,
+            count: 0,
+            hanging: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the job for the waiting surveys, if it can begin.
+    pub(super) fn start<R>(
+        &mut self,
+        subjects: impl Iterator<Item = Subject>,
+        now: u64,
+        wrap: fn(Measured) -> R,
+    ) -> Option<TypedJob<R>>
+    where
+        R: 'static,
+    {
+        (self.running.is_none() && !self.waiting.is_empty()).then_some(())?;
+        let has_room = self.hanging.len() < MAX_HANGING_CALLS;
+        let is_free = |id| has_room && self.hanging.values().all(|&it| it != id);
+        let subjects = Vec::from_iter(subjects.filter(|it| is_free(it.0)));
+        self.count += 1;
+        let (number, current) = (self.count, Arc::<AtomicU64>::default());
+        self.running = Some(Measurement {
+            number,
+            surveys: mem::take(&mut self.waiting),
+            current: Arc::clone(&current),
+            seen: (0, now),
+        });
+        Some(TypedJob::background(move || {
+            let sizes = subjects.into_iter().filter_map(|(id, kind, replica)| {
+                current.store(id, Ordering::Relaxed);
+                Some((id, kind.size_bytes(&*replica)?))
+            });
+            Some(wrap((number, sizes.collect())))
+        }))
+    }
+
+    /// Returns the surveys that have waited for the job with this number.
+    pub(super) fn finish(&mut self, number: u64) -> Vec<T> {
+        self.hanging.remove(&number);
+        let running = self.running.take_if(|it| it.number == number);
+        running.map_or_else(Vec::new, |it| it.surveys)
+    }
+
+    /// Returns the surveys that have to be answered without sizes.
+    pub(super) fn tick(&mut self, now: u64) -> Vec<T> {
+        let has_room = self.hanging.len() < MAX_HANGING_CALLS;
+        let Some(running) = &mut self.running else {
+            return Vec::new();
+        };
+        let current = running.current.load(Ordering::Relaxed);
+        if current != running.seen.0 {
+            running.seen = (current, now);
+        }
+        if now - running.seen.1 <= MEASURE_TICKS {
+            return Vec::new();
+        }
+        let mut surveys = mem::take(&mut running.surveys);
+        if has_room {
+            self.hanging.insert(running.number, current);
+            self.running = None;
+        } else {
+            surveys.append(&mut self.waiting);
+        }
+        surveys
+    }
+}

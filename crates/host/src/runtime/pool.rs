@@ -1,0 +1,133 @@
+//! The threads that carry out a [`Schedule`].
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::named_thread;
+use crate::jobs::Schedule;
+
+/// Dropping this value waits until the threads have run the remaining jobs.
+pub(super) struct Pool<T>(Arc<Shared<T>>);
+
+struct Shared<T> {
+    name: &'static str,
+    run: Box<dyn Fn(T) + Send + Sync>,
+    state: Mutex<State<T>>,
+    is_changed: Condvar,
+}
+
+struct State<T> {
+    schedule: Schedule<T>,
+    threads: usize,
+    handles: Vec<JoinHandle<()>>,
+    is_closed: bool,
+}
+
+impl<T> Shared<T> {
+    fn serve(&self) {
+        let mut state = self.state.lock();
+        while state.threads <= state.schedule.wanted_threads() {
+            match state.schedule.begin() {
+                Some((running, job)) => {
+                    let run = AssertUnwindSafe(|| (self.run)(job));
+                    let result = MutexGuard::unlocked(&mut state, || catch_unwind(run));
+                    state.schedule.end(&running, result.is_err());
+                }
+                None if state.is_closed => break,
+                None => self.is_changed.wait(&mut state),
+            }
+        }
+        state.threads -= 1;
+        // This thread may leave a job behind.
+        self.is_changed.notify_one();
+    }
+
+    /// The woken thread needs the lock, so this releases it first.
+    fn wake(&self, state: MutexGuard<'_, State<T>>, is_needed: bool) {
+        drop(state);
+        if is_needed {
+            self.is_changed.notify_one();
+        }
+    }
+}
+
+impl<T: Send + 'static> Pool<T> {
+    pub(super) fn start(
+        name: &'static str,
+        sizes: (usize, usize),
+        run: impl Fn(T) + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        let state = State {
+            schedule: Schedule::new(sizes),
+            threads: 0,
+            handles: Vec::new(),
+            is_closed: false,
+        };
+        let pool = Self(Arc::new(Shared {
+            name,
+            run: Box::new(run),
+            state: Mutex::new(state),
+            is_changed: Condvar::new(),
+        }));
+        pool.fill(&mut pool.0.state.lock())?;
+        Ok(pool)
+    }
+
+    fn fill(&self, state: &mut State<T>) -> io::Result<()> {
+        while state.threads < state.schedule.wanted_threads() {
+            let shared = Arc::clone(&self.0);
+            let handle = named_thread(self.0.name).spawn(move || shared.serve())?;
+            state.handles.retain(|it| !it.is_finished());
+            state.handles.push(handle);
+            state.threads += 1;
+        }
+        Ok(())
+    }
+
+    /// Call this regularly. If the system refuses a further thread, the next call tries again.
+    pub(super) fn relieve(&self) {
+        let mut state = self.0.state.lock();
+        state.schedule.age();
+        if state.schedule.has_ready() {
+            drop(self.fill(&mut state));
+        }
+    }
+
+    pub(super) fn send(&self, queue: u64, job: T) {
+        let mut state = self.0.state.lock();
+        let is_ready = state.schedule.add(queue, job);
+        self.0.wake(state, is_ready);
+    }
+
+    /// Returns a function that runs a job on the calling thread, or the job if others come first.
+    pub(super) fn claim(&self, queue: u64, job: T) -> Result<impl FnOnce(), T> {
+        if !self.0.state.lock().schedule.claim(queue) {
+            return Err(job);
+        }
+        Ok(move || {
+            (self.0.run)(job);
+            let mut state = self.0.state.lock();
+            state.schedule.release(queue);
+            let has_ready = state.schedule.has_ready();
+            self.0.wake(state, has_ready);
+        })
+    }
+}
+
+impl<T> Drop for Pool<T> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.is_closed = true;
+        let handles = std::mem::take(&mut state.handles);
+        drop(state);
+        self.0.is_changed.notify_all();
+        handles.into_iter().for_each(|it| drop(it.join()));
+    }
+}

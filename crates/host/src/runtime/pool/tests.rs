@@ -1,0 +1,103 @@
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::{sleep, yield_now};
+use std::time::Duration;
+
+use super::Pool;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+fn pool(sizes: (usize, usize)) -> Pool<Job> {
+    Pool::start("test", sizes, |job: Job| job()).unwrap()
+}
+
+fn report<T: Send + 'static>(done: &Sender<T>, value: T) -> Job {
+    let done = done.clone();
+    Box::new(move || done.send(value).unwrap())
+}
+
+/// The job ends when the result is dropped.
+fn hang(pool: &Pool<Job>, queue: u64) -> Sender<()> {
+    let (end, ended) = channel();
+    pool.send(queue, Box::new(move || assert!(ended.recv().is_err())));
+    end
+}
+
+/// Relieves the pool for this number of milliseconds, or until a job reports.
+fn next(pool: &Pool<Job>, results: &Receiver<u64>, limit: usize) -> Option<u64> {
+    (0..limit).find_map(|_| {
+        pool.relieve();
+        sleep(Duration::from_millis(1));
+        results.try_recv().ok()
+    })
+}
+
+#[test]
+fn the_jobs_of_each_queue_run_in_order() {
+    let (pool, (done, results)) = (pool((3, 8)), channel());
+    for number in 0..20_000 {
+        let (queue, job) = (number / 2 % 4, report(&done, number));
+        match number % 3 {
+            0 => match pool.claim(queue, job) {
+                Ok(run) => run(),
+                Err(job) => pool.send(queue, job),
+            },
+            1 => pool.send(queue, job),
+            _ => {
+                pool.send(queue, job);
+                pool.relieve();
+                yield_now();
+            }
+        }
+    }
+    drop((pool, done));
+    let mut all = Vec::from_iter(results);
+    all.sort_by_key(|it| it / 2 % 4);
+    assert_eq!(all.len(), 20_000);
+    assert!(all.is_sorted_by_key(|&it| (it / 2 % 4, it)));
+}
+
+#[test]
+fn later_jobs_wait_for_a_claimed_one() {
+    let (pool, (done, results)) = (pool((1, 8)), channel());
+    let run = pool.claim(7, report(&done, 1)).ok().unwrap();
+    pool.send(7, report(&done, 2));
+    assert_eq!(next(&pool, &results, 20), None);
+    run();
+    assert!(results.iter().take(2).eq([1, 2]));
+}
+
+#[test]
+fn jobs_that_hang_stop_only_their_own_queues() {
+    let (pool, (done, results)) = (pool((2, 22)), channel());
+    let hanging = Vec::from_iter((0..20).map(|queue| hang(&pool, queue)));
+    pool.send(0, report(&done, 0));
+    pool.send(20, report(&done, 20));
+    assert_eq!(next(&pool, &results, 60_000), Some(20));
+    drop(hanging);
+    assert_eq!(results.recv(), Ok(0));
+    while pool.0.state.lock().threads > 2 {
+        yield_now();
+    }
+}
+
+#[test]
+fn the_number_of_threads_is_limited() {
+    let (pool, (done, results)) = (pool((1, 3)), channel());
+    let mut hanging = Vec::from_iter((0..3).map(|queue| hang(&pool, queue)));
+    pool.send(3, report(&done, 3));
+    assert_eq!(next(&pool, &results, 100), None);
+    hanging.pop();
+    assert_eq!(next(&pool, &results, 60_000), Some(3));
+}
+
+#[test]
+fn no_job_of_a_queue_runs_after_a_panic() {
+    let (pool, (done, results)) = (pool((1, 1)), channel());
+    let run = pool.claim(1, Box::new(|| panic!("the job fails"))).ok();
+    assert!(catch_unwind(AssertUnwindSafe(run.unwrap())).is_err());
+    pool.send(2, Box::new(|| panic!("the job fails")));
+    (1..=3).for_each(|queue| pool.send(queue, report(&done, queue)));
+    drop((pool, done));
+    assert!(results.iter().eq([3]));
+}

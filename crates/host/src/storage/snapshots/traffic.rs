@@ -1,0 +1,37 @@
+//! Which groups are reading or writing a whole state. That is the only progress that a long opening or restore shows.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+use std::mem;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::storage::log::GroupId;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Traffic(Arc<AssertUnwindSafe<Mutex<BTreeSet<GroupId>>>>);
+
+/// A reader that shows the progress of its group.
+pub(crate) struct Watched<R>(R, GroupId, Traffic);
+
+impl Traffic {
+    pub(crate) fn watch<R>(&self, group: GroupId, reader: R) -> Watched<R> {
+        Watched(reader, group, self.clone())
+    }
+
+    /// Returns the groups that have read something since the last call.
+    pub(crate) fn take(&self) -> BTreeSet<GroupId> {
+        mem::take(&mut *self.0.lock())
+    }
+}
+
+impl<R: Read> Read for Watched<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Self(reader, group, traffic) = self;
+        let length = reader.read(buffer)?;
+        traffic.0.lock().insert(*group);
+        Ok(length)
+    }
+}

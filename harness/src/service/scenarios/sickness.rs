@@ -1,0 +1,152 @@
+//! The scenarios about hosts that still answer, but cannot do their work.
+
+use almadia_host::Problem;
+
+use super::placement::{begin_with_group, cast, create_with_data, restart, set_paused, use_group};
+use crate::service::checks::running_replicas;
+use crate::service::cluster::{FOREVER, SECOND, name};
+use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::faults::{Fault, Hit};
+use crate::service::world::World;
+
+fn hosts_of(world: &World<'_>, id: u64) -> Vec<usize> {
+    let replicas = running_replicas(&world.cluster, Some(id));
+    replicas.into_iter().map(|it| it.0).collect()
+}
+
+fn hang(world: &mut World<'_>, at: usize, hook: Hook, group: u64) {
+    world.cluster.machines[at].add_defect(Defect {
+        group: Some(group),
+        ..Defect::new(hook, Mishap::Hangs, FOREVER)
+    });
+}
+
+fn lacks_replicas(world: &World<'_>) -> bool {
+    world.has_problem(0, |it| {
+        matches!(it, Problem::ReplicasMissing { count: 1, .. })
+    })
+}
+
+/// The planner is paused at first, so the report and the status have to show the gap.
+pub(super) fn a_replica_without_progress_is_missing_and_then_replaced(world: &mut World<'_>) {
+    let id = begin_with_group(world, 5);
+    let code = [Hook::Apply, Hook::Open].map(|it| Fault::Code(it, Mishap::Hangs));
+    for fault in [Fault::HangingDisk, Fault::FailingDisk]
+        .into_iter()
+        .chain(code)
+    {
+        set_paused(world, true);
+        let at = hosts_of(world, id).into_iter().max().expect("it runs");
+        let (other, group) = (at, matches!(fault, Fault::Code(..)).then_some(id));
+        let hit = Hit {
+            fault,
+            at,
+            other,
+            group,
+        };
+        world.faults.break_for_good(&mut world.cluster, hit);
+        if fault == Fault::Code(Hook::Open, Mishap::Hangs) {
+            restart(world, at);
+        }
+        (0..12).for_each(|_| use_group(world, 0, id));
+        world.pass(8 * SECOND);
+        assert_eq!(world.report(0).groups[0].missing, 1, "{fault}");
+        world.wait_until("the status hides a gap", 60 * SECOND, lacks_replicas);
+        set_paused(world, false);
+        world.wait_until("a sick replica stays", 60 * SECOND, |it| {
+            !lacks_replicas(it)
+        });
+        assert!(
+            !world.report(0).groups[0].replicas.contains(&name(at)),
+            "{fault}"
+        );
+        world.heal();
+    }
+}
+
+pub(super) fn a_slow_replica_stays(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [_, slow, _] = cast(world, id);
+    set_paused(world, false);
+    let (created, end) = (world.totals().replicas_created, world.now() + 30 * SECOND);
+    world.cluster.machines[slow].slow_until = end;
+    while world.now() < end {
+        world.write(0, id, 100);
+        world.pass(SECOND / 5);
+    }
+    assert_eq!(world.totals().replicas_created, created);
+}
+
+pub(super) fn an_opening_that_hangs_spares_other_groups(world: &mut World<'_>) {
+    world.cluster.climate.limits.openings = 2;
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    let [first, second, third, good] = [(); 4].map(|()| create_with_data(world));
+    for id in [first, second, third] {
+        hang(world, 2, Hook::Open, id);
+    }
+    restart(world, 2);
+    world.wait_until("a group does not open", 25 * SECOND, |world| {
+        hosts_of(world, good).contains(&2)
+    });
+    let is_first =
+        |it: &Problem| matches!(it, Problem::MachineHanging { group, .. } if *group == first);
+    world.wait_until("no problem names the group", 10 * SECOND, |it| {
+        it.has_problem(2, is_first)
+    });
+}
+
+/// The planner sends the group back to the host on which its old replica never ends.
+pub(super) fn a_removal_that_hangs_spares_other_groups(world: &mut World<'_>) {
+    let bad = begin_with_group(world, 5);
+    let good = create_with_data(world);
+    let at = hosts_of(world, bad)
+        .into_iter()
+        .find(|it| hosts_of(world, good).contains(it));
+    let at = at.expect("two groups share one of five hosts");
+    hang(world, at, Hook::Remove, bad);
+    for id in [bad, good] {
+        let to = (0..5).find(|it| !hosts_of(world, id).contains(it));
+        world.move_placed(0, id, at, to.expect("a host is spare"));
+        world.wait_for_calls("move");
+    }
+    world.pass(3 * SECOND);
+    for id in [good, bad] {
+        world.move_placed(0, id, hosts_of(world, id)[0], at);
+        set_paused(world, id == good);
+        world.wait_for_calls("move");
+    }
+    assert!(hosts_of(world, good).contains(&at), "a removal has waited");
+}
+
+pub(super) fn reports_do_not_wait_for_a_state_machine(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, ..] = cast(world, id);
+    hang(world, leader, Hook::Apply, id);
+    for _ in 0..20 {
+        assert_eq!(world.report(0).groups[0].leader, Some(name(leader)));
+    }
+    let running = world.cluster.machines[leader].running.as_ref();
+    assert!(
+        running.is_some_and(|it| it.job_count() < 5),
+        "each report takes a thread"
+    );
+}
+
+pub(super) fn a_caller_reaches_the_leader_through_another_host(world: &mut World<'_>) {
+    let id = begin_with_group(world, 5);
+    let [leader, ..] = cast(world, id);
+    world.cluster.network.cut_until[4][leader] = FOREVER;
+    world.cluster.network.cut_until[leader][4] = FOREVER;
+    use_group(world, 4, id);
+}
+
+pub(super) fn a_group_is_created_while_one_of_three_hosts_is_lost(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    world.heal();
+    world.stop_for_long(2);
+    world.pass(15 * SECOND);
+    create_with_data(world);
+    world.wait_until("the status hides a gap", 5 * SECOND, lacks_replicas);
+}
