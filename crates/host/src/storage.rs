@@ -46,8 +46,8 @@ use crate::api::problem::Problem;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::membership::{FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
 use crate::node::tuning::{
-    CLEAN_TICKS, ELECTION_TICKS, INLINE_WRITE_BYTES, INLINE_WRITE_TIME, LOG_CHECK_TICKS,
-    WRITE_RETRY_TICKS,
+    CLEAN_TICKS, ELECTION_TICKS, HANGING_TICKS, INLINE_WRITE_BYTES, INLINE_WRITE_TIME,
+    LOG_CHECK_TICKS, WRITE_RETRY_TICKS,
 };
 
 /// Something that waits until a batch is durable.
@@ -110,6 +110,8 @@ pub(crate) struct Storage {
     clean_failure: Option<LogError>,
     /// The tick at which the last job has ended, or at which the writer was last without work.
     progressed: u64,
+    /// The last tick at which the log was not [failing](Self::is_failing).
+    worked_at: u64,
     /// The tick at which the last batch has become durable.
     written_at: u64,
     /// See [`Limits::kept_bytes`](crate::api::settings::Limits::kept_bytes).
@@ -156,6 +158,7 @@ impl Storage {
             write_failure: None,
             clean_failure: None,
             progressed: 0,
+            worked_at: 0,
             written_at: 0,
             is_cleaning: false,
             is_checking: false,
@@ -342,6 +345,9 @@ impl Storage {
         if self.is_idle() {
             self.progressed = self.now;
         }
+        if !self.is_failing() {
+            self.worked_at = self.now;
+        }
         if let Some((_, retry)) = self.write_failure.as_mut().filter(|it| self.now >= it.1) {
             *retry = u64::MAX;
             self.jobs.push(LogJob::Write);
@@ -439,6 +445,16 @@ impl Storage {
     /// Returns whether the log cannot be written at the moment.
     pub(crate) const fn is_failing(&self) -> bool {
         self.is_hanging() || self.write_failure.is_some()
+    }
+
+    /// Returns whether even the groups without writes should get other leaders. A full log accepts none, and a move needs some.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_failing() && (self.room() == 0 || self.now - self.worked_at > HANGING_TICKS)
+    }
+
+    /// Returns the part of the reserved space that the catalog may use while the disk is full, in bytes.
+    pub(crate) const fn catalog_reserve_bytes(&self) -> u64 {
+        self.state.reserve_bytes / 4
     }
 
     /// Asserts that the room counts each unwritten batch once.

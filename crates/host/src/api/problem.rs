@@ -263,7 +263,7 @@ impl Problem {
                 "Start its hosts, or check their status. If they are lost forever, call `plan_recovery` on any remaining host. If the plan shows no copy of a group that was split off, look for its data in the other half. Otherwise delete the group, and restore it from a backup"
             }
             Self::ReplicasMissing { .. } => {
-                "Stop no further host. `Placement::report` shows the repair, which begins after `repair_after` if a spare host has the kind and free space"
+                "Stop no further host. `Placement::report` shows the repair, which begins after `repair_after`. It needs a spare host with the kind and free space, and a planner that is not paused"
             }
             Self::AwaitsRecovery { .. } => {
                 "If the recovery was interrupted, repeat it on any remaining host. Otherwise, check the host from which the group continues"

@@ -45,6 +45,8 @@ pub(crate) enum OwnRequest {
     Change(NamesChange, Option<Waiter>),
     /// An empty change, after which this host knows whether it has to refuse this one.
     Recheck(NamesChange, Waiter),
+    /// Takes back a removal that is impossible together with an earlier one.
+    Withdraw(RoleChange, Waiter),
     Create(GroupId),
     /// Repeats a creation. The replicas drop the results of a host only at its next request.
     DropResults(GroupId),
@@ -63,7 +65,9 @@ impl OwnRequest {
             Self::Recheck(..) => first.change_names(&NamesChange::default()),
             Self::Create(group) | Self::DropResults(group) => first.create_group(*group),
             Self::Delete(group, _) => first.delete_group(*group),
-            Self::Role(change, _) => first.change_cluster(&ClusterChange::Role(change.clone())),
+            Self::Role(change, _) | Self::Withdraw(change, _) => {
+                first.change_cluster(&ClusterChange::Role(change.clone()))
+            }
             Self::Enable(_) => first.change_cluster(&ClusterChange::EnablePlacement),
             Self::Cluster(change) => first.change_cluster(change),
         }
@@ -90,6 +94,26 @@ fn refusal(change: &NamesChange, wanted: &Wanted, placed: &dyn PlacedGroups) -> 
             Some(WriteError::TooFewHosts).filter(|_| placed.needs(old, &remaining))
         }
     }
+}
+
+/// Returns the change that takes back a removal, if the earlier ones leave too few hosts. Calls at the same time all pass [`refusal`].
+fn withdrawal(
+    change: &NamesChange,
+    wanted: &Wanted,
+    placed: &dyn PlacedGroups,
+) -> Option<RoleChange> {
+    let (name, roles) = (
+        change.remove.as_ref().filter(|_| change.add.is_none())?,
+        wanted.roles(),
+    );
+    let own = roles.draining.get(name)?;
+    let remains = |it: &&String| roles.draining.get(*it).is_none_or(|it| it > own);
+    let remaining = wanted.members.wanted.iter().filter(remains).collect();
+    placed.needs(name, &remaining).then(|| RoleChange {
+        name: name.clone(),
+        is_learner: roles.learners.contains(name),
+        is_new: true,
+    })
 }
 
 impl MemberChanges {
@@ -209,7 +233,13 @@ impl MemberChanges {
                 {
                     reply(caller, Err(WriteError::NoSuchMember));
                 }
+                OwnRequest::Withdraw(_, caller) => reply(caller, Err(WriteError::TooFewHosts)),
                 OwnRequest::Change(mut change, Some(caller)) => {
+                    if let Some(back) = withdrawal(&change, wanted, placed).filter(|_| !is_refused)
+                    {
+                        self.request(OwnRequest::Withdraw(back, caller));
+                        continue;
+                    }
                     change
                         .remove
                         .take_if(|it| Some(&*it) == change.add.as_ref());

@@ -18,6 +18,7 @@ mod timetable;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -30,11 +31,11 @@ use super::running::{Activity, Line, RunningGroup};
 use crate::api::settings::Settings;
 use crate::jobs::Jobs;
 use crate::machine::{Items, MachineReport, Summary};
-use crate::membership::{CallTarget, FIRST_GROUP, Features, ReplicaKey, Wanted};
+use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, Features, ReplicaKey, Wanted};
 use crate::service::CheckResult;
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
-use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
+use crate::storage::{Storage, Written, read_acted, read_on_disk, write_on_disk};
 use crate::transport::Transport;
 
 pub(crate) use self::messages::GroupOutput;
@@ -65,6 +66,8 @@ pub(crate) struct Groups {
     /// How often `wanted` has changed.
     member_changes: u64,
     is_leaving: bool,
+    /// While the disk is full: the size of the commands that the catalog may still store, so that groups can be deleted and moved.
+    catalog_room: Option<u64>,
     /// The group of each job that uses a state machine or its files, outside of the queue of the group.
     pins: Vec<GroupId>,
     /// The groups that have lost a pin after their end.
@@ -94,6 +97,7 @@ impl Groups {
             wanted: Wanted::default(),
             member_changes: 0,
             is_leaving: false,
+            catalog_room: None,
             pins: Vec::new(),
             unpinned: Vec::new(),
             failed: BTreeMap::new(),
@@ -205,7 +209,7 @@ impl Groups {
             FIRST_GROUP => self.timetable.wake(&mut group),
             _ => self.timetable.line_up(&mut group, Line::Host),
         }
-        group.set_disk_full(storage.is_disk_full());
+        self.note_disk(&mut group, storage);
         self.running.insert(id, group);
         self.take_findings(key, summary, storage);
         match id {
@@ -289,10 +293,34 @@ impl Groups {
         self.member_changes += 1;
     }
 
-    pub(crate) fn set_disk_full(&mut self, is_full: bool) {
-        self.running
+    /// Call this when the disk has become full, or has room again.
+    pub(crate) fn set_disk_full(&mut self, storage: &Storage) {
+        let mut running = mem::take(&mut self.running);
+        running
             .values_mut()
-            .for_each(|it| it.set_disk_full(is_full));
+            .for_each(|it| self.note_disk(it, storage));
+        self.running = running;
+    }
+
+    fn note_disk(&mut self, group: &mut RunningGroup, storage: &Storage) {
+        // Without placement, a group of the user can have this id.
+        let is_catalog = group.id() == CATALOG && read_acted(&storage.log(CATALOG)).is_some();
+        if is_catalog {
+            self.catalog_room = storage
+                .is_disk_full()
+                .then(|| storage.catalog_reserve_bytes());
+        }
+        group.set_disk_full(storage.is_disk_full() && !is_catalog);
+    }
+
+    /// Counts commands that a group has stored. When the catalog has used up its room, its disk is full like that of all others.
+    fn charge(&mut self, id: GroupId, bytes: u64) {
+        if let Some(room) = self.catalog_room.filter(|_| id == CATALOG) {
+            self.catalog_room = room.checked_sub(bytes).filter(|&it| it > 0);
+            if let Some(catalog) = self.running.get_mut(&id).filter(|_| bytes >= room) {
+                catalog.set_disk_full(true);
+            }
+        }
     }
 
     /// Makes all groups pass their leadership to other hosts, also those that are opened later.

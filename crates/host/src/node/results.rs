@@ -47,7 +47,7 @@ impl Engine {
         let was_full = self.storage.is_disk_full();
         let consequence = self.storage.finished(report, took);
         if self.storage.is_disk_full() != was_full {
-            self.groups.set_disk_full(!was_full);
+            self.groups.set_disk_full(&self.storage);
         }
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         match consequence {

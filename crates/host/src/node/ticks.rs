@@ -88,7 +88,10 @@ impl Engine {
         let catalog = &self.placement.catalog;
         let knows_members = first.is_some_and(|it| !it.raft.is_removed() && !it.is_machine_stuck())
             && !catalog.is_lost();
-        let may_lead = knows_members && !self.storage.is_disk_full() && !self.storage.is_hanging();
+        let may_lead = knows_members
+            && !self.storage.is_disk_full()
+            && !self.storage.is_hanging()
+            && !self.storage.is_blocked();
         let (has_placement, transport) = (catalog.is_enabled(), &self.transport);
         for id in self.groups.begin_tick(may_lead, has_placement, transport) {
             self.tick_group(id, ticks, knows_members);
@@ -102,9 +105,9 @@ impl Engine {
     fn tick_group(&mut self, id: GroupId, ticks: u32, knows_members: bool) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
-        // A group notices a hanging disk from its own writes, but a full log accepts none.
-        let is_blocked = storage.is_hanging() && storage.room() == 0;
-        let may_lead = knows_members && !is_blocked && !compaction.is_hanging(id, groups.now());
+        // A group also notices a hanging disk from its own writes.
+        let may_lead =
+            knows_members && !storage.is_blocked() && !compaction.is_hanging(id, groups.now());
         let hosts = &self.neighbors.hosts;
         let Some(ticked) = groups.tick(id, (ticks, may_lead), hosts, storage, transport) else {
             return;

@@ -60,7 +60,8 @@ pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -
     let balance = may_balance.then_some(MoveReason::Balance);
     for reason in reasons.into_iter().chain(balance) {
         records.retain(|(id, record)| {
-            let Some(change) = planner.retarget(*id, record, reason) else {
+            let change = planner.retarget(*id, record, reason);
+            let Some(change) = change.or_else(|| planner.complete(record)) else {
                 return true;
             };
             changes.push(Change::Group(*id, Some(record.epoch), change));
@@ -161,6 +162,24 @@ impl Planner {
         Some(GroupChange::Retarget(hosts, reason))
     }
 
+    /// Returns a voter that has to be repaired, if a majority has confirmed the move and it waits only for such voters.
+    fn absent_voter(&self, record: &Record) -> Option<u64> {
+        let (target, confirmed) = (record.target(), &record.moving.as_ref()?.confirmed);
+        let awaited = Vec::from_iter(target.iter().copied().filter(|it| !confirmed.contains(it)));
+        let is_absent = |&it: &u64| self.fault(record, it) == Some(MoveReason::Repair);
+        (2 * awaited.len() < target.len() && awaited.iter().all(is_absent))
+            .then_some(*awaited.first()?)
+    }
+
+    /// Confirms a move in the place of an absent voter. This is possible only if no replica leaves, because that voter could still need it.
+    fn complete(&self, record: &Record) -> Option<GroupChange> {
+        let epoch = record.moving.as_ref()?.target.epoch;
+        let absent = self
+            .absent_voter(record)
+            .filter(|_| record.keeps_replicas())?;
+        Some(GroupChange::Confirm(absent, epoch))
+    }
+
     fn count_change(&mut self, record: &Record, hosts: &[u64]) {
         self.view.planned.count(record.target(), record.leader, -1);
         self.view.planned.count(hosts, hosts[0], 1);
@@ -195,8 +214,11 @@ impl Planner {
                 && (view.catalog.head.roster.stays(host_of(it)) || !view.is_lost(host_of(it)))
         };
         let is_leaving = |&&it: &&u64| !target.contains(&it) && !hosts.contains(&host_of(it));
+        // But the move would never end with a voter that cannot confirm it. Once the target is without faults, no such voter returns.
+        let is_stuck = self.absent_voter(record).is_some() && !record.keeps_replicas();
+        let needs_work = is_stuck || faulty.is_empty();
         faulty.extend(record.voters.iter().filter(is_leaving));
-        faulty.retain(|&it| may_return(it));
+        faulty.retain(|&it| may_return(it) && (!needs_work || view.works(record, it)));
         faulty.sort_by_key(|&it| !view.works(record, it));
         hosts.extend(hosts_of(&faulty));
         hosts.truncate(record.about.policy.replicas);

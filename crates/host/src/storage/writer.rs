@@ -53,6 +53,7 @@ pub(crate) enum LogOutcome {
 pub(crate) struct LogState {
     pub(crate) size_bytes: u64,
     pub(crate) max_bytes: u64,
+    pub(crate) reserve_bytes: u64,
     pub(crate) is_disk_full: bool,
 }
 
@@ -61,6 +62,7 @@ impl LogState {
         Self {
             size_bytes: log.size_bytes(),
             max_bytes: log.max_bytes(),
+            reserve_bytes: log.reserve_bytes(),
             is_disk_full: log.is_disk_full(),
         }
     }

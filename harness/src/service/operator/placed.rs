@@ -194,7 +194,8 @@ impl Operator {
             .retain(|id, _| report.0.groups.iter().all(|it| it.id != *id));
         // A pause would also keep a member from being drained.
         let is_watching = !self.is_patient && self.placed.report_period.is_some();
-        if report.0.is_paused && is_watching && !self.is_maintaining() {
+        let needs_repair = report.0.groups.iter().any(|it| it.missing > 0);
+        if report.0.is_paused && is_watching && (needs_repair || !self.is_maintaining()) {
             Self::set_paused(console, at, false);
         }
         if self
@@ -384,7 +385,13 @@ impl Operator {
         });
     }
 
-    fn delete_placed(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64, group: String) {
+    pub(crate) fn delete_placed(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        id: u64,
+        group: String,
+    ) {
         console.note(format_args!("{} asks for {group}: its deletion", name(at)));
         self.placed.doomed.insert(group.clone());
         ask(console, at, ("delete", id), |it| async move {

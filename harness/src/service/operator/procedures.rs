@@ -68,7 +68,7 @@ impl Operator {
         }
     }
 
-    /// Returns whether a pause of the planner has to stay. A report would show that the maintenance needs the planner.
+    /// Returns whether a pause of the planner stays until a group lacks replicas.
     pub(super) const fn is_maintaining(&self) -> bool {
         matches!(self.procedure, Some(Procedure::Replacement(..))) && self.placed.trusts_status
     }

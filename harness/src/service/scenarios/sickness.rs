@@ -4,7 +4,7 @@ use almadia_host::Problem;
 
 use super::placement::{begin_with_group, cast, create_with_data, restart, set_paused, use_group};
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FOREVER, SECOND, name};
+use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
 use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::{Fault, Hit};
 use crate::service::world::World;
@@ -149,4 +149,40 @@ pub(super) fn a_group_is_created_while_one_of_three_hosts_is_lost(world: &mut Wo
     world.pass(15 * SECOND);
     create_with_data(world);
     world.wait_until("the status hides a gap", 5 * SECOND, lacks_replicas);
+}
+
+pub(super) fn a_group_is_deleted_while_all_disks_are_full(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    let id = create_with_data(world);
+    world
+        .cluster
+        .machines
+        .iter_mut()
+        .for_each(|it| it.fill_disk(FOREVER));
+    let is_full = |it: &Problem| *it == Problem::DiskFull;
+    while (0..3).filter(|&at| world.has_problem(at, is_full)).count() < 2 {
+        assert!(world.now() < 600 * SECOND, "the disks do not fill");
+        world.write(0, id, 1 << 10);
+        world.pass(SECOND / 10);
+    }
+    world.operate(|operator, console| {
+        let group = operator.placed.known[&id].name.clone();
+        operator.delete_placed(console, 0, id, group);
+    });
+    world.wait_for_calls("delete");
+    assert_eq!(world.totals().groups_deleted, 1);
+}
+
+/// The groups need three of the four hosts.
+pub(super) fn only_one_of_two_removals_succeeds(world: &mut World<'_>) {
+    world.prepare_placement(4, 4, 3..=3);
+    world.begin_placement(3);
+    (0..4).for_each(|_| _ = create_with_data(world));
+    world.heal();
+    [2, 3]
+        .into_iter()
+        .for_each(|at| world.begin_change(None, Some(at)));
+    world.wait_for_roles();
+    assert_eq!(world.status(0, FIRST).wanted_members.len(), 3);
 }

@@ -6,7 +6,7 @@ use metrics::counter;
 
 use super::{Groups, current};
 use crate::group::running::Activity;
-use crate::membership::{FIRST_GROUP, Liveness, ReplicaKey};
+use crate::membership::{CATALOG, FIRST_GROUP, Liveness, ReplicaKey};
 use crate::storage::log::GroupId;
 use crate::storage::{Storage, Written};
 use crate::transport::{Frame, SendError, Sign, Transferred, Transport, in_parts};
@@ -103,6 +103,11 @@ impl Groups {
             room = transport.room(leader);
         }
         group.stamp(&self.settings, self.instant);
+        let reserved = self
+            .catalog_room
+            .filter(|_| id == CATALOG && group.is_leader());
+        room = room.min(reserved.unwrap_or(room));
+        let before = storage.batch.size_bytes();
         let work = match group.raft.work_within(&mut storage.batch, &mut room) {
             Ok(work) => work,
             Err(error) => return self.check(id, Err(error)),
@@ -135,6 +140,7 @@ impl Groups {
                 transport.send(leader, Frame::Commands(id, part));
             }
         }
+        self.charge(id, (storage.batch.size_bytes() - before) as u64);
         Some(GroupOutput {
             has_reads: !work.reads.is_empty(),
             wants_snapshot: work.wants_snapshot,

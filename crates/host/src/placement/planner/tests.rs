@@ -59,7 +59,13 @@ fn settle(view: &mut ClusterView, may_balance: bool) -> Vec<MoveReason> {
                 continue;
             };
             reasons.push(moving.reason);
-            for voter in moving.target.voters {
+            let lost = view.health.lost.clone();
+            for voter in moving
+                .target
+                .voters
+                .into_iter()
+                .filter(|&it| !lost.contains(&host_of(it)))
+            {
                 let confirm = GroupChange::Confirm(voter, moving.target.epoch);
                 view.catalog.apply(Change::Group(id, None, confirm));
             }
@@ -160,4 +166,38 @@ fn a_host_on_which_replicas_have_failed_is_the_last_choice() {
     lose(&mut view, &[5]);
     settle(&mut view, true);
     assert_eq!(view.replicas(4), 5);
+}
+
+#[test]
+fn a_move_ends_without_a_lost_voter_that_a_majority_can_do_without() {
+    let mut view = cluster("aaaaaa", 1);
+    let id = view.catalog.groups().next().unwrap().0;
+    let change = |view: &mut ClusterView, it| view.catalog.apply(Change::Group(id, None, it));
+    change(&mut view, GroupChange::Policy(Policy::replicas(5)));
+    settle(&mut view, false);
+    let hosts = hosts_of(&view.catalog.records[&id].voters);
+    lose(&mut view, &hosts[3..]);
+    settle(&mut view, false);
+    let record = &view.catalog.records[&id];
+    assert!(record.is_at_rest() && record.voters.len() == 4 && view.missing(record, &[]) == 1);
+}
+
+#[test]
+fn a_move_that_drops_no_replica_keeps_a_lost_voter() {
+    let mut view = cluster("aaa", 1);
+    let (id, voters) = view
+        .catalog
+        .groups()
+        .next()
+        .map(|it| (it.0, it.1.voters.clone()))
+        .unwrap();
+    lose(&mut view, &[3]);
+    let mut change = |it| view.catalog.apply(Change::Group(id, None, it));
+    change(GroupChange::Retarget(vec![2, 1, 3], MoveReason::Operator));
+    voters[..2]
+        .iter()
+        .for_each(|&it| _ = change(GroupChange::Confirm(it, 1)));
+    settle(&mut view, false);
+    let record = &view.catalog.records[&id];
+    assert!(record.is_at_rest() && record.voters.contains(&voters[2]));
 }
