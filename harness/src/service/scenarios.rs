@@ -170,6 +170,7 @@ scenarios! {
     placement::a_member_is_removed_only_when_it_is_drained: Placement, BOTH;
     sickness::a_replica_without_progress_is_missing_and_then_replaced: Placement, ALL;
     sickness::a_slow_replica_stays: Placement, ALL;
+    sickness::a_host_that_keeps_restarting_is_replaced: Placement, BOTH;
     sickness::a_group_is_deleted_while_all_disks_are_full: Placement, ALL;
     sickness::only_one_of_two_removals_succeeds: Placement, ALL;
     sickness::an_opening_that_hangs_spares_other_groups: Placement, ALL;

@@ -75,6 +75,11 @@ impl Starts {
         Verdict::New
     }
 
+    /// Returns the number of starts that a replica has reported, or 0.
+    pub(crate) fn count(&self, replica: ReplicaId) -> u32 {
+        self.0.get(&replica).map_or(0, |it| it.start.count)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

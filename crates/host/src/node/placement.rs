@@ -228,7 +228,13 @@ impl Engine {
                 &parts.reconciler,
                 groups.all_members_have(Features::VERSIONS, &self.transport),
             );
-            for change in parts.coordinator.tick(catalog, own, hosts, groups, storage) {
+            for change in parts.coordinator.tick(
+                catalog,
+                own,
+                (hosts, &self.transport.starts),
+                groups,
+                storage,
+            ) {
                 self.members.request_once(change);
             }
             parts

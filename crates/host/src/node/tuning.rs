@@ -356,6 +356,10 @@ pub(crate) const CALM_TICKS: u64 = 2 * ELECTION_TICKS;
 /// The number of groups without a majority that a status names. The same for groups that lack replicas.
 pub(crate) const MAX_NAMED: usize = 16;
 
+/// A host is unfit after more than this number of restarts in a row, until it has run for this number of ticks.
+pub(crate) const MAX_RESTARTS: u32 = 3;
+pub(crate) const STEADY_TICKS: u64 = 3 * ELECTION_TICKS;
+
 /// The pause before a group returns to a host doubles with each failure there, up to this number of times.
 pub(crate) const MAX_SETBACKS: u32 = 4;
 

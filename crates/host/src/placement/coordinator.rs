@@ -17,7 +17,9 @@ use crate::api::settings::Settings;
 use crate::cluster::PlacedGroups;
 use crate::group::Groups;
 use crate::jobs::{Jobs, TypedJob};
-use crate::membership::{CATALOG, ClusterChange, FIRST_GROUP, Liveness, Wanted, host_of};
+use crate::membership::{
+    CATALOG, ClusterChange, FIRST_GROUP, Liveness, ReplicaId, Starts, Wanted, host_of,
+};
 use crate::node::tuning::{
     AMPLE_BYTES, CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS,
 };
@@ -110,7 +112,7 @@ impl Coordinator {
         &mut self,
         catalog: &mut CatalogCopy,
         own: (&Reconciler, bool),
-        hosts: &Liveness,
+        (hosts, starts): (&Liveness, &Starts),
         groups: &Groups,
         storage: &Storage,
     ) -> Vec<ClusterChange> {
@@ -126,7 +128,12 @@ impl Coordinator {
             return Vec::new();
         }
         let view = &mut catalog.view;
-        let health = health(&view.catalog.head.roster, hosts, groups, storage);
+        let mut health = health(&view.catalog.head.roster, hosts, groups, storage);
+        let members = view.catalog.members().keys();
+        let starts = members
+            .map(|&it| (it, starts.count(ReplicaId(it))))
+            .collect();
+        self.observations.note_starts(&starts, &mut health, now);
         view.health = self
             .observations
             .judge(health, &view.catalog, settings.repair_ticks(), now);

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::catalog::Catalog;
 use super::record::Record;
 use crate::membership::host_of;
-use crate::node::tuning::{ELECTION_TICKS, MAX_SETBACKS};
+use crate::node::tuning::{ELECTION_TICKS, MAX_RESTARTS, MAX_SETBACKS, STEADY_TICKS};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Health {
     /// The members that have been silent for an election timeout, and for the time after which they are repaired.
     pub(crate) silent: BTreeSet<u64>,
     pub(crate) lost: BTreeSet<u64>,
-    /// The members that store nothing, do not follow the catalog, or are about to stop.
+    /// The members that store nothing, do not follow the catalog, keep restarting, or are about to stop.
     pub(crate) unfit: BTreeSet<u64>,
     /// Those that have been so for an election timeout, and for the time after which they are repaired.
     pub(super) sick: BTreeSet<u64>,
@@ -45,9 +45,18 @@ struct Setback {
     count: u32,
 }
 
+/// The restarts of a host since it has last run steadily.
+struct Restarts {
+    starts: u32,
+    in_row: u32,
+    /// The tick since which the host has neither restarted nor been silent.
+    steady_from: u64,
+}
+
 /// What a host has to remember to judge the [`Health`].
 #[derive(Default)]
 pub(super) struct Observations {
+    restarts: BTreeMap<u64, Restarts>,
     unfit_since: BTreeMap<u64, u64>,
     moving_since: BTreeMap<u64, u64>,
     /// By the group and the host.
@@ -70,6 +79,32 @@ impl Observations {
                 (last.replica, last.tick) = (replica, now);
                 last.count = (last.count + 1).min(MAX_SETBACKS);
             }
+        }
+    }
+
+    /// Adds the hosts that keep restarting to the unfit ones, because they are never silent for long. `starts` has a number for each member.
+    pub(super) fn note_starts(
+        &mut self,
+        starts: &BTreeMap<u64, u32>,
+        health: &mut Health,
+        now: u64,
+    ) {
+        self.restarts.retain(|host, _| starts.contains_key(host));
+        for (&host, &starts) in starts {
+            let last = self.restarts.entry(host).or_insert(Restarts {
+                starts,
+                in_row: 0,
+                steady_from: now,
+            });
+            if starts != last.starts || health.silent.contains(&host) {
+                last.in_row += u32::from(starts != last.starts && last.starts > 0);
+                (last.starts, last.steady_from) = (starts, now);
+            } else if now - last.steady_from > STEADY_TICKS {
+                last.in_row = 0;
+            }
+            health
+                .unfit
+                .extend((last.in_row > MAX_RESTARTS).then_some(host));
         }
     }
 

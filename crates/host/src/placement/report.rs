@@ -47,7 +47,7 @@ pub struct HostReport {
     /// Whether the host has too little [free space](crate::HostBuilder::min_free_bytes) for further replicas.
     pub is_nearly_full: bool,
     /// Whether the host answers, but its replicas count as missing: it has stored nothing for an election timeout, cannot follow the
-    /// catalog, or has handed over its groups. Its own status names the cause.
+    /// catalog, keeps restarting, or has handed over its groups. Its own status names the cause.
     pub is_sick: bool,
 }
 

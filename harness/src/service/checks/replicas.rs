@@ -154,6 +154,8 @@ impl Replicas {
         if let Some(earlier) = earlier.filter(|&it| it != group.replica) {
             let is_gone =
                 self.destroyed.contains(&(group.id, earlier)) || is_recovered(view, group.id);
+            // Such a copy has replaced the directory with the later replica.
+            let is_gone = is_gone || view.cluster.machines[*machine].is_old_copy;
             assert!(is_gone, "a host has two replicas of {group:?}");
             totals.returns += 1;
         }

@@ -186,3 +186,17 @@ pub(super) fn only_one_of_two_removals_succeeds(world: &mut World<'_>) {
     world.wait_for_roles();
     assert_eq!(world.status(0, FIRST).wanted_members.len(), 3);
 }
+
+pub(super) fn a_host_that_keeps_restarting_is_replaced(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    set_paused(world, false);
+    for restarts in [2, 20] {
+        assert!(!hosts_of(world, id).contains(&0), "a repair is too early");
+        for _ in 0..restarts {
+            restart(world, 3);
+            world.pass(SECOND * 3 / 4);
+        }
+        world.pass(10 * SECOND);
+    }
+    assert!(hosts_of(world, id).contains(&0), "the replica stays");
+}
