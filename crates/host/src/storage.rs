@@ -442,9 +442,13 @@ impl Storage {
         self.now - self.progressed > ELECTION_TICKS
     }
 
-    /// Returns whether the log cannot be written at the moment.
-    pub(crate) const fn is_failing(&self) -> bool {
-        self.is_hanging() || self.write_failure.is_some()
+    /// Returns whether the log cannot be written at the moment, or cannot be cleaned although the disk has space.
+    pub(crate) fn is_failing(&self) -> bool {
+        let cannot_clean = self
+            .clean_failure
+            .as_ref()
+            .is_some_and(|it| !it.is_disk_full());
+        self.is_hanging() || self.write_failure.is_some() || cannot_clean
     }
 
     /// Returns whether even the groups without writes should get other leaders. A full log accepts none, and a move needs some.

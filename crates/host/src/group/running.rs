@@ -62,7 +62,7 @@ pub(crate) struct RunningGroup {
     served: u64,
     apply_failure: Option<Box<Failure>>,
     save_failure: Option<Box<(Failure, Purpose)>>,
-    /// The last error of reading the log, and its tick.
+    /// The last error of reading the log or of a snapshot to send, and its tick.
     read_failure: Option<Box<(String, u64)>>,
     /// The first and the last tick at which this follower has had no room for the entries of its leader.
     refusals: Option<Box<(u64, u64)>>,
@@ -427,8 +427,12 @@ impl RunningGroup {
 
     pub(super) fn note_read_failure(&mut self) {
         if let Some(error) = self.raft.node().storage().take_failure() {
-            self.read_failure = Some(Box::new((error, self.raft.now())));
+            self.read_failed(error);
         }
+    }
+
+    pub(super) fn read_failed(&mut self, error: String) {
+        self.read_failure = Some(Box::new((error, self.raft.now())));
     }
 
     pub(crate) const fn is_machine_stuck(&self) -> bool {

@@ -57,7 +57,7 @@ impl Engine {
             (&mut self.groups, &mut self.storage, &mut self.transport);
         self.compaction.tick(groups, storage, transport);
         let stage = (self.bootstrap.is_some(), self.life_cycle.has_placement());
-        self.neighbors.lacks_catalog = self.placement.catalog.has_failed();
+        self.neighbors.lacks_catalog = self.placement.catalog.has_failed(groups);
         self.neighbors.tick(stage, groups, storage, transport);
         self.bootstrap.iter_mut().for_each(Bootstrap::tick);
         self.advance_bootstrap();

@@ -99,9 +99,11 @@ impl CatalogCopy {
         self.is_lost
     }
 
-    /// Returns whether the replica of the catalog has stopped, or cannot be opened.
-    pub(crate) const fn has_failed(&self) -> bool {
-        self.is_lost || self.error.is_some()
+    /// Returns whether the replica of the catalog has stopped, cannot be opened, or makes no progress.
+    pub(crate) fn has_failed(&self, groups: &Groups) -> bool {
+        let is_stalled =
+            self.is_running && groups.get(CATALOG).is_some_and(|it| !it.makes_progress());
+        self.is_lost || self.error.is_some() || is_stalled
     }
 
     /// Returns whether this host may act on its copy.

@@ -22,7 +22,7 @@ pub(crate) fn unrest(view: View<'_, '_>, replicas: &Replicas) -> Option<String> 
         && report
             .hosts
             .iter()
-            .all(|it| it.is_reachable && !it.is_nearly_full && !it.is_draining);
+            .all(|it| it.is_reachable && !it.is_sick && !it.is_nearly_full && !it.is_draining);
     if !report.is_at_rest || report.is_paused || !report.is_current || !are_well {
         return Some("the planner or a host is not done".to_owned());
     }

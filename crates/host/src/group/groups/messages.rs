@@ -73,6 +73,9 @@ impl Groups {
             return;
         };
         group.has_bad_snapshot |= matches!(result, Err(SendError::Lost(_)));
+        if let Err(SendError::Disk(error)) = &result {
+            group.read_failed(error.to_string());
+        }
         let (status, outcome) = match result {
             Ok(()) => (SnapshotStatus::Delivered, "ok"),
             Err(_) => (SnapshotStatus::Failed, "failed"),
