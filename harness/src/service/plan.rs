@@ -311,10 +311,6 @@ impl Plan {
         self.replicas.is_some()
     }
 
-    pub(super) fn drop_task(&mut self, task: Task) {
-        self.tasks.remove(&task);
-    }
-
     pub(super) fn drop_permanent(&mut self, is_fault: impl Fn(Fault) -> bool) {
         self.permanent.retain(|&it| !is_fault(it));
     }

@@ -170,6 +170,8 @@ scenarios! {
     placement::a_member_is_removed_only_when_it_is_drained: Placement, BOTH;
     sickness::a_replica_without_progress_is_missing_and_then_replaced: Placement, ALL;
     sickness::a_slow_replica_stays: Placement, ALL;
+    sickness::transfers_to_a_hanging_disk_delay_no_other_host: Placement, MEMORY;
+    sickness::a_query_that_hangs_goes_to_another_replica: Placement, ALL;
     sickness::a_host_that_keeps_restarting_is_replaced: Placement, BOTH;
     sickness::a_group_is_deleted_while_all_disks_are_full: Placement, ALL;
     sickness::only_one_of_two_removals_succeeds: Placement, ALL;

@@ -81,6 +81,10 @@ impl fmt::Display for Notice {
                 f,
                 "this program drops or converts stored values such as `{path}` in group {group}. If the field was renamed, add its alias"
             ),
+            Self::Ignores { group, path } if path.is_empty() => write!(
+                f,
+                "this program ignores a part of the data of group {group}, until it is upgraded"
+            ),
             Self::Ignores { group, path } => {
                 write!(
                     f,

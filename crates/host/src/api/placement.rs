@@ -352,7 +352,8 @@ impl Placement {
         self.0.read().await?;
         let (kind, own) = (about.kind.clone(), self.0.host.kinds.version(&about.kind));
         let has_risen = self.0.watch(move |it| {
-            let has_risen = it.view.has_risen(&kind, own) || planted!(ServiceRestoreOnTrial);
+            let has_risen = own <= it.versions.get(&kind).map_or(1, |it| *it)
+                || planted!(ServiceRestoreOnTrial);
             (has_risen || it.waited > RISE_TICKS).then_some(has_risen)
         });
         let reason = "cannot be restored on this host before the version of its kind has risen, because the old program could be \

@@ -73,6 +73,8 @@ pub(crate) struct RunningGroup {
     readers: BTreeMap<u64, (Reader, u64)>,
     /// Whether the engine reads for other hosts. It needs the answers at once, so no other thread may send them.
     pub(crate) has_guests: bool,
+    /// The number of unfinished jobs that answer the queries of other hosts.
+    pub(crate) queries: u32,
     /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
     transfers: Vec<(String, Waiter, u64)>,
     /// Whether the last snapshot file is missing or damaged, and must not be sent.
@@ -111,6 +113,7 @@ impl RunningGroup {
             waiting: VecDeque::new(),
             readers: BTreeMap::new(),
             has_guests: false,
+            queries: 0,
             transfers: Vec::new(),
             full_since: None,
             handed: applied,
@@ -410,7 +413,7 @@ impl RunningGroup {
             // The Raft node needs ticks to read the committed entries again.
             self.raft.wake();
         }
-        if self.applied >= self.handed || self.applier.awaits_child() {
+        if self.queries == 0 && (self.applied >= self.handed || self.applier.awaits_child()) {
             self.progressed = now;
         }
         self.read_failure
@@ -442,6 +445,11 @@ impl RunningGroup {
     /// Records that the state machine is reading a state.
     pub(super) const fn note_progress(&mut self) {
         self.progressed = self.raft.now();
+    }
+
+    pub(crate) const fn note_answers(&mut self) {
+        self.queries = self.queries.saturating_sub(1);
+        self.note_progress();
     }
 
     pub(super) fn note_refusal(&mut self) {

@@ -11,7 +11,7 @@ use crate::group::{CompactionDone, GroupDone, LifeDone, OpenRequest};
 use crate::jobs::{Queue, TypedJob, Worker};
 use crate::machine::{Caller, Reader, Waiter};
 use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
-use crate::placement::{CoordinatorDone, Outgoing, PlacementRequest, SurveyDone};
+use crate::placement::{Answered, CoordinatorDone, PlacementRequest, SurveyDone};
 use crate::recovery::{AgentDone, RecoveryCall};
 use crate::storage::LogReport;
 use crate::storage::log::GroupId;
@@ -110,7 +110,7 @@ pub(super) enum Outcome {
     LifeCycle(Box<LifeDone>),
     Compaction(Box<CompactionDone>),
     Coordinator(Box<CoordinatorDone>),
-    Relay(Box<Outgoing>),
+    Answer(Box<Answered>),
     Survey(Box<SurveyDone>),
     Agent(Box<AgentDone>),
 }

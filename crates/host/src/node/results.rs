@@ -33,7 +33,13 @@ impl Engine {
                     .done(*done, &mut parts.catalog, settings, groups.now());
             }
             Outcome::Agent(done) => self.with_agent(|agent, host| agent.done(*done, host)),
-            Outcome::Relay(outgoing) => self.placement.outbox.push_back(*outgoing),
+            Outcome::Answer(answered) => {
+                let (outgoing, is_last) = *answered;
+                if let Some(group) = is_last.then(|| groups.get_mut(outgoing.1)).flatten() {
+                    group.note_answers();
+                }
+                self.placement.outbox.push_back(outgoing);
+            }
             Outcome::Survey(done) => {
                 let parts = &mut self.placement;
                 parts

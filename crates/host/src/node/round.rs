@@ -90,7 +90,7 @@ impl Engine {
         }
         let placement = &mut self.placement;
         take(&mut self.groups.jobs, Outcome::Group, jobs);
-        take(&mut placement.server.jobs, Outcome::Relay, jobs);
+        take(&mut placement.server.jobs, Outcome::Answer, jobs);
         take(&mut placement.surveys.jobs, Outcome::Survey, jobs);
         take(&mut placement.coordinator.jobs, Outcome::Coordinator, jobs);
         take(&mut self.compaction.jobs, Outcome::Compaction, jobs);

@@ -117,7 +117,7 @@ pub(crate) const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which the file of an interrupted transfer is kept.
 pub(crate) const KEEP_PARTIAL_TIME: Duration = Duration::from_secs(60);
 
-/// The maximum number of snapshots that are sent at the same time. Further ones wait.
+/// The maximum number of snapshots that are sent at the same time. Further ones wait, unless these stand still at other hosts.
 pub(crate) const MAX_SENDING: usize = 4;
 
 /// A transfer fails if a receiver that confirms its progress sends nothing for this time.

@@ -3,7 +3,7 @@
 //! After a restart, the catalog applies old commands again. They would bring destroyed replicas back, and destroy new ones. So the host
 //! stores the index on which it acts, and does nothing before the copy has reached this index again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
@@ -49,6 +49,8 @@ struct Proposal {
 
 pub(crate) struct CatalogCopy {
     pub(super) view: ClusterView,
+    /// The version of each kind of services. Until all members report their programs, this is the highest one of a replica on this host.
+    pub(super) versions: BTreeMap<String, u32>,
     published: Arc<Published>,
     /// Whether the replica of the catalog runs, and whether it has stopped for good.
     is_running: bool,
@@ -76,6 +78,7 @@ impl CatalogCopy {
         }
         Self {
             view: ClusterView::default(),
+            versions: BTreeMap::new(),
             published,
             is_running: false,
             is_lost: false,
@@ -267,6 +270,7 @@ impl CatalogCopy {
         let replica = groups.get(CATALOG);
         let outlook = Outlook {
             view: &self.view,
+            versions: &self.versions,
             is_enabled: self.is_enabled(),
             has_leader: replica.is_some_and(|it| it.raft.node().leader().is_some()),
             waited: groups.now() - since,

@@ -1,5 +1,6 @@
 //! The inputs of the engine that concern placement.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -33,6 +34,8 @@ pub(crate) type LocalParts = (
 /// What a [`Watcher`] sees.
 pub(crate) struct Outlook<'a> {
     pub(crate) view: &'a ClusterView,
+    /// The version of each kind of services, as far as this host knows it.
+    pub(crate) versions: &'a BTreeMap<String, u32>,
     pub(crate) is_enabled: bool,
     /// Whether this host knows the leader of the catalog.
     pub(crate) has_leader: bool,

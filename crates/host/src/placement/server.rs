@@ -37,6 +37,14 @@ struct Waiting {
     kind: Arc<Kind>,
 }
 
+impl Waiting {
+    /// A query that hangs makes the leader hand over. The first piece of a large state can take long on each replica.
+    fn has_only_queries(&self) -> bool {
+        let mut questions = self.questions.iter();
+        questions.all(|it| !matches!(it.1, Question::Piece(..)))
+    }
+}
+
 /// A copy of the state that a backup fetches piece by piece.
 #[derive(Default)]
 struct Fetch {
@@ -57,10 +65,13 @@ struct Guests {
     waiting: Vec<Waiting>,
 }
 
+/// An answer, and whether it is the last one of a job with queries.
+pub(crate) type Answered = (Outgoing, bool);
+
 #[derive(Default)]
 pub(crate) struct Server {
     guests: BTreeMap<GroupId, Guests>,
-    pub(crate) jobs: Jobs<Outgoing>,
+    pub(crate) jobs: Jobs<Answered>,
 }
 
 impl Fetch {
@@ -163,7 +174,7 @@ impl Server {
         &mut self,
         id: GroupId,
         has_reads: bool,
-        groups: &Groups,
+        groups: &mut Groups,
         outbox: &mut Outbox,
     ) {
         match self.guests.get(&id) {
@@ -190,20 +201,25 @@ impl Server {
     }
 
     /// Answers the questions whose reads were granted.
-    fn answer(&mut self, id: GroupId, groups: &Groups) {
+    fn answer(&mut self, id: GroupId, groups: &mut Groups) {
         let Some((group, guests)) = groups.get(id).zip(self.guests.get_mut(&id)) else {
             return;
         };
         // The parent may still abort the split, and the copy would then be outdated.
         let is_unborn = group.raft.frozen().is_some_and(|it| it.child == id.0);
+        let mut queries = 0;
         for mut waiting in mem::take(&mut guests.waiting) {
             match waiting.read.try_recv() {
                 Err(TryRecvError::Empty) => guests.waiting.push(waiting),
                 Ok(Ok(_)) if !is_unborn => {
+                    queries += u32::from(waiting.has_only_queries());
                     self.jobs.push(guests.answer_job(waiting, group, groups))
                 }
                 Ok(_) | Err(TryRecvError::Closed) => {}
             }
+        }
+        if let Some(group) = groups.get_mut(id) {
+            group.queries += queries;
         }
     }
 
@@ -226,7 +242,7 @@ impl Guests {
         waiting: Waiting,
         group: &RunningGroup,
         groups: &Groups,
-    ) -> TypedJob<Outgoing> {
+    ) -> TypedJob<Answered> {
         for (_, question) in &waiting.questions {
             if let Question::Piece(copy, _) = question {
                 self.copies.entry(*copy).or_default().1 = groups.now();
@@ -237,7 +253,10 @@ impl Guests {
         let size = groups.settings.max_message_bytes();
         // The state machine is dropped in the same queue, and so only afterwards.
         TypedJob::new(Queue::Apply(id.0), move |worker| {
-            for (ticket, question) in waiting.questions {
+            let last = waiting
+                .has_only_queries()
+                .then_some(waiting.questions.len());
+            for (number, (ticket, question)) in (1..).zip(waiting.questions) {
                 let answer = match question {
                     Question::Query(it) | Question::Confirmed(it) => {
                         waiting.kind.answer(&*replica, &it)
@@ -251,7 +270,7 @@ impl Guests {
                     }
                 };
                 let relay = answer.map_or(Relay::Dropped(own), |it| Relay::Answer(ticket, it));
-                (worker.report)((waiting.from, id, relay));
+                (worker.report)(((waiting.from, id, relay), Some(number) == last));
             }
         })
     }

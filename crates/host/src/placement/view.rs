@@ -61,11 +61,6 @@ impl ClusterView {
             .is_some_and(|it| it.version >= self.catalog.head.version_of(kind))
     }
 
-    /// Returns whether no host can go back from this version of a kind.
-    pub(crate) fn has_risen(&self, kind: &str, version: u32) -> bool {
-        self.catalog.head.version_of(kind) >= version
-    }
-
     pub(super) fn lacks_kind(&self, host: u64, kind: &str) -> bool {
         self.profile(host)
             .is_some_and(|it| !self.has_kind(it, kind))

@@ -16,7 +16,7 @@ use super::net::Link;
 use super::wire::{Frame, snapshot_id};
 use super::{Done, Job, job};
 use crate::api::status::SnapshotTransfer;
-use crate::membership::{Features, ReplicaKey};
+use crate::membership::{Features, ReplicaKey, host_node};
 use crate::node::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIMEOUT};
 use crate::storage::files::{AnyFile, AnyFiles, File};
 use crate::storage::log::GroupId;
@@ -30,6 +30,10 @@ pub(super) struct Offer {
 }
 
 impl Offer {
+    fn host(&self) -> NodeId {
+        host_node(self.message.to)
+    }
+
     /// Returns the first frame of the transfer. The state is in the file, so the data of the message is free for `last_child`.
     fn frame(&self) -> Frame {
         let mut message = self.message.clone();
@@ -120,6 +124,8 @@ struct Transfer {
     /// Copies of the offset and the size in `source`.
     progress: (u64, u64),
     deadline: Duration,
+    /// The offset at the last tick, and the time for which it has stayed.
+    standstill: (u64, Duration),
 }
 
 pub(super) struct Sending {
@@ -195,7 +201,21 @@ impl Sending {
 
     /// Removes and returns a waiting snapshot, if another transfer may begin.
     pub(super) fn next_offer(&mut self) -> Option<Offer> {
-        (self.transfers.len() < MAX_SENDING).then(|| self.waiting.pop_front())?
+        let stalled = self.stalled_hosts();
+        let is_for_other = self
+            .waiting
+            .front()
+            .is_some_and(|it| !stalled.contains(&it.host()));
+        let spared = if is_for_other { stalled.len() } else { 0 };
+        (self.transfers.len() - spared < MAX_SENDING).then(|| self.waiting.pop_front())?
+    }
+
+    /// Returns the receiver of each transfer that stands still. A host whose disk hangs keeps its transfers alive, and would otherwise
+    /// keep all other hosts waiting.
+    fn stalled_hosts(&self) -> Vec<NodeId> {
+        let all = self.transfers.values();
+        let stalled = all.filter(|it| it.standstill.1 > TRANSFER_CONFIRM_TIMEOUT);
+        stalled.map(|it| it.offer.host()).collect()
     }
 
     pub(super) fn begin(&mut self, link: Link, offer: Offer) {
@@ -206,6 +226,7 @@ impl Sending {
             resumes: false,
             progress: (0, 0),
             deadline: Duration::MAX,
+            standstill: (0, Duration::ZERO),
         };
         self.transfers.insert(link, transfer);
     }
@@ -339,10 +360,19 @@ impl Sending {
     pub(super) fn tick(&mut self, elapsed: Duration, connections: &mut Connections) {
         let earned = (self.bytes_per_second as f64 * elapsed.as_secs_f64()).clamp(1.0, 1e15) as i64;
         self.allowance = earned.min(self.allowance + earned);
-        for (&link, transfer) in &self.transfers {
+        for (&link, transfer) in &mut self.transfers {
             if connections.now > transfer.deadline {
                 connections.close(link);
             }
+            transfer.standstill = match transfer.standstill {
+                (offset, time) if offset == transfer.progress.0 => (offset, time + elapsed),
+                _ => (transfer.progress.0, Duration::ZERO),
+            };
+        }
+        let stalled = self.stalled_hosts();
+        if !stalled.is_empty() {
+            let waiting = self.waiting.make_contiguous();
+            waiting.sort_by_key(|it| stalled.contains(&it.host()));
         }
         self.continue_all(connections);
     }

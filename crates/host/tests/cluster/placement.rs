@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
+use std::sync::RwLock;
 use std::time::Duration;
 
 use almadia_host::{
@@ -45,6 +46,28 @@ impl Placeable for Words {
     }
 }
 
+/// A command with `true` waits until the test releases [`GATE`].
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Gated;
+
+static GATE: RwLock<()> = RwLock::new(());
+
+impl Service for Gated {
+    type Command = bool;
+    type Reply = ();
+
+    fn apply(&mut self, waits: bool, _: &Context) {
+        drop(waits.then(|| GATE.read()));
+    }
+}
+
+impl Placeable for Gated {
+    type Question = ();
+    type Answer = ();
+
+    fn answer(&self, (): ()) {}
+}
+
 /// The members are named after their positions. Only the first one votes.
 struct Cluster {
     hosts: Vec<Replicated<Counter>>,
@@ -75,6 +98,7 @@ impl Cluster {
         .min_free_bytes(0)
         .kind("counter", |_| Counter::default())
         .kind("words", |_| Served::new(Words::default()))
+        .kind("gated", |_| Served::new(Gated))
         .open(Counter::default())
         .unwrap()
         .with_timeout(PATIENCE)
@@ -352,4 +376,31 @@ fn a_recovery_accepts_the_name_of_a_lost_learner() {
         first.recover(["1", "2"], Counter::default()).unwrap().len(),
         1
     );
+}
+
+/// More groups hang than the host has threads at first.
+#[test]
+fn groups_that_hang_stop_no_other_group() {
+    let cluster = Cluster::new(1);
+    let placement = cluster.enable();
+    let create = |name: &str| -> Placed<Served<Gated>> {
+        block_on(placement.create("gated", name, Policy::replicas(1))).unwrap()
+    };
+    let gate = GATE.write().unwrap();
+    for number in 0..8 {
+        let group = create(&number.to_string());
+        block_on(group.call(false)).unwrap();
+        let hasty = group.with_timeout(Duration::from_millis(200));
+        assert!(block_on(hasty.call(true)).is_err());
+    }
+    let good = create("good");
+    block_on(good.call(false)).unwrap();
+    block_on(good.query(())).unwrap();
+    let lacking = || {
+        let groups = block_on(placement.report()).unwrap().groups;
+        groups.iter().filter(|it| it.missing > 0).count()
+    };
+    wait_until(|| lacking() == 8);
+    drop(gate);
+    wait_until(|| lacking() == 0);
 }

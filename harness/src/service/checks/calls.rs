@@ -196,7 +196,9 @@ pub(super) fn check_refusal(
         (PlacementError::Backup(_), "restore") => {
             may_fail || cluster.climate.upgrade != Upgrade::None
         }
-        (PlacementError::Group(..), "restore") => cluster.climate.upgrade != Upgrade::None,
+        (PlacementError::Group(..), "restore") => {
+            cluster.climate.upgrade != Upgrade::None || cluster.climate.lacks_features()
+        }
         (PlacementError::UnknownKind(_), _) => cluster.climate.without_kinds.is_some(),
         (PlacementError::NotEnabled, _) => is_recovered,
         (PlacementError::Superseded, "split") => {

@@ -4,7 +4,7 @@ use almadia_host::Problem;
 
 use super::placement::{begin_with_group, cast, create_with_data, restart, set_paused, use_group};
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
+use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, name};
 use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::{Fault, Hit};
 use crate::service::world::World;
@@ -199,4 +199,31 @@ pub(super) fn a_host_that_keeps_restarting_is_replaced(world: &mut World<'_>) {
         world.pass(10 * SECOND);
     }
     assert!(hosts_of(world, id).contains(&0), "the replica stays");
+}
+
+pub(super) fn a_query_that_hangs_goes_to_another_replica(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, ..] = cast(world, id);
+    hang(world, leader, Hook::Answer, id);
+    let reads = world.totals().reads;
+    world.read(0, id);
+    world.wait_until("a query stays with its replica", 15 * SECOND, |world| {
+        world.totals().reads > reads
+    });
+}
+
+/// The sick host needs more snapshots than a host sends at once.
+pub(super) fn transfers_to_a_hanging_disk_delay_no_other_host(world: &mut World<'_>) {
+    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    world.prepare_placement(3, 4, 3..=3);
+    world.begin_placement(3);
+    let groups = [(); 12].map(|()| create_with_data(world));
+    world.cluster.machines[2].hangs_until = FOREVER;
+    groups.into_iter().for_each(|it| world.fill_log(0, it));
+    world.cluster.network.reset_all(2);
+    world.pass(5 * SECOND);
+    world.operator.broken = Some(2);
+    world.begin_change(Some(3), Some(2));
+    world.wait_for_roles();
+    world.operator.broken = None;
 }

@@ -76,6 +76,7 @@ impl RunningGroup {
         let has_applied = self.applied >= self.handed.max(committed) && !self.is_machine_stuck();
         is_settled
             && has_applied
+            && self.queries == 0
             && !(has_callers || has_failed || is_alert)
             && self.diverged.is_none()
     }

@@ -51,7 +51,7 @@ impl Reconciler {
 
     pub(crate) fn review_versions(
         &mut self,
-        catalog: &CatalogCopy,
+        catalog: &mut CatalogCopy,
         groups: &Groups,
         storage: &Storage,
     ) {
@@ -92,6 +92,7 @@ impl Reconciler {
                 newest: others.into_iter().max().unwrap_or(own),
             };
             if self.versions.kinds.insert(name.clone(), kind) != Some(kind) {
+                catalog.versions.insert(name.clone(), kind.allowed);
                 let of_kind = self.incarnations.iter().filter(|it| it.1.mark.kind == name);
                 self.due.extend(of_kind.map(|it| *it.0));
             }
