@@ -105,12 +105,7 @@ fn each_seed_gives_the_same_run_twice() {
 }
 
 /// Each known fault with a seed whose run with placement finds it, and with words from the failure.
-const FINDINGS: [(&str, u64, &str); 4] = [
-    ("B1", 19, "is not replaced"),
-    ("B2", 66, "itself healthy"),
-    ("B3", 5213, "stops group"),
-    ("B4", 768, "a call never returns: remove member"),
-];
+const FINDINGS: [(&str, u64, &str); 1] = [("B4", 2786, "does not get its")];
 
 /// Returns the first line of the failure of a run.
 fn failure(seed: u64, selection: &Selection) -> Option<String> {

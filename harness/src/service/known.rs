@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use super::faults::Fault;
 use super::plan::Plan;
 
 /// A fault of `almadia-host` that the simulated world finds. Runs avoid it, unless their [`Selection`](super::Selection) includes it.
@@ -25,12 +26,23 @@ impl fmt::Display for KnownFault {
 }
 
 /// The faults of `almadia-host` that are known, and not corrected yet.
-pub const KNOWN_FAULTS: &[KnownFault] = &[KnownFault {
-    id: "B1",
-    combination: "placed groups on a host whose disk or state machine is broken for good",
-    failure: "in rare cases, a repair does not end",
-    turn_off: |plan| {
-        let is_placed = plan.is_placed();
-        plan.drop_permanent(|it| is_placed && it.is_sickness());
+pub const KNOWN_FAULTS: &[KnownFault] = &[
+    KnownFault {
+        id: "B1",
+        combination: "placed groups on a host whose disk or state machine is broken for good",
+        failure: "in rare cases, a repair does not end",
+        turn_off: |plan| {
+            let is_placed = plan.is_placed();
+            plan.drop_permanent(|it| is_placed && it.is_sickness());
+        },
     },
-}];
+    KnownFault {
+        id: "B4",
+        combination: "placed groups and two hosts that never reach each other",
+        failure: "a move waits forever for its new replica",
+        turn_off: |plan| {
+            let is_placed = plan.is_placed();
+            plan.drop_permanent(|it| is_placed && it == Fault::PartialPartition);
+        },
+    },
+];

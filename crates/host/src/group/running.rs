@@ -58,6 +58,8 @@ pub(crate) struct RunningGroup {
     pub(crate) applied: LogIndex,
     /// The tick at which the state machine has last finished a task, or has had none.
     progressed: u64,
+    /// The [steps](Applier::steps) of the state machine when it was last behind.
+    steps: u64,
     /// The tick at which the group has last served a caller of this host, or has had none.
     served: u64,
     apply_failure: Option<Box<Failure>>,
@@ -119,6 +121,7 @@ impl RunningGroup {
             handed: applied,
             applied,
             progressed: 0,
+            steps: 0,
             served: 0,
             apply_failure: None,
             save_failure: None,
@@ -415,6 +418,8 @@ impl RunningGroup {
         }
         if self.queries == 0 && (self.applied >= self.handed || self.applier.awaits_child()) {
             self.progressed = now;
+        } else if self.steps != self.applier.steps.get() {
+            (self.steps, self.progressed) = (self.applier.steps.get(), now);
         }
         self.read_failure
             .take_if(|it| now - it.1 > 2 * ELECTION_TICKS);
@@ -457,19 +462,26 @@ impl RunningGroup {
         self.refusals.get_or_insert_with(|| Box::new((now, now))).1 = now;
     }
 
-    /// Returns whether this replica stores and applies what its leader sends.
-    pub(crate) fn makes_progress(&self) -> bool {
-        let is_refusing = |it: &(u64, u64)| it.1 - it.0 > HANGING_TICKS;
-        let stores = !self.refusals.as_deref().is_some_and(is_refusing);
-        stores && self.read_failure.is_none() && !self.is_machine_stuck()
+    fn refused_ticks(&self) -> u64 {
+        self.refusals.as_deref().map_or(0, |it| it.1 - it.0)
     }
 
-    /// Returns whether only a new replica can help, if this lasts. A replica that needs an upgrade gets one, and a restore can be slow.
+    /// Returns whether this replica stores and applies what its leader sends.
+    pub(crate) fn makes_progress(&self) -> bool {
+        self.refused_ticks() <= HANGING_TICKS
+            && self.read_failure.is_none()
+            && !self.is_machine_stuck()
+    }
+
+    /// Returns whether only a new replica can help, if this lasts. A replica that needs an upgrade gets one. A restore can be slow, and so
+    /// can the snapshot that makes room in the log.
     pub(crate) fn is_broken(&self) -> bool {
-        let is_restoring = self.applied.0 < self.raft.log_start()
-            && self.is_machine_hanging()
-            && self.raft.now() - self.progressed <= LOADING_TICKS;
-        !self.makes_progress() && !is_restoring && (!self.is_paused() || self.is_sealed())
+        let is_restoring = self.applied.0 < self.raft.log_start();
+        let hangs = self.is_machine_hanging()
+            && (!is_restoring || self.raft.now() - self.progressed > LOADING_TICKS);
+        let has_failed =
+            self.is_sealed() || self.apply_failure.is_some() || self.read_failure.is_some();
+        has_failed || hangs || !self.is_paused() && self.refused_ticks() > LOADING_TICKS
     }
 
     const fn is_machine_hanging(&self) -> bool {

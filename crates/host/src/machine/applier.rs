@@ -16,6 +16,7 @@ use super::callers::{Caller, Callers, answer};
 use super::command::{child_in, is_thaw, is_verify};
 use super::replica::{Applied, Task};
 use super::saving::{Saved, Saving, Step};
+use super::service::Steps;
 use super::shared::{AnyReplica, Summary, guarded};
 use super::{Flaw, Inspection, Leave};
 use crate::api::error::replica::ReplicaError;
@@ -56,6 +57,8 @@ pub(crate) struct Applier {
     pub(crate) key: ReplicaKey,
     pub(crate) replica: Arc<dyn AnyReplica>,
     pub(crate) callers: Callers,
+    /// Counts each command, because a task with many slow ones can take long.
+    pub(crate) steps: Steps,
     snapshots: Arc<Snapshots<AnyFiles>>,
     tasks: Mutex<VecDeque<Task>>,
     progress: Mutex<Progress>,
@@ -94,6 +97,7 @@ impl Applier {
             key,
             replica,
             callers,
+            steps: Steps::default(),
             snapshots,
             tasks: Mutex::default(),
             progress: Mutex::new(Progress {
@@ -271,7 +275,9 @@ impl Applier {
         let (group, mut writes) = (self.key.group, Vec::new());
         let (snapshots, origin) = (&*self.snapshots, self.callers.origin);
         let own = (origin, &mut writes);
-        let summary = self.replica.perform(task, (group, snapshots), own)?;
+        let summary = self
+            .replica
+            .perform(task, (group, snapshots), own, &self.steps)?;
         let findings = summary.findings.as_ref();
         let is_unknown = findings.is_some_and(|it| it.unknown.is_some());
         if is_unknown {

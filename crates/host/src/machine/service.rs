@@ -91,7 +91,7 @@ pub struct Agenda {
     pub first_state: Option<Bytes>,
 }
 
-/// Counts the steps of an encoding. So another thread can tell a slow one from one that hangs.
+/// Counts the steps of an encoding, or applied commands. So another thread can tell a slow one from one that hangs.
 #[derive(Debug, Default)]
 pub(crate) struct Steps(AtomicU64);
 

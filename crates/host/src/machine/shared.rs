@@ -20,6 +20,7 @@ use super::losses::{Lacks, Record};
 use super::opening::Opening;
 use super::replica::{Applied, Replica, Task};
 use super::results::Origin;
+use super::service::Steps;
 use super::{Agenda, Inspection, Machine, Rules};
 use crate::api::error::OpenError;
 use crate::api::error::replica::ReplicaError;
@@ -72,6 +73,7 @@ pub(crate) trait AnyReplica: Send + Sync {
         task: Option<&Task>,
         snapshots: (GroupId, &Snapshots<AnyFiles>),
         writes: (Origin, &mut Vec<Applied>),
+        steps: &Steps,
     ) -> Result<Summary, ReplicaError>;
     /// Returns the writes of one run of a host whose results the state still contains.
     fn results_of(&self, origin: Origin) -> Vec<Applied>;
@@ -345,8 +347,10 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         task: Option<&Task>,
         snapshots: (GroupId, &Snapshots<AnyFiles>),
         (origin, writes): (Origin, &mut Vec<Applied>),
+        steps: &Steps,
     ) -> Result<Summary, ReplicaError> {
         let report = |write: Applied| {
+            steps.add();
             let is_own = write.id.origin == origin || planted!(OtherOrigin);
             if is_own || is_route(write.id.origin.replica) {
                 writes.reserve_exact(writes.is_empty().into());

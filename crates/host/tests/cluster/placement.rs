@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::sync::RwLock;
+use std::thread;
 use std::time::Duration;
 
 use almadia_host::{
@@ -13,7 +14,7 @@ use pollster::block_on;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::{Counter, PATIENCE, builder, sockets, wait_until};
+use super::{Counter, ELECTION_TIMEOUT, PATIENCE, builder, sockets, wait_until};
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Words(BTreeSet<String>);
@@ -46,18 +47,18 @@ impl Placeable for Words {
     }
 }
 
-/// A command with `true` waits until the test releases [`GATE`].
+/// A command takes this time. Without one, it waits until the test releases [`GATE`].
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Gated;
 
 static GATE: RwLock<()> = RwLock::new(());
 
 impl Service for Gated {
-    type Command = bool;
+    type Command = Option<Duration>;
     type Reply = ();
 
-    fn apply(&mut self, waits: bool, _: &Context) {
-        drop(waits.then(|| GATE.read()));
+    fn apply(&mut self, time: Option<Duration>, _: &Context) {
+        time.map_or_else(|| drop(GATE.read()), thread::sleep);
     }
 }
 
@@ -389,12 +390,12 @@ fn groups_that_hang_stop_no_other_group() {
     let gate = GATE.write().unwrap();
     for number in 0..8 {
         let group = create(&number.to_string());
-        block_on(group.call(false)).unwrap();
+        block_on(group.call(Some(Duration::ZERO))).unwrap();
         let hasty = group.with_timeout(Duration::from_millis(200));
-        assert!(block_on(hasty.call(true)).is_err());
+        assert!(block_on(hasty.call(None)).is_err());
     }
     let good = create("good");
-    block_on(good.call(false)).unwrap();
+    block_on(good.call(Some(Duration::ZERO))).unwrap();
     block_on(good.query(())).unwrap();
     let lacking = || {
         let groups = block_on(placement.report()).unwrap().groups;
@@ -403,4 +404,27 @@ fn groups_that_hang_stop_no_other_group() {
     wait_until(|| lacking() == 8);
     drop(gate);
     wait_until(|| lacking() == 0);
+}
+
+/// After fast commands, one task of the state machine contains many. Together, these take longer than five election timeouts.
+#[test]
+fn a_replica_with_many_slow_commands_is_not_missing() {
+    let cluster = Cluster::new(1);
+    let placement = cluster.enable();
+    let group: Placed<Served<Gated>> =
+        block_on(placement.create("gated", "slow", Policy::replicas(1))).unwrap();
+    let call_often = |count, time| {
+        thread::scope(|threads| {
+            (0..count)
+                .for_each(|_| drop(threads.spawn(|| block_on(group.call(Some(time))).unwrap())))
+        })
+    };
+    (0..10).for_each(|_| call_often(32, Duration::ZERO));
+    thread::scope(|threads| {
+        let calls = threads.spawn(|| call_often(32, ELECTION_TIMEOUT / 4));
+        while !calls.is_finished() {
+            assert_eq!(block_on(placement.report()).unwrap().groups[0].missing, 0);
+            thread::sleep(ELECTION_TIMEOUT / 4);
+        }
+    });
 }

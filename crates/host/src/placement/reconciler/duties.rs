@@ -73,6 +73,8 @@ impl Reconciler {
         let has_lasted = since.is_some_and(|it| now - it >= local.groups.settings.repair_ticks());
         let hangs = local.life_cycle.stalled_ticks(id, now) > patience(local);
         let is_broken = hangs || has_lasted && group.is_none_or(RunningGroup::is_broken);
+        // A disk that hangs stops all replicas. The others judge the host, and keep its voters unless they have a spare one.
+        let is_broken = is_broken && !local.storage.is_hanging();
         if is_reported && works || !is_reported && is_broken && record.replicas.contains(&replica) {
             local
                 .catalog
