@@ -14,7 +14,7 @@ use pollster::block_on;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::{Counter, ELECTION_TIMEOUT, PATIENCE, builder, sockets, wait_until};
+use super::{Counter, PATIENCE, builder, sockets, wait_until};
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Words(BTreeSet<String>);
@@ -413,6 +413,8 @@ fn a_replica_with_many_slow_commands_is_not_missing() {
     let placement = cluster.enable();
     let group: Placed<Served<Gated>> =
         block_on(placement.create("gated", "slow", Policy::replicas(1))).unwrap();
+    // A quarter of an election timeout.
+    let slow = Duration::from_millis(125);
     let call_often = |count, time| {
         thread::scope(|threads| {
             (0..count)
@@ -421,10 +423,10 @@ fn a_replica_with_many_slow_commands_is_not_missing() {
     };
     (0..10).for_each(|_| call_often(32, Duration::ZERO));
     thread::scope(|threads| {
-        let calls = threads.spawn(|| call_often(32, ELECTION_TIMEOUT / 4));
+        let calls = threads.spawn(|| call_often(32, slow));
         while !calls.is_finished() {
             assert_eq!(block_on(placement.report()).unwrap().groups[0].missing, 0);
-            thread::sleep(ELECTION_TIMEOUT / 4);
+            thread::sleep(slow);
         }
     });
 }
