@@ -78,13 +78,13 @@ fn a_failed_group_is_a_problem_until_it_is_closed() {
     assert!(
         parts
             .life_cycle
-            .problems()
+            .problems(0)
             .eq([Problem::GroupFailed { group: 2, error }])
     );
 
     parts.life_cycle.close_at_once(ID, &mut parts.groups);
     parts.work();
-    assert_eq!(parts.life_cycle.problems().count(), 0);
+    assert_eq!(parts.life_cycle.problems(0).count(), 0);
 }
 
 #[test]
