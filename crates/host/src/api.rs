@@ -3,10 +3,12 @@
 //! `builder` collects the settings, and starts the engine and its runtime. `founding` and `recovery` add the other ways to start.
 //! `replicated`, `service`, `writing`, `waiting`, `members` and `groups` pass calls to the engine, and wait for their results.
 //! `placement` and `placed` do the same for placed groups, with the steps in `client`. They decide nothing.
+//! `checkup` answers the questions of operators about a whole host.
 //! `recovery`, `cluster_backup` and `cluster_restore` run the procedures for the whole cluster.
 
 mod backup;
 mod builder;
+mod checkup;
 mod client;
 mod cluster_backup;
 mod cluster_restore;

@@ -5,6 +5,7 @@ mod planted;
 
 mod api;
 mod backup;
+mod checkup;
 mod clock;
 mod cluster;
 mod compat;
@@ -45,6 +46,8 @@ pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;
 #[doc(no_inline)]
 pub use bytes::Bytes;
+pub use checkup::local::{GroupVerification, HostVerification, NotReady, UnreadyGroup};
+pub use checkup::stopping::{GroupAtRisk, StopCheck};
 #[expect(deprecated, reason = "it is released")]
 pub use compat::engine;
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};

@@ -22,13 +22,13 @@ pub(crate) use self::features::Features;
 pub(crate) use self::fence::{Fence, Standing};
 pub(crate) use self::identity::{ClusterId, Greeting, Identity, Member, Plan, ReplicaId};
 pub(crate) use self::key::{CallTarget, FIRST_GROUP, ReplicaKey};
-pub(crate) use self::liveness::{ALIVE_TICKS, Liveness};
+pub(crate) use self::liveness::{ALIVE_TICKS, Cuts, Liveness};
 pub(crate) use self::members::{Members, NamesChange};
 pub(crate) use self::placed::{
     CATALOG, Directed, Directive, RESERVED, ROUTE, Split, SplitStage, Target, host_node, host_of,
     incarnation_of, is_route, known_host, replica_id,
 };
 pub(crate) use self::reset::{Census, Reset, era_of, next_era};
-pub(crate) use self::roles::{ClusterChange, NO_ROLES, RoleChange, Roles, Wanted};
+pub(crate) use self::roles::{ClusterChange, Exchange, NO_ROLES, RoleChange, Roles, Wanted};
 pub(crate) use self::starts::{Start, Starts, Verdict};
 pub(crate) use self::steps::{Goal, Mover, Step, naming};

@@ -5,7 +5,8 @@
 //!
 //! * `calls`, `frames` and `results` pass the three sorts of events to the parts, and `ticks` passes the time.
 //! * `round` collects the output of the parts. `linger` and `polling` decide when the next round begins.
-//! * `placement` connects the parts for placed groups, and `recovery` the agent of recoveries. `status` collects the problems of all parts.
+//! * `placement` connects the parts for placed groups, `checkup` the judgements about hosts, and `recovery` the agent of
+//!   recoveries. `status` collects the problems of all parts.
 //! * `launch` creates an engine. `tuning` contains the timeouts and the limits of all parts.
 //!
 //! The way of a write:
@@ -16,6 +17,7 @@
 //! 4. When a majority has stored the entry, a job passes it to the state machine, and sends the result to the caller.
 
 mod calls;
+mod checkup;
 pub(crate) mod event;
 mod frames;
 pub(crate) mod launch;
@@ -45,6 +47,7 @@ use crate::api::error::OpenError;
 use crate::api::settings::Settings;
 use crate::api::status::State;
 use crate::api::status::published::{HostStatus, Published};
+use crate::checkup::Checkup;
 use crate::clock::Clock;
 use crate::cluster::{Bootstrap, HandOver, MemberChanges, Neighbors, Reporter};
 use crate::group::{Compaction, Groups, LifeCycle};
@@ -77,6 +80,7 @@ pub struct Engine {
     restorers: Vec<Sender<()>>,
     reporter: Reporter,
     placement: PlacementParts,
+    checkup: Checkup,
     agent: Agent,
     linger: Linger,
     polling: Polling,
@@ -114,6 +118,7 @@ impl Engine {
             restorers: Vec::new(),
             placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),
+            checkup: Checkup::default(),
             agent: Agent::default(),
             linger: Linger::default(),
             polling: Polling::new(settings.may_poll),
@@ -185,6 +190,7 @@ impl Engine {
         jobs.push(Job::of(self.storage.job(LogJob::Close), Outcome::Log));
         self.effects.extend(jobs.into_iter().map(Effect::Run));
         self.placement = PlacementParts::new(&self.storage, self.published());
+        self.checkup = Checkup::default();
         (self.agent, self.life_cycle.is_suspended) = (Agent::default(), false);
         self.life_cycle.end_all(&State::Closed, &mut self.groups);
         *self.reporter.published.host.lock() = HostStatus::default();

@@ -249,11 +249,11 @@ impl Transport {
             // A new replica can still know an earlier incarnation on its own host as a member.
             return;
         }
-        if matches!(frame, Frame::Note(..)) && !self.all_have(&[to], Features::NOTES) {
-            return;
-        }
-        let is_of_sleep = matches!(frame, Frame::Sign(..) | Frame::Epoch(_));
-        if is_of_sleep && !self.all_have(&[to], Features::SLEEP) {
+        let lacks = |feature| !self.all_have(&[to], feature);
+        if matches!(frame, Frame::Note(..)) && lacks(Features::NOTES)
+            || matches!(frame, Frame::Sign(..) | Frame::Epoch(_)) && lacks(Features::SLEEP)
+            || matches!(frame, Frame::Checkup(_)) && lacks(Features::CHECKUP)
+        {
             return;
         }
         let kind = Kind::of(&frame);
@@ -505,6 +505,8 @@ impl Transport {
             group: group.0,
             replica: self.host_of(*replica).get(),
             error: error.clone(),
+            group_name: None,
+            member: None,
         });
         self.connections.problems().cloned().chain(transfers)
     }

@@ -24,7 +24,7 @@ const MAX_RUNTIME_LINES: usize = 1800;
 const MAX_ENGINE_LINES: usize = 2500;
 
 /// The layers of the crate. Each one uses only those before it. A module belongs to the longest name that fits.
-const LAYERS: [&str; 30] = [
+const LAYERS: [&str; 31] = [
     "planted",
     "small",
     "clock",
@@ -48,6 +48,7 @@ const LAYERS: [&str; 30] = [
     "group",
     "cluster",
     "placement",
+    "checkup",
     "recovery",
     "backup",
     "node",

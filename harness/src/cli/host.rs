@@ -51,6 +51,10 @@ pub(crate) struct Arguments {
     /// Let each run upgrade services in placed groups.
     #[arg(long, conflicts_with_all = ["no_services", "no_placement", "large"])]
     upgrade: bool,
+
+    /// Let each run end with permanent faults on single hosts, around which the cluster has to work.
+    #[arg(long, conflicts_with = "recovery")]
+    permanent: bool,
     /// Let each run have 50 hosts and 10,000 groups, and lose a whole zone. It prints its costs.
     #[arg(long, requires = "placement", conflicts_with_all = ["no_placement", "recovery", "scenario"])]
     large: bool,
@@ -63,7 +67,7 @@ pub(crate) struct Arguments {
         value_name = "NAME",
         value_parser = or_all(SCENARIOS.iter().map(|it| it.name)),
         hide_possible_values = true,
-        conflicts_with_all = ["services", "no_services", "placement", "no_placement", "known_faults", "recovery", "upgrade"]
+        conflicts_with_all = ["services", "no_services", "placement", "no_placement", "known_faults", "recovery", "upgrade", "permanent"]
     )]
     scenario: Option<String>,
     /// List each pair of a fault and an operation with the number of runs in which they have overlapped.
@@ -83,6 +87,9 @@ impl Arguments {
         }
         if self.placement || self.no_placement {
             selection = selection.placement(self.placement);
+        }
+        if self.permanent {
+            selection = selection.with_permanent_faults();
         }
         if self.upgrade {
             selection = selection.with_upgrade();

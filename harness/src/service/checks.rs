@@ -91,6 +91,8 @@ pub(crate) enum Record {
     /// A split has returned: the parent and the child, and the number of the command of the parent.
     Split([u64; 2], u64),
     Verified(u64, Verification),
+    /// The result with the most differences among those of all groups of a host.
+    VerifiedAll(u64, Verification),
     /// A call of this kind has failed for the placed group with this name.
     Refused(&'static str, String, PlacementError),
     /// The name of a placed group has led to another id.
@@ -181,6 +183,7 @@ impl Checks {
             Record::Splitting(split) => calls.split_begins(view, split),
             Record::Split(groups, number) => calls::check_split_returned(view, groups, number),
             Record::Verified(group, result) => hosts.verified(view, group, result, totals),
+            Record::VerifiedAll(group, result) => hosts.check_same(view, group, &result),
             Record::Refused(what, group, error) => {
                 totals.splits_aborted += u64::from(error == PlacementError::SplitAborted);
                 calls::check_refusal(view, (what, &group), &error, recoveries.has_happened());

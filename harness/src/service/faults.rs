@@ -294,6 +294,7 @@ impl Faults {
 
     /// Begins a fault that only [`end_all`](Self::end_all) ends.
     pub(crate) fn break_for_good(&mut self, cluster: &mut Cluster<'_>, hit: Hit) {
+        cluster.totals.with_permanent = 1;
         self.permanent.push(hit);
         self.inflict(cluster, hit, FOREVER);
     }

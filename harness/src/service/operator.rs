@@ -7,10 +7,11 @@
 //! gives it new [`Task`]s. Some of them are ordinary mistakes.
 //!
 //! * `groups` opens, closes, deletes and backs up the groups on all hosts. `placed` manages the placed groups.
-//! * `members` changes the members, and `rollout` installs software.
+//! * `members` changes the members, and `rollout` installs software. `checkups` asks about whole hosts.
 //! * `procedures` contains the procedures that stop hosts or empty directories, with `recovery` and `backups` for the whole cluster.
 
 mod backups;
+mod checkups;
 mod groups;
 mod members;
 mod placed;
@@ -202,6 +203,13 @@ impl Operator {
         self.members.len() - self.learners.len()
     }
 
+    /// Returns whether a problem only shows the number of voters that the operator has chosen.
+    pub(crate) fn accepts(&self, problem: &Problem) -> bool {
+        let voters = self.voters();
+        matches!(problem, Problem::TooFewVoters { working, .. } if *working == voters)
+            && (voters < 3 || voters % 2 == 0)
+    }
+
     /// Returns the ids of all groups on all hosts.
     pub(crate) fn group_ids(&self) -> Vec<u64> {
         [FIRST]
@@ -279,6 +287,7 @@ impl Operator {
             Task::TransferLeader => self.transfer_leader(console, at, group),
             Task::BackUp => self.back_up(console, at, group),
             Task::BackUpCluster => self.back_up_cluster(console, at),
+            Task::Verify if self.dice.chance(200) => self.check_up(console, at),
             Task::Verify if console.settings().is_compared || self.dice.chance(100) => {
                 Self::verify(console, at, group)
             }
@@ -318,6 +327,7 @@ impl Operator {
             "delete group",
             "transfer",
             "verify",
+            "check up",
             "create",
             "split",
             "move",

@@ -31,6 +31,8 @@ pub struct Selection {
     has_recovery: bool,
     /// Whether each run upgrades placed services.
     has_upgrade: bool,
+    /// Whether each run ends with permanent faults.
+    has_permanent: bool,
     /// The ids of the known faults whose combinations are turned on.
     included: BTreeSet<&'static str>,
 }
@@ -64,6 +66,13 @@ impl Selection {
         self
     }
 
+    /// Lets each run end with permanent faults on single hosts, around which the cluster has to work.
+    #[must_use]
+    pub const fn with_permanent_faults(mut self) -> Self {
+        self.has_permanent = true;
+        self
+    }
+
     /// Turns the combination of a known fault on again. Some runs then fail.
     #[must_use]
     pub fn including(mut self, fault: &KnownFault) -> Self {
@@ -87,6 +96,7 @@ impl Selection {
             command.extend(value.map(|it| format!(" --{}{flag}", if it { "" } else { "no-" })));
         }
         command.extend(self.has_recovery.then_some(" --recovery"));
+        command.extend(self.has_permanent.then_some(" --permanent"));
         if !self.included.is_empty() {
             let ids = Vec::from_iter(self.included.iter().copied());
             command += &format!(" --known-faults {}", ids.join(","));
@@ -127,6 +137,8 @@ pub(crate) struct Plan {
     pub(crate) has_time_limits: bool,
     /// Whether the run has to end with the recovery of the cluster.
     pub(crate) has_recovery: bool,
+    /// Whether the run has to have its permanent faults, and ends afterwards.
+    pub(crate) ends_with_permanent: bool,
 }
 
 impl Plan {
@@ -144,6 +156,7 @@ impl Plan {
             trusts_status: false,
             has_time_limits: false,
             has_recovery: false,
+            ends_with_permanent: false,
         }
     }
 
@@ -196,6 +209,12 @@ impl Plan {
             plan.permanent.clear();
             plan.tasks.insert(Task::RecoverGroup);
             plan.tasks.retain(|it| !matches!(it, Task::RemoveTwo));
+        } else if selection.has_permanent {
+            // A smaller cluster cannot bear any.
+            while plan.climate.listed.min(plan.voters) < 3 || plan.permanent.is_empty() {
+                plan = Self::with(dice, (sorts.clone(), upgrade), has_placement);
+            }
+            plan.ends_with_permanent = true;
         }
         plan.climate.is_compared |= dice.chance(250);
         plan.avoid(selection);

@@ -4,6 +4,7 @@
 //! A scenario is a function that drives the world, with the help of `steps`. All checks of the world apply to it. The table below gives
 //! each scenario its name, and a test with this name.
 
+mod checkups;
 mod groups;
 mod keys;
 mod large;
@@ -81,6 +82,16 @@ macro_rules! scenarios {
 }
 
 scenarios! {
+    checkups::leaders_avoid_a_cut: Hosts(3), BOTH;
+    checkups::a_move_ends_although_its_leader_cannot_reach_the_receiver: Placement, ALL;
+    checkups::a_single_replica_is_drained_past_a_cut: Placement, BOTH;
+    checkups::a_host_can_stop_only_while_the_other_replicas_work: Placement, ALL;
+    checkups::a_host_with_a_dead_group_is_neither_ready_nor_verified: Placement, ALL;
+    checkups::a_host_is_ready_only_when_its_groups_have_caught_up: Placement, ALL;
+    checkups::the_cluster_keeps_its_voters_in_different_zones: Placement, BOTH;
+    checkups::a_drained_voter_is_missed_and_then_replaced: Placement, BOTH;
+    checkups::an_isolated_host_calls_no_group_lost: Placement, MEMORY;
+    checkups::a_fault_of_the_program_is_reported_and_moves_nothing: Placement, ALL;
     groups::a_cancelled_opening_ends: Hosts(2), BOTH;
     groups::an_opening_can_be_given_up_at_any_time: Hosts(3), BOTH;
     groups::wrong_calls_change_nothing: Hosts(2), BOTH;

@@ -48,8 +48,10 @@ totals! {
     backups: "backups",
     /// The number of clusters that were recovered after the loss of their majority.
     recovered: "recoveries from one host",
-/// The number of backups of a whole cluster.
-cluster_backups: "backups of the cluster",
+    /// The number of backups of a whole cluster.
+    cluster_backups: "backups of the cluster",
+    /// The number of runs in which a fault was permanent.
+    with_permanent: "runs with permanent faults",
     /// The number of writes that are in the log twice, because the response to the first attempt was lost. The hosts apply
     /// only one of the two.
     repeated: "writes repeated",

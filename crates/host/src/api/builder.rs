@@ -267,7 +267,7 @@ impl HostBuilder {
     }
 
     /// Names the zone of this host: the hosts that can fail together, such as a rack or a data center. The replicas of a placed group spread
-    /// over the zones. All hosts without this setting are in one zone.
+    /// over the zones. All hosts without this setting are in one zone. Letter case and surrounding spaces make no difference.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.settings.zone = zone.into();
         self

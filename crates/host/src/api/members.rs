@@ -56,6 +56,23 @@ impl<M: Machine> Replicated<M> {
         self.change_role(name.into(), true, false).await
     }
 
+    /// Lets the cluster keep this number of voters by itself, spread over its [zones](crate::HostBuilder::zone). All other members become
+    /// [learners](Self::add_learner). `None` ends this, and leaves the roles as they are. The setting outlasts restarts.
+    ///
+    /// A learner takes the place of a voter that is removed, or that has not worked for [`repair_after`](crate::HostBuilder::repair_after).
+    /// This needs a majority of the current voters. The cluster can also reverse your own promotions and demotions.
+    ///
+    /// The call returns when the setting is stored. [`Status::learners`](crate::Status::learners) shows its effect a few seconds later.
+    ///
+    /// # Errors
+    ///
+    /// If the number is 0, if this host stops, or if a member runs a release without this call. After this call, no host can go back to
+    /// such a release.
+    pub async fn keep_voters(&self, count: impl Into<Option<usize>>) -> Result<(), WriteError> {
+        let count = count.into();
+        self.request(|it| Request::KeepVoters(count, it)).await
+    }
+
     async fn change_role(
         &self,
         name: String,

@@ -76,7 +76,7 @@ pub struct LocalReplica {
     pub group: GroupInfo,
     /// Whether the replica was the leader at the time of the call.
     pub is_leader: bool,
-    replica: Arc<dyn AnyReplica>,
+    replica: Option<Arc<dyn AnyReplica>>,
     status: Arc<Mutex<GroupStatus>>,
     published: Arc<Published>,
 }
@@ -100,7 +100,7 @@ impl LocalReplica {
     /// Like [`Replicated::read_stale`]. Returns `None` if the replica has ended, or if its state machine has another type.
     pub fn read_stale<M: Machine, R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
         let (mut read, mut result) = (Some(read), None);
-        self.replica.inspect(&mut |machine| {
+        self.replica.as_ref()?.inspect(&mut |machine| {
             let machine = machine.downcast_ref();
             result = machine.and_then(|it| Some(read.take()?(it)));
         });
@@ -452,6 +452,8 @@ impl Placement {
     }
 
     /// Returns the replicas that run on this host. Use them for work that needs no other host, such as finding large groups to split.
+    ///
+    /// The list also has those that have stopped or cannot be opened. Their [status](LocalReplica::status) shows the reason.
     pub async fn local_replicas(&self) -> Vec<LocalReplica> {
         let all = self.0.ask(PlacementRequest::Locals).await;
         all.unwrap_or_default()

@@ -1,8 +1,13 @@
 //! The problems that a host reports, and what an operator can do about them.
 
+mod text;
+
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
+
+pub(crate) use self::text::{HostKey, Label};
 
 /// A current problem of a host. The host continues, and the problem leaves the [status](crate::Status::problems) when its cause is
 /// gone. `Display` describes the problem, and [`remedy`](Self::remedy) says what to do.
@@ -25,12 +30,16 @@ pub enum Problem {
     LogFull {
         /// The groups whose entries cannot be removed yet.
         groups: Vec<u64>,
+        /// The names of those that are placed, by their ids.
+        group_names: BTreeMap<u64, String>,
     },
     /// A state machine returns an error. The host tries again.
     #[non_exhaustive]
     Machine {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
         /// The operation that fails.
         operation: Operation,
         /// The error of the state machine or of the disk.
@@ -42,12 +51,16 @@ pub enum Problem {
     MachineHanging {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
     },
     /// Writes or reads of this host have waited for other members for longer than two election timeouts.
     #[non_exhaustive]
     CallsWait {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
         /// The names of the members that do not store entries, do not vote, or do not answer as the leader.
         members: Vec<String>,
     },
@@ -56,6 +69,8 @@ pub enum Problem {
     GroupFailed {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
         /// The reason.
         error: String,
     },
@@ -64,8 +79,12 @@ pub enum Problem {
     Transfer {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
         /// The id of the other replica.
         replica: u64,
+        /// The name of its member, if it is known.
+        member: Option<String>,
         /// The reason.
         error: String,
     },
@@ -74,6 +93,8 @@ pub enum Problem {
     LeadershipWaits {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
         /// The name of the member that has to become the leader.
         to: String,
     },
@@ -90,6 +111,8 @@ pub enum Problem {
     Dns {
         /// The address.
         address: String,
+        /// The name of the member there, if it is known.
+        member: Option<String>,
         /// The error of the resolver.
         error: String,
     },
@@ -98,6 +121,8 @@ pub enum Problem {
     Tls {
         /// The address of the other host, or "incoming connection".
         address: String,
+        /// The name of the member there, if it is known.
+        member: Option<String>,
         /// The error of the handshake.
         error: String,
     },
@@ -113,6 +138,8 @@ pub enum Problem {
     Refused {
         /// The address of the other host.
         address: String,
+        /// The name of the member there, if it is known.
+        member: Option<String>,
         /// The reason that the other host gives.
         reason: String,
     },
@@ -129,6 +156,8 @@ pub enum Problem {
     NeedsUpgrade {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
         /// The command or the snapshot, and the part that is unknown.
         reason: String,
     },
@@ -138,6 +167,8 @@ pub enum Problem {
     Diverged {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
         /// The first index after the last comparison without a difference.
         first: u64,
         /// The index of the first result or state that differs.
@@ -148,6 +179,8 @@ pub enum Problem {
     MemberDiffers {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
         /// The name of the other member.
         name: String,
         /// The first index after the last comparison without a difference.
@@ -174,12 +207,16 @@ pub enum Problem {
         group: u64,
         /// The name of the group.
         name: String,
+        /// Whether all its replicas have failed or hang on their own hosts. The program is then the likely cause.
+        have_all_failed: bool,
     },
     /// The replica of a placed group has failed, or cannot be opened or removed.
     #[non_exhaustive]
     ReplicaFailed {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
         /// The reason.
         error: String,
     },
@@ -188,6 +225,8 @@ pub enum Problem {
     AwaitsRecovery {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
     },
     /// The state of a service does not come back equal from its encoding, so a restart changes it. Snapshots continue. Before the first
     /// such snapshot, the host sets the earlier one and the entries aside.
@@ -195,6 +234,8 @@ pub enum Problem {
     Encoding {
         /// The id of the group.
         group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
         /// The change, with the path of the value if it is known.
         error: String,
     },
@@ -204,6 +245,8 @@ pub enum Problem {
     EntriesPileUp {
         /// The first of these groups.
         groups: Vec<u64>,
+        /// The names of those that are placed, by their ids.
+        group_names: BTreeMap<u64, String>,
         /// The size of the entries.
         bytes: u64,
     },
@@ -214,6 +257,19 @@ pub enum Problem {
         count: usize,
         /// The names of the first of them.
         names: Vec<String>,
+    },
+    /// This host hears no majority of the voters of a cluster with placement. It may be cut off itself, so it judges no placed group.
+    Isolated,
+    /// Fewer members vote than the cluster should [keep](crate::Replicated::keep_voters). Without that number, this appears if the
+    /// cluster would tolerate a further failure with the votes of its learners.
+    #[non_exhaustive]
+    TooFewVoters {
+        /// The number of voters, without those that have not worked for [`repair_after`](crate::HostBuilder::repair_after).
+        working: usize,
+        /// The number that the cluster should have.
+        wanted: usize,
+        /// The learners that work.
+        learners: Vec<String>,
     },
 }
 
@@ -256,9 +312,22 @@ pub enum Obstacle {
 impl Problem {
     /// Returns what an operator can do.
     #[must_use]
+    #[expect(clippy::too_many_lines, reason = "one text for each problem")]
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::DiskFull | Self::DiskNearlyFull => "Free some space on the disk",
+            Self::Isolated => {
+                "Check the network and the status of the other hosts. Call `plan_recovery` only if they are lost forever"
+            }
+            Self::TooFewVoters { .. } => {
+                "Call `promote_member` for a learner, or `keep_voters` with the number that you want. That needs enough working members"
+            }
+            Self::MajorityLost {
+                have_all_failed: true,
+                ..
+            } => {
+                "Look at the problems of its hosts, correct the program, and start them again. Nothing is moved or deleted meanwhile. If their files are damaged, call `plan_recovery`"
+            }
             Self::MajorityLost { .. } => {
                 "Start its hosts, or check their status. If they are lost forever, call `plan_recovery` on any remaining host. If the plan shows no copy of a group that was split off, look for its data in the other half. Otherwise delete the group, and restore it from a backup"
             }
@@ -319,118 +388,6 @@ impl Problem {
             Self::OtherCluster { .. } => {
                 "Correct the list, or start the hosts of the wrong cluster with empty directories, and keep the old ones"
             }
-        }
-    }
-}
-
-impl fmt::Display for Problem {
-    #[expect(clippy::too_many_lines, reason = "one text for each problem")]
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::DiskFull => f.write_str("the disk is full, so this host rejects writes"),
-            Self::DiskNearlyFull => {
-                f.write_str("the disk is nearly full, so this host receives no replicas")
-            }
-            Self::MajorityLost { group, name } => write!(
-                f,
-                "group {group} ({name:?}) has lost the majority of its replicas"
-            ),
-            Self::ReplicasMissing { count, names } => match count - names.len() {
-                0 => write!(f, "placed groups lack replicas: {names:?}"),
-                more => write!(f, "placed groups lack replicas: {names:?}, and {more} more"),
-            },
-            Self::ReplicaFailed { group, error } => {
-                write!(f, "the replica of group {group} has failed: {error}")
-            }
-            Self::AwaitsRecovery { group } => {
-                write!(f, "group {group} waits for the end of a recovery")
-            }
-            Self::DiskHanging => f.write_str("the disk does not answer"),
-            Self::Log { error } => write!(f, "the log does not work: {error}"),
-            Self::LogFull { groups } if groups.is_empty() => {
-                f.write_str("writes wait until the log is compacted")
-            }
-            Self::LogFull { groups } => write!(
-                f,
-                "writes wait until the groups {groups:?} have compacted the log"
-            ),
-            Self::Machine {
-                group,
-                operation,
-                error,
-            } => {
-                let operation = match operation {
-                    Operation::Apply => "apply commands",
-                    Operation::Restore => "restore a snapshot",
-                    Operation::Snapshot => "write a snapshot",
-                    Operation::Flush => "make its state durable",
-                };
-                write!(f, "group {group} cannot {operation}: {error}")
-            }
-            Self::Encoding { group, error } => write!(
-                f,
-                "the state of group {group} changes in its encoding: {error}"
-            ),
-            Self::EntriesPileUp { groups, bytes } => write!(
-                f,
-                "entries pile up: the groups {groups:?} keep {bytes} bytes"
-            ),
-            Self::Timer { group, error } => write!(f, "group {group} has a fault: {error}"),
-            Self::MachineHanging { group } => write!(
-                f,
-                "the state machine of group {group} does not finish its commands, its snapshot, its opening or its removal"
-            ),
-            Self::CallsWait { group, members } => write!(
-                f,
-                "the calls of group {group} wait: {} must take part",
-                members.join(", ")
-            ),
-            Self::GroupFailed { group, error } => write!(f, "group {group} has stopped: {error}"),
-            Self::Transfer {
-                group,
-                replica,
-                error,
-            } => write!(
-                f,
-                "the transfer of a snapshot of group {group} with replica {replica} has failed: {error}"
-            ),
-            Self::LeadershipWaits { group, to } => {
-                write!(f, "{to} does not become the leader of group {group}")
-            }
-            Self::Unreachable { name, address } => write!(f, "{name} does not answer at {address}"),
-            Self::Dns { address, error } => write!(f, "{address} cannot be resolved: {error}"),
-            Self::Tls { address, error } => write!(
-                f,
-                "a connection with another host has failed in TLS ({address}): {error}"
-            ),
-            Self::Certificates { error } => f.write_str(error),
-            Self::Refused { address, reason } => {
-                write!(f, "{address} refuses connections: {reason}")
-            }
-            Self::NeedsUpgrade { group, reason } => write!(
-                f,
-                "group {group} needs an upgrade: this program cannot use {reason}"
-            ),
-            Self::Diverged { group, first, last } => write!(
-                f,
-                "this replica of group {group} has diverged from a majority between the indexes {first} and {last}"
-            ),
-            Self::MemberDiffers {
-                group,
-                name,
-                first,
-                last,
-            } => write!(
-                f,
-                "in group {group}, {name} has begun to differ from this host between the indexes {first} and {last}"
-            ),
-            Self::Clock => {
-                f.write_str("the clock of this host differs from those of other members")
-            }
-            Self::OtherCluster { address, cluster } => write!(
-                f,
-                "the listed host at {address} belongs to another cluster, {cluster}"
-            ),
         }
     }
 }

@@ -143,6 +143,11 @@ pub struct Settings {
     pub seed: u64,
 }
 
+/// Returns the letters by which zones are compared. Otherwise a slip in one setting would put a majority into one real zone.
+pub(crate) fn zone_key(zone: &str) -> impl Iterator<Item = char> {
+    zone.trim().chars().flat_map(char::to_lowercase)
+}
+
 impl Settings {
     /// The default of `keep_keys`.
     pub const KEY_TIME: Duration = Duration::from_secs(600);
@@ -189,6 +194,10 @@ impl Settings {
 
     pub(crate) fn repair_ticks(&self) -> u64 {
         ELECTION_TICKS.max(self.repair_after.div_duration_f64(self.tick()) as u64)
+    }
+
+    pub(crate) fn zone_key(&self) -> String {
+        zone_key(&self.zone).collect()
     }
 
     /// Returns the address at which other hosts can reach this one, if the settings show it.

@@ -1,7 +1,9 @@
 //! The time limit of calls.
 
 use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_timer::Delay;
@@ -17,7 +19,13 @@ pub(super) fn within<T, E: Clone + Unpin, F: Future<Output = Result<T, E>> + Unp
     poll_fn(move |context| {
         let polled = Pin::new(&mut call).poll(context);
         match limit.as_mut().filter(|_| polled.is_pending()) {
-            Some(limit) => Pin::new(limit).poll(context).map(|()| Err(late.clone())),
+            Some(limit) => {
+                // The timer panics if the system has refused its thread. The call then ends at once, and the next one tries again.
+                let passed = catch_unwind(AssertUnwindSafe(|| Pin::new(limit).poll(context)));
+                passed
+                    .unwrap_or(Poll::Ready(()))
+                    .map(|()| Err(late.clone()))
+            }
             None => polled,
         }
     })

@@ -22,7 +22,7 @@ pub(super) async fn race<T>(first: impl Future<Output = T>, second: impl Future<
 }
 
 /// Returns whether a group has ended for good on this host.
-const fn has_ended(state: &State) -> bool {
+pub(super) const fn has_ended(state: &State) -> bool {
     match state {
         State::Waiting(_) | State::Running | State::Paused(_) => false,
         State::Removed | State::Outdated | State::Failed(_) | State::Closed => true,

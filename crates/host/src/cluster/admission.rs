@@ -21,8 +21,11 @@ pub(crate) fn asked(
     let Some(node) = NodeId::new(replica.0) else {
         return;
     };
-    if groups.wanted().roles.is_some() && !transport.all_have(&[node], Features::PLACEMENT) {
-        // An older release would ignore the learners and the placed groups.
+    let (wanted, lacks) = (groups.wanted(), |it| !transport.all_have(&[node], it));
+    if wanted.roles.is_some() && lacks(Features::PLACEMENT)
+        || wanted.roles().voters.is_some() && lacks(Features::CHECKUP)
+    {
+        // An older release would ignore the learners and the placed groups, or could not follow the exchanges of voters.
         return;
     }
     // This comes first, because the news of its removal ends the attempts of the replica to open groups.

@@ -176,7 +176,11 @@ impl Neighbors {
             .filter(|it| it.is_member() && it.now() >= REACHABLE_TICKS);
         let members = groups.member_ids().into_iter();
         let silent = members.filter(|&id| !self.is_reachable(id));
-        strangers.chain(silent.filter_map(move |id| {
+        let is_heard = |id| self.is_reachable(id) || self.hosts.is_alive(id);
+        let isolated = first.filter(|it| !it.node().membership().has_quorum(is_heard));
+        let isolated = isolated.filter(|_| groups.wanted().roles().has_placement);
+        let others = strangers.chain(isolated.map(|_| Problem::Isolated));
+        others.chain(silent.filter_map(move |id| {
             let address = transport.address(id).cloned().unwrap_or_default();
             // A host with a wrong certificate does not have to be started.
             let name = first

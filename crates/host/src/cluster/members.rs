@@ -52,6 +52,7 @@ pub(crate) enum OwnRequest {
     DropResults(GroupId),
     Delete(GroupId, Waiter),
     Role(RoleChange, Waiter),
+    KeepVoters(Option<usize>, Waiter),
     /// The function receives whether placement is enabled.
     Enable(Box<dyn FnOnce(bool) + Send>),
     Cluster(ClusterChange),
@@ -68,6 +69,7 @@ impl OwnRequest {
             Self::Role(change, _) | Self::Withdraw(change, _) => {
                 first.change_cluster(&ClusterChange::Role(change.clone()))
             }
+            Self::KeepVoters(count, _) => first.change_cluster(&ClusterChange::KeepVoters(*count)),
             Self::Enable(_) => first.change_cluster(&ClusterChange::EnablePlacement),
             Self::Cluster(change) => first.change_cluster(change),
         }
@@ -175,6 +177,22 @@ impl MemberChanges {
         }
     }
 
+    pub(crate) fn keep_voters(
+        &mut self,
+        count: Option<usize>,
+        caller: Waiter,
+        groups: &Groups,
+        transport: &Transport,
+    ) {
+        if count == Some(0) {
+            reply(caller, Err(WriteError::NoSuchMember));
+        } else if groups.all_members_have(Features::CHECKUP, transport) {
+            self.request(OwnRequest::KeepVoters(count, caller));
+        } else if groups.contains(FIRST_GROUP) {
+            reply(caller, Err(WriteError::NeedsUpgrade));
+        }
+    }
+
     pub(crate) fn delete_group(
         &mut self,
         id: GroupId,
@@ -258,6 +276,7 @@ impl MemberChanges {
                         MemberCall::new(NamesChange { add, remove }, role.is_learner, caller);
                     self.calls.push(call);
                 }
+                OwnRequest::KeepVoters(_, caller) => reply(caller, Ok(())),
                 OwnRequest::Enable(answer) => answer(!is_refused),
                 OwnRequest::Cluster(change) => drop(self.unfinished.remove(&change)),
                 OwnRequest::Recheck(change, caller) => match refusal(&change, wanted, placed) {

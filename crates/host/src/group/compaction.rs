@@ -348,12 +348,18 @@ impl Compaction {
     pub(crate) fn problems(&self, now: u64) -> impl Iterator<Item = Problem> {
         let groups = || self.demands.keys().take(16).map(|it| it.0).collect();
         let is_full = self.room.is_lacking(now);
-        let full = is_full.then(|| Problem::LogFull { groups: groups() });
+        let full = is_full.then(|| Problem::LogFull {
+            groups: groups(),
+            group_names: BTreeMap::new(),
+        });
         let hanging = self.saves.hanging(now);
         full.into_iter()
             .chain(self.problem_of_histories())
             .chain(self.trials.problems())
-            .chain(hanging.map(|id| Problem::MachineHanging { group: id.0 }))
+            .chain(hanging.map(|id| Problem::MachineHanging {
+                group: id.0,
+                group_name: None,
+            }))
     }
 
     /// Asserts that each request to save waits in the queue, and that the log keeps what leaders retain.

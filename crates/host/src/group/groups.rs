@@ -121,6 +121,11 @@ impl Groups {
         self.is_leaving
     }
 
+    /// Returns whether this host stores entries, and is not about to stop.
+    pub(crate) fn is_host_fit(&self, storage: &Storage) -> bool {
+        !self.is_leaving && !storage.is_disk_full() && !storage.is_failing()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.running.len()
     }

@@ -154,6 +154,11 @@ impl LifeCycle {
         self.ended.contains_key(&id)
     }
 
+    /// Returns the last state of a group that has ended, and still has its state machine.
+    pub(crate) fn end_of(&self, id: GroupId) -> Option<State> {
+        Some(self.ended.get(&id)?.status.lock().state.clone())
+    }
+
     /// Returns whether a group runs, or still has a state machine or a job.
     pub(crate) fn is_using(&self, id: GroupId, groups: &Groups) -> bool {
         let has_machine = groups.contains(id) || self.has_ended(id) || self.attempts.is_using(id);
@@ -396,7 +401,10 @@ impl LifeCycle {
 
     pub(crate) fn problems(&self, now: u64) -> impl Iterator<Item = Problem> {
         let hanging = self.attempts.hanging(now).chain(self.removals.hanging(now));
-        let hanging = hanging.map(|it| Problem::MachineHanging { group: it.0 });
+        let hanging = hanging.map(|it| Problem::MachineHanging {
+            group: it.0,
+            group_name: None,
+        });
         let failed = self.ended.iter().filter_map(|(id, ended)| {
             let error = match &ended.status.lock().state {
                 State::Failed(error) => error.clone(),
@@ -407,7 +415,11 @@ impl LifeCycle {
                 | State::Removed
                 | State::Closed => return None,
             };
-            Some(Problem::GroupFailed { group: id.0, error })
+            Some(Problem::GroupFailed {
+                group: id.0,
+                error,
+                group_name: None,
+            })
         });
         failed.chain(hanging)
     }

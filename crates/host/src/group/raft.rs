@@ -5,6 +5,7 @@
 //! `machine/replica.rs`.
 
 mod compaction;
+mod cuts;
 mod leadership;
 mod membership;
 mod placed;
@@ -283,6 +284,7 @@ impl<F: Files> Group<F> {
         match self.node.role() {
             RoleKind::Leader => {
                 self.note_unfit_hosts(hosts);
+                self.avoid_cuts(hosts);
                 self.change_members();
                 self.yield_leadership();
             }

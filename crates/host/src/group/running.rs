@@ -511,6 +511,7 @@ impl RunningGroup {
             group,
             operation: it.operation,
             error: it.error.clone(),
+            group_name: None,
         }));
         if let Some((error, _)) = self.read_failure.as_deref().cloned() {
             problems.push(Problem::Log { error });
@@ -518,17 +519,31 @@ impl RunningGroup {
         let is_long = |since: u64| now - since > 2 * ELECTION_TICKS;
         let slow = self.transfers.iter().filter(|it| is_long(it.2));
         for to in slow.map(|it| it.0.clone()) {
-            problems.push(Problem::LeadershipWaits { group, to });
+            problems.push(Problem::LeadershipWaits {
+                group,
+                to,
+                group_name: None,
+            });
         }
         if self.raft.held_ticks() > HELD_TICKS {
-            problems.push(Problem::AwaitsRecovery { group });
+            problems.push(Problem::AwaitsRecovery {
+                group,
+                group_name: None,
+            });
         }
         if self.is_machine_hanging() {
-            problems.push(Problem::MachineHanging { group });
+            problems.push(Problem::MachineHanging {
+                group,
+                group_name: None,
+            });
         }
         let members = (is_long(self.served) && !self.is_queued).then(|| self.awaited_members());
         if let Some(members) = members.filter(|it| !it.is_empty()) {
-            problems.push(Problem::CallsWait { group, members });
+            problems.push(Problem::CallsWait {
+                group,
+                members,
+                group_name: None,
+            });
         }
         problems.into_iter()
     }

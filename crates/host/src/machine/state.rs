@@ -102,6 +102,14 @@ impl State {
                 let (roles, members) = self.roles_mut();
                 roles.release(members, &name, index)
             }
+            ClusterChange::KeepVoters(count) => {
+                self.roles_mut().0.voters = count;
+                true
+            }
+            ClusterChange::Exchange(exchange) => {
+                let (roles, members) = self.roles_mut();
+                roles.exchange(members, exchange)
+            }
             ClusterChange::EnablePlacement => {
                 let ids = self.groups.ids();
                 let are_free = ids.created.range(RESERVED).next().is_none()

@@ -26,8 +26,10 @@ impl Features {
     pub(crate) const RECOVERY: Self = Self(128);
     /// The versions of kinds in the catalog.
     pub(crate) const VERSIONS: Self = Self(256);
+    /// `Frame::Checkup`, and the commands that keep a number of voters.
+    pub(crate) const CHECKUP: Self = Self(512);
     /// All features of this release.
-    pub const ALL: Self = Self(511);
+    pub const ALL: Self = Self(1023);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release: the commits 2f2ccf8 and 9f77f3f.

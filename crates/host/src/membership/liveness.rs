@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::NodeId;
 
-use super::placed::known_host;
+use super::placed::{host_of, known_host};
 use crate::node::tuning::{ELECTION_TICKS, GO_BETWEEN_TICKS, SILENCE_TICKS};
 
 /// The number of ticks between two keepalive messages of a host with several groups.
@@ -21,6 +21,36 @@ pub struct Liveness {
     full: BTreeSet<NodeId>,
     /// The hosts that must not become leaders, because they are about to stop or their log does not work.
     unfit: BTreeSet<NodeId>,
+    cuts: Cuts,
+    /// For each host that is cut off from this one, a host that reaches both.
+    detours: BTreeMap<NodeId, NodeId>,
+}
+
+/// The pairs of running hosts that cannot reach each other, in both orders.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Cuts(BTreeSet<(u64, u64)>);
+
+impl Cuts {
+    pub(crate) fn new(pairs: impl IntoIterator<Item = (u64, u64)>) -> Self {
+        let hosts = pairs.into_iter().map(|it| (host_of(it.0), host_of(it.1)));
+        Self(hosts.flat_map(|it| [it, (it.1, it.0)]).collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether a host is at an end of any cut.
+    pub(crate) fn touches(&self, host: u64) -> bool {
+        let mut own = self.0.range((host, 0)..=(host, u64::MAX));
+        own.next().is_some()
+    }
+
+    /// Returns the number of the `others` that a host cannot reach. The id of a replica stands for its host.
+    pub(crate) fn misses(&self, host: u64, others: impl IntoIterator<Item = u64>) -> usize {
+        let is_cut = |&it: &u64| self.0.contains(&(host_of(host), host_of(it)));
+        others.into_iter().filter(is_cut).count()
+    }
 }
 
 impl Liveness {
@@ -65,8 +95,24 @@ impl Liveness {
         self.heard.keys().copied().filter(|&it| !self.is_lost(it))
     }
 
+    pub(crate) const fn cuts(&self) -> &Cuts {
+        &self.cuts
+    }
+
+    pub(crate) fn set_cuts(&mut self, cuts: Cuts, detours: BTreeMap<NodeId, NodeId>) {
+        (self.cuts, self.detours) = (cuts, detours);
+    }
+
+    /// Returns whether a host is heard, directly or through another one.
+    pub(crate) fn is_alive(&self, host: NodeId) -> bool {
+        !self.is_lost(host) || self.detours.contains_key(&host)
+    }
+
     /// Returns a host that may still reach a lost one. The running hosts take turns, because some of them may be cut off from it too.
     pub(crate) fn go_between(&self, host: NodeId) -> Option<NodeId> {
+        if let Some(&known) = self.detours.get(&host) {
+            return Some(known);
+        }
         let count = self.is_lost(host).then(|| self.running().count())?;
         let turn = (self.now / GO_BETWEEN_TICKS).checked_rem(count as u64)?;
         self.running().nth(turn as usize)

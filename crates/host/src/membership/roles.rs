@@ -14,12 +14,16 @@ pub(crate) struct Roles {
     /// The removed members that may still have placed replicas, each with the index of its removal. They stay in [`Members::wanted`].
     pub(crate) draining: BTreeMap<String, u64>,
     pub(crate) has_placement: bool,
+    /// The number of voters that the cluster keeps by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) voters: Option<usize>,
 }
 
 pub(crate) static NO_ROLES: Roles = Roles {
     learners: BTreeSet::new(),
     draining: BTreeMap::new(),
     has_placement: false,
+    voters: None,
 };
 
 /// A command of the first group. Its result is false if it is refused.
@@ -31,6 +35,15 @@ pub(crate) enum ClusterChange {
     Release(String, u64),
     /// Leaves a group on all hosts to the catalog.
     Adopt(u64),
+    KeepVoters(Option<usize>),
+    Exchange(Exchange),
+}
+
+/// Changes the roles of two members at once, so that each group can do so in one step.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Exchange {
+    pub(crate) promoted: Option<String>,
+    pub(crate) demoted: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -101,6 +114,25 @@ impl Roles {
             self.learners.remove(&name);
             self.learners.extend(is_learner.then(|| name.clone()));
             members.wanted.insert(name);
+        }
+        is_possible
+    }
+
+    /// Refuses an exchange that is outdated: it must not lead away from the wanted number of voters.
+    pub(crate) fn exchange(&mut self, members: &Members, exchange: Exchange) -> bool {
+        let (Exchange { promoted, demoted }, staying) = (exchange, self.remaining(members).wanted);
+        let voters = &staying - &self.learners;
+        let is_possible = self.voters.is_some_and(|wanted| {
+            (promoted.is_some() || voters.len() > wanted.max(1))
+                && (demoted.is_some() || voters.len() < wanted)
+                && promoted
+                    .iter()
+                    .all(|it| staying.contains(it) && !voters.contains(it))
+                && demoted.iter().all(|it| voters.contains(it))
+        });
+        if is_possible {
+            self.learners.retain(|it| Some(it) != promoted.as_ref());
+            self.learners.extend(demoted);
         }
         is_possible
     }

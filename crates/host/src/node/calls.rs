@@ -9,18 +9,23 @@ use crate::jobs::reply;
 use crate::membership::{FIRST_GROUP, Features};
 use crate::storage::Written;
 
+/// Returns whether a call has to wait until the first group runs.
+const fn needs_cluster(request: &Request) -> bool {
+    !matches!(
+        request,
+        Request::CallHost(_)
+            | Request::Open(_)
+            | Request::Close(..)
+            | Request::CheckUp(_)
+            | Request::Recover(_)
+            | Request::HandOver(_)
+            | Request::Stop(_)
+    )
+}
+
 impl Engine {
     pub(super) fn call(&mut self, request: Request) {
-        let needs_cluster = !matches!(
-            request,
-            Request::CallHost(_)
-                | Request::Open(_)
-                | Request::Close(..)
-                | Request::Recover(_)
-                | Request::HandOver(_)
-                | Request::Stop(_)
-        );
-        if let Some(backlog) = self.backlog.as_mut().filter(|_| needs_cluster) {
+        if let Some(backlog) = self.backlog.as_mut().filter(|_| needs_cluster(&request)) {
             return backlog.push(request);
         }
         let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
@@ -58,6 +63,10 @@ impl Engine {
             Request::ChangeRole(change, caller) => {
                 members.change_role(change, caller, groups, transport)
             }
+            Request::KeepVoters(count, caller) => {
+                members.keep_voters(count, caller, groups, transport)
+            }
+            Request::CheckUp(request) => self.check_up(*request),
             Request::CallHost(address) => transport.call(address),
             Request::Open(request) => life_cycle.open(*request, groups, &mut self.storage),
             Request::Close(id, caller) | Request::Delete(id, caller)

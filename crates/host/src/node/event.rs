@@ -7,6 +7,7 @@ use tokio::sync::oneshot::Sender;
 
 use crate::api::error::WriteError;
 use crate::api::status::Verification;
+use crate::checkup::CheckupRequest;
 use crate::group::{CompactionDone, GroupDone, LifeDone, OpenRequest};
 use crate::jobs::{Queue, TypedJob, Worker};
 use crate::machine::{Caller, Reader, Waiter};
@@ -138,6 +139,8 @@ pub(crate) enum Request {
     /// Ask the host at this address for its greeting. A new host learns an address of the cluster from this.
     CallHost(String),
     ChangeRole(RoleChange, Waiter),
+    KeepVoters(Option<usize>, Waiter),
+    CheckUp(Box<CheckupRequest>),
     Place(Box<PlacementRequest>),
     Recover(Box<RecoveryCall>),
     /// All groups of the backup of a cluster are restored.

@@ -118,6 +118,7 @@ impl Engine {
                 groups.receive_sign((id, from), sign, &neighbors.hosts, transport)
             }
             Frame::Relay(id, content) => self.receive_relay(from, id, &content),
+            Frame::Checkup(content) => self.receive_checkup(from, &content),
             Frame::Epoch(_) | Frame::Ping => {}
         }
     }

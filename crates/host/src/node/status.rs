@@ -1,11 +1,12 @@
 //! The status of the whole host, from the problems and the work of all parts.
 
 use super::Engine;
-use crate::api::problem::Problem;
+use crate::api::problem::{HostKey, Problem};
 use crate::api::status::published::HostStatus;
 use crate::cluster::report::limited;
 use crate::group::RunningGroup;
 use crate::membership::host_of;
+use crate::storage::log::GroupId;
 
 impl Engine {
     pub(super) fn publish_hosts(&self) {
@@ -25,12 +26,33 @@ impl Engine {
             .chain(placement.reconciler.problems(&self.life_cycle))
             .chain(placement.router.problems(&placement.catalog, now))
             .chain(self.groups.awake().flat_map(RunningGroup::problems));
-        (self.storage.problems())
+        let mut all: Vec<Problem> = (self.storage.problems())
             .chain(self.compaction.problems(now))
             .chain(limited(of_groups))
             .chain(self.transport.problems())
             .chain(self.neighbors.problems(&self.groups, &self.transport))
-            .collect()
+            .chain(self.checkup.voters.problem.clone())
+            .collect();
+        let group_name = |id| {
+            let record = placement.catalog.record(GroupId(id));
+            let mark = placement.reconciler.mark_of(GroupId(id));
+            record
+                .map(|it| &it.about.name)
+                .or(mark.map(|it| &it.name))
+                .cloned()
+        };
+        let hosts = self.reporter.published.hosts.lock();
+        let member_name = |host: HostKey<'_>| match host {
+            HostKey::Id(id) => hosts.name(id),
+            HostKey::Address(address) => {
+                let mut ids = self.groups.member_ids().into_iter();
+                let id = ids.find(|&id| self.transport.address(id).is_some_and(|it| it == address));
+                hosts.name(id?.get()).filter(|it| it != address)
+            }
+        };
+        all.iter_mut()
+            .for_each(|it| it.add_names(group_name, member_name));
+        all
     }
 
     pub(super) fn publish_host(&mut self) {

@@ -49,6 +49,7 @@ impl Engine {
         let now = self.groups.now();
         self.life_cycle.tick(now, &self.storage, &self.transport);
         self.follow_up();
+        self.tick_checkup();
         self.tick_placement();
         self.tick_members();
         self.with_agent(Agent::tick);

@@ -409,6 +409,26 @@ pub(crate) const GUEST_TICKS: u64 = 30 * ELECTION_TICKS;
 /// A survey waits for this number of ticks for the answers of all hosts.
 pub(crate) const SURVEY_TICKS: u64 = 2 * ELECTION_TICKS;
 
+// The checkup
+
+/// The number of ticks between two probes for a silent host, and between two looks at the voters.
+pub(crate) const PROBE_TICKS: u64 = 10;
+
+/// A cut is forgotten after this number of ticks without a sign of it.
+pub(crate) const CUT_TICKS: u64 = 3 * ELECTION_TICKS;
+
+/// Working voters are exchanged only after the members have been complete for this number of ticks.
+pub(crate) const VOTERS_CALM_TICKS: u64 = 3 * ELECTION_TICKS;
+
+/// A wait for all groups of a host looks at this number of groups in each tick.
+pub(crate) const MAX_INSPECTED: usize = 1024;
+
+/// The number of groups that `verify_all` compares at the same time. Each one keeps a snapshot in memory.
+pub(crate) const MAX_VERIFYING: usize = 32;
+
+/// `verify_all` gives up a group that is not ready for this number of ticks.
+pub(crate) const VERIFY_PATIENCE: u64 = 5 * ELECTION_TICKS;
+
 // Recovery
 
 /// The link of a request ends if nothing moves on it for this time.

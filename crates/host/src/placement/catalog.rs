@@ -232,6 +232,16 @@ impl Catalog {
         )
     }
 
+    /// Returns a copy for another thread. It shares the records, and lacks the index of the names.
+    pub(crate) fn shared(&self) -> Self {
+        Self {
+            head: self.head.clone(),
+            records: self.records.clone(),
+            loads: self.loads.clone(),
+            ..Self::default()
+        }
+    }
+
     /// Returns a catalog with the same hosts, and only one group.
     pub(crate) fn with_only(&self, id: u64) -> Self {
         let mut catalog = Self {

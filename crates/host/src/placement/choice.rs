@@ -23,13 +23,13 @@ pub(super) struct Choice<'a> {
 impl Choice<'_> {
     fn is_for_leader(&self, host: u64) -> bool {
         let zone = self.policy.leader_zone.as_ref();
-        zone.is_none_or(|it| it == self.view.zone(host))
+        zone.is_none_or(|it| self.view.is_in_zone(host, it))
     }
 
     /// Returns how badly a host fits to the other ones: the number of them in its zone, and whether the zone of the leader stays empty.
     pub(super) fn misfit(&self, host: u64, hosts: &[u64]) -> (usize, bool) {
         let zone = self.view.zone(host);
-        let is_neighbor = |&&it: &&u64| it != host && self.view.zone(it) == zone;
+        let is_neighbor = |&&it: &&u64| it != host && self.view.is_in_zone(it, zone);
         let mut all = hosts.iter().chain([&host]);
         let lacks_leader = !all.any(|&it| self.is_for_leader(it));
         (hosts.iter().filter(is_neighbor).count(), lacks_leader)
@@ -45,7 +45,8 @@ impl Choice<'_> {
         let others = candidates.iter().copied().filter(|it| !hosts.contains(it));
         others.min_by_key(|&it| {
             let (is_unwell, misfit) = (!self.view.is_well(it), self.misfit(it, hosts));
-            (is_unwell, misfit, cost(it), shuffle(self.salt, it))
+            let is_cut = self.view.health.cuts.misses(it, hosts.iter().copied()) > 0;
+            (is_unwell, is_cut, misfit, cost(it), shuffle(self.salt, it))
         })
     }
 
@@ -78,6 +79,7 @@ impl Choice<'_> {
 
     /// Puts the best leader first. The `current` one stays unless another one is clearly better.
     pub(super) fn put_leader_first(&self, hosts: &mut [u64], current: Option<u64>) {
+        let all = hosts.to_vec();
         hosts.sort_by_key(|&it| {
             let is_current = Some(it) == current;
             let is_away = match is_current {
@@ -85,7 +87,14 @@ impl Choice<'_> {
                 false => !self.view.is_well(it),
             };
             let load = self.view.leaders(it) - isize::from(is_current);
-            (is_away, !self.is_for_leader(it), load, Reverse(is_current))
+            let misses = self.view.health.cuts.misses(it, all.iter().copied());
+            (
+                is_away,
+                misses,
+                !self.is_for_leader(it),
+                load,
+                Reverse(is_current),
+            )
         });
     }
 }

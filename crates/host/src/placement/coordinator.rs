@@ -51,20 +51,22 @@ pub(crate) struct Coordinator {
 
 fn health(roster: &Roster, hosts: &Liveness, groups: &Groups, storage: &Storage) -> Health {
     let silent_for = |ticks| {
-        let is_silent = |it| NodeId::new(it).is_some_and(|it| hosts.silence(it) >= ticks);
+        let is_silent = |it| {
+            NodeId::new(it).is_some_and(|it| !hosts.is_alive(it) && hosts.silence(it) >= ticks)
+        };
         let members = roster.names.keys().copied();
         members
             .filter(|&it| it != storage.me() && is_silent(it))
             .collect()
     };
     let mut unfit: BTreeSet<u64> = hosts.unable_to_lead().map(NodeId::get).collect();
-    let is_unfit = groups.is_leaving() || storage.is_disk_full() || storage.is_failing();
-    unfit.extend(is_unfit.then_some(storage.me()));
+    unfit.extend((!groups.is_host_fit(storage)).then_some(storage.me()));
     unfit.retain(|it| roster.names.contains_key(it));
     Health {
         silent: silent_for(ELECTION_TICKS),
         lost: silent_for(groups.settings.repair_ticks()),
         unfit,
+        cuts: hosts.cuts().clone(),
         ..Health::default()
     }
 }
@@ -147,7 +149,10 @@ impl Coordinator {
         }
         let records = view.catalog.records.len();
         if settings.limits.is_time_for(records, ELECTION_TICKS, now) {
-            self.record_placement(view);
+            let me = storage.me();
+            let is_heard = |id: NodeId| id.get() == me || hosts.is_alive(id);
+            let voters = groups.first().map(|it| it.node().membership());
+            self.record_placement(view, voters.is_some_and(|it| !it.has_quorum(is_heard)));
         }
         if !leads {
             return Vec::new();
@@ -240,11 +245,17 @@ impl Coordinator {
         }
     }
 
-    fn record_placement(&mut self, view: &ClusterView) {
-        let stranded = view.catalog.groups().filter(|it| view.is_stranded(it.1));
+    /// A host that hears no majority of the cluster may be the one that is cut off. So it calls no group lost.
+    fn record_placement(&mut self, view: &ClusterView, is_isolated: bool) {
+        let stranded = view
+            .catalog
+            .groups()
+            .filter(|it| !is_isolated && view.is_stranded(it.1));
         let stranded = stranded.map(|(group, it)| Problem::MajorityLost {
             group,
             name: it.about.name.clone(),
+            have_all_failed: it.voters.len() > 1
+                && it.voters.iter().all(|id| it.broken.contains(id)),
         });
         self.problems = stranded.take(MAX_NAMED).collect();
         let mut lacking = view
@@ -254,8 +265,9 @@ impl Coordinator {
         let names = lacking.by_ref().take(MAX_NAMED);
         let names = Vec::from_iter(names.map(|it| it.1.about.name.clone()));
         let count = names.len() + lacking.count();
-        self.problems
-            .extend((count > 0).then_some(Problem::ReplicasMissing { count, names }));
+        self.problems.extend(
+            (count > 0 && !is_isolated).then_some(Problem::ReplicasMissing { count, names }),
+        );
         gauge!("almadia_placed_groups").set(view.catalog.names.len() as f64);
         gauge!("almadia_placed_groups_lacking").set(count as f64);
         gauge!("almadia_moves").set(view.catalog.moving.len() as f64);

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
-use super::catalog::{Change, GroupChange, Head};
+use super::catalog::{Catalog, Change, GroupChange, Head};
 use super::error::PlacementError;
 use super::machine::{CatalogMachine, Updates, decode_result, encode};
 use super::orders::Order;
@@ -112,6 +112,10 @@ impl CatalogCopy {
     /// Returns whether this host may act on its copy.
     pub(super) fn is_usable(&self) -> bool {
         self.is_running && (self.view.catalog.head.index >= self.acted || planted!(PlacedReplay))
+    }
+
+    pub(crate) const fn catalog(&self) -> &Catalog {
+        &self.view.catalog
     }
 
     pub(crate) fn roster(&self) -> impl Iterator<Item = u64> {
@@ -289,7 +293,11 @@ impl CatalogCopy {
 
     pub(crate) fn problem(&self) -> Option<Problem> {
         let (group, error) = (CATALOG.0, self.error.clone()?);
-        Some(Problem::GroupFailed { group, error })
+        Some(Problem::GroupFailed {
+            group,
+            error,
+            group_name: None,
+        })
     }
 
     /// Returns the size of the records in a snapshot of the catalog, in bytes.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::Catalog;
 use super::record::Record;
-use crate::membership::host_of;
+use crate::membership::{Cuts, host_of};
 use crate::node::tuning::{ELECTION_TICKS, MAX_RESTARTS, MAX_SETBACKS, STEADY_TICKS};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -17,7 +17,8 @@ pub(crate) struct Health {
     pub(crate) lost: BTreeSet<u64>,
     /// The members that store nothing, do not follow the catalog, keep restarting, or are about to stop.
     pub(crate) unfit: BTreeSet<u64>,
-    /// Those that have been so for an election timeout, and for the time after which they are repaired.
+    pub(crate) cuts: Cuts,
+    /// The unfit members that have been so for an election timeout, and for the time after which they are repaired.
     pub(super) sick: BTreeSet<u64>,
     pub(super) given_up: BTreeSet<u64>,
     /// The groups whose moves have already taken the time after which replicas are repaired.

@@ -62,13 +62,7 @@ impl ClusterView {
                 let mut possible = about.clone();
                 let (policy, usable) = (&mut possible.policy, self.usable(&about.kind).count());
                 policy.replicas = policy.replicas.min(usable.max(1));
-                policy.leader_zone.take_if(|zone| {
-                    self.catalog
-                        .head
-                        .profiles
-                        .values()
-                        .all(|it| it.zone != *zone)
-                });
+                policy.leader_zone.take_if(|zone| !self.has_zone(zone));
                 self.first_hosts(&possible, None, false)?
                     .map(|it| Change::Restore(about, it, host, ticket))
             }
@@ -110,9 +104,7 @@ impl ClusterView {
     }
 
     fn check_policy(&self, policy: &Policy, usable: usize) -> Result<(), PlacementError> {
-        let profiles = &self.catalog.head.profiles;
-        let is_unknown = |zone: &&String| profiles.values().all(|it| it.zone != **zone);
-        match policy.leader_zone.as_ref().filter(is_unknown) {
+        match policy.leader_zone.as_ref().filter(|it| !self.has_zone(it)) {
             _ if !(1..=usable).contains(&policy.replicas) => Err(PlacementError::Replicas {
                 wanted: policy.replicas,
                 usable,

@@ -61,7 +61,7 @@ pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -
     for reason in reasons.into_iter().chain(balance) {
         records.retain(|(id, record)| {
             let change = planner.retarget(*id, record, reason);
-            let Some(change) = change.or_else(|| planner.complete(record)) else {
+            let Some(change) = change.or_else(|| planner.complete(*id, record)) else {
                 return true;
             };
             changes.push(Change::Group(*id, Some(record.epoch), change));
@@ -111,7 +111,9 @@ impl Planner {
 
     fn candidates(&self, id: u64, record: &Record) -> Vec<u64> {
         let is_possible = |&host: &u64| match record.replica_on(host) {
-            Some(replica) => !record.broken.contains(&replica),
+            Some(replica) => {
+                !record.broken.contains(&replica) && !self.is_cut_off(id, record, replica)
+            }
             None => {
                 record.next_incarnation(host).is_some()
                     && !self.view.health.barred.contains(&(id, host))
@@ -125,12 +127,24 @@ impl Planner {
         hosts
     }
 
+    /// Returns whether a move does not end, and one of its other hosts cannot reach this new replica.
+    fn is_cut_off(&self, id: u64, record: &Record, replica: u64) -> bool {
+        let health = &self.view.health;
+        health.overdue.contains(&id)
+            && !record.voters.contains(&replica)
+            && health.cuts.misses(replica, record.replicas.iter().copied()) > 0
+    }
+
     /// Returns why a replica has to leave the target.
-    fn fault(&self, record: &Record, replica: u64) -> Option<MoveReason> {
+    fn fault(&self, id: u64, record: &Record, replica: u64) -> Option<MoveReason> {
         let (view, host) = (&self.view, host_of(replica));
         let lacks_space = !record.voters.contains(&replica)
             && view.profile(host).is_some_and(|it| it.is_nearly_full);
-        if view.is_gone(record, replica) || view.health.given_up.contains(&host) || lacks_space {
+        if view.is_gone(record, replica)
+            || view.health.given_up.contains(&host)
+            || lacks_space
+            || self.is_cut_off(id, record, replica)
+        {
             return Some(MoveReason::Repair);
         }
         (!view.catalog.head.roster.stays(host)).then_some(MoveReason::Drain)
@@ -138,7 +152,7 @@ impl Planner {
 
     fn retarget(&mut self, id: u64, record: &Record, reason: MoveReason) -> Option<GroupChange> {
         let (target, wanted) = (record.target(), record.about.policy.replicas);
-        let is_faulty = |&replica: &u64| self.fault(record, replica) == Some(reason);
+        let is_faulty = |&replica: &u64| self.fault(id, record, replica) == Some(reason);
         let mut hosts = match reason {
             MoveReason::Repair if target.len() < wanted => self.mend(id, record, reason)?,
             MoveReason::Repair | MoveReason::Drain if target.iter().any(is_faulty) => {
@@ -163,19 +177,19 @@ impl Planner {
     }
 
     /// Returns a voter that has to be repaired, if a majority has confirmed the move and it waits only for such voters.
-    fn absent_voter(&self, record: &Record) -> Option<u64> {
+    fn absent_voter(&self, id: u64, record: &Record) -> Option<u64> {
         let (target, confirmed) = (record.target(), &record.moving.as_ref()?.confirmed);
         let awaited = Vec::from_iter(target.iter().copied().filter(|it| !confirmed.contains(it)));
-        let is_absent = |&it: &u64| self.fault(record, it) == Some(MoveReason::Repair);
+        let is_absent = |&it: &u64| self.fault(id, record, it) == Some(MoveReason::Repair);
         (2 * awaited.len() < target.len() && awaited.iter().all(is_absent))
             .then_some(*awaited.first()?)
     }
 
     /// Confirms a move in the place of an absent voter. This is possible only if no replica leaves, because that voter could still need it.
-    fn complete(&self, record: &Record) -> Option<GroupChange> {
+    fn complete(&self, id: u64, record: &Record) -> Option<GroupChange> {
         let epoch = record.moving.as_ref()?.target.epoch;
         let absent = self
-            .absent_voter(record)
+            .absent_voter(id, record)
             .filter(|_| record.keeps_replicas())?;
         Some(GroupChange::Confirm(absent, epoch))
     }
@@ -191,7 +205,7 @@ impl Planner {
         if record.moving.is_none() && !view.has_majority(record) {
             return None;
         }
-        let is_sound = |&&replica: &&u64| self.fault(record, replica).is_none();
+        let is_sound = |&&replica: &&u64| self.fault(id, record, replica).is_none();
         let (sound, mut faulty): (Vec<u64>, Vec<u64>) = target.iter().partition(is_sound);
         let mut hosts = hosts_of(&sound);
         // A repair does not wait for the emptiest host.
@@ -215,7 +229,7 @@ impl Planner {
         };
         let is_leaving = |&&it: &&u64| !target.contains(&it) && !hosts.contains(&host_of(it));
         // But the move would never end with a voter that cannot confirm it. Once the target is without faults, no such voter returns.
-        let is_stuck = self.absent_voter(record).is_some() && !record.keeps_replicas();
+        let is_stuck = self.absent_voter(id, record).is_some() && !record.keeps_replicas();
         let needs_work = is_stuck || faulty.is_empty();
         faulty.extend(record.voters.iter().filter(is_leaving));
         faulty.retain(|&it| may_return(it) && (!needs_work || view.works(record, it)));
@@ -236,7 +250,8 @@ impl Planner {
     fn improve(&self, id: u64, record: &Record, reason: MoveReason) -> Option<Vec<u64>> {
         let (view, choice) = (&self.view, self.choice(id, record));
         let hosts = hosts_of(&record.voters);
-        let is_healthy = |&it: &u64| self.fault(record, it).is_none() && view.is_well(host_of(it));
+        let is_healthy =
+            |&it: &u64| self.fault(id, record, it).is_none() && view.is_well(host_of(it));
         if !record.is_at_rest()
             || hosts.len() != record.about.policy.replicas
             || !record.voters.iter().all(is_healthy)
@@ -249,7 +264,9 @@ impl Planner {
             return None;
         }
         let mut candidates = self.candidates(id, record);
-        candidates.retain(|it| !hosts.contains(it) && !view.health.avoided.contains(it));
+        let is_avoided =
+            |it: &u64| view.health.avoided.contains(it) || view.health.cuts.touches(*it);
+        candidates.retain(|it| !hosts.contains(it) && !is_avoided(it));
         let exchange = |&old: &u64| {
             let mut others = hosts.clone();
             others.retain(|&it| it != old);

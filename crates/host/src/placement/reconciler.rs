@@ -189,6 +189,18 @@ impl Reconciler {
         self.incarnations.get(&id).map(|it| &it.mark)
     }
 
+    /// Returns why the replica of a group has stopped, or cannot be opened.
+    pub(crate) fn error_of(&self, id: GroupId) -> Option<&String> {
+        self.failures.get(&id)?.error.as_ref()
+    }
+
+    /// Returns the replicas that should run, but have stopped or cannot be opened.
+    pub(super) fn failed(&self, groups: &Groups) -> impl Iterator<Item = (GroupInfo, &String)> {
+        let ids = self.failures.keys().copied();
+        let stopped = ids.filter(|&it| !groups.contains(it) && !self.is_leaving(it));
+        stopped.filter_map(|id| Some((self.mark_of(id)?.info(id), self.error_of(id)?)))
+    }
+
     pub(super) fn kind_of(&self, mark: &Mark) -> Option<Arc<Kind>> {
         self.kinds.0.get(&mark.kind).cloned()
     }
@@ -421,6 +433,7 @@ impl Reconciler {
             Some(Problem::ReplicaFailed {
                 group: id.0,
                 error: it.error.clone()?,
+                group_name: None,
             })
         })
     }

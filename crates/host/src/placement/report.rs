@@ -21,7 +21,7 @@ pub struct PlacementReport {
     pub groups: Vec<GroupReport>,
     /// Whether the planner is [paused](crate::Placement::pause).
     pub is_paused: bool,
-    /// Whether nothing moves, no host is away for the moment, and the planner has nothing to do.
+    /// Whether each group has a leader, nothing moves, no host is away for the moment, and the planner has nothing to do.
     /// Groups can still [lack replicas](GroupReport::missing).
     pub is_at_rest: bool,
     /// Whether the leader of the catalog has confirmed this data. If not, it is from the copy on this host.
@@ -129,8 +129,10 @@ impl ClusterView {
         let mut hosts: Vec<_> = head.roster.names.iter().map(describe).collect();
         hosts.sort_by(|first, second| first.name.cmp(&second.name));
         let is_calm = |(id, it): (u64, &Record)| {
-            let is_led = leaders.get(&id).map_or(!self.has_majority(it), |leader| {
-                host_of(leader.replica) == it.leader || !self.is_well(it.leader)
+            let is_led = leaders.get(&id).is_some_and(|leader| {
+                host_of(leader.replica) == it.leader
+                    || !self.is_well(it.leader)
+                    || self.health.cuts.touches(it.leader)
             });
             it.is_at_rest() && is_led
         };

@@ -27,7 +27,7 @@ pub(crate) type Watcher = Box<dyn FnMut(&Outlook<'_>) -> bool + Send>;
 pub(crate) type LocalParts = (
     GroupInfo,
     bool,
-    Arc<dyn AnyReplica>,
+    Option<Arc<dyn AnyReplica>>,
     Arc<Mutex<GroupStatus>>,
 );
 

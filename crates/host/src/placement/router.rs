@@ -167,7 +167,11 @@ impl Router {
             let awaited = if absent.is_empty() { working } else { absent };
             let names = awaited.into_iter().map(|it| view.name(host_of(it)));
             let (group, members) = (id.0, names.collect());
-            Some(Problem::CallsWait { group, members })
+            Some(Problem::CallsWait {
+                group,
+                members,
+                group_name: None,
+            })
         })
     }
 

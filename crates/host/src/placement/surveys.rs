@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use almadia::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
 use super::copy::CatalogCopy;
@@ -13,6 +14,8 @@ use super::report::PlacementReport;
 use super::request::{LocalParts, PlacedReplica};
 use super::sizes::{Measured, Sizes};
 use super::view::{Findings, Sighting};
+use crate::api::status::State;
+use crate::api::status::published::GroupStatus;
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::{Jobs, TypedJob, reply};
 use crate::membership::{CATALOG, Liveness};
@@ -224,13 +227,19 @@ impl Surveys {
     }
 }
 
-/// Returns the placed replicas that run on this host.
+/// Returns the placed replicas that run on this host, and those that have failed.
 pub(crate) fn local_replicas(reconciler: &Reconciler, groups: &Groups) -> Vec<LocalParts> {
     let describe = |(mark, it): (&Mark, &RunningGroup)| {
         let (replica, status) = (Arc::clone(&it.applier.replica), Arc::clone(&it.status));
-        (mark.info(it.id()), it.is_leader(), replica, status)
+        (mark.info(it.id()), it.is_leader(), Some(replica), status)
     };
-    reconciler.running(CATALOG, groups).map(describe).collect()
+    let failed = reconciler.failed(groups).map(|(group, error)| {
+        let mut status = GroupStatus::new(groups.instant);
+        status.end(State::Failed(error.clone()));
+        (group, false, None, Arc::new(Mutex::new(status)))
+    });
+    let running = reconciler.running(CATALOG, groups).map(describe);
+    running.chain(failed).collect()
 }
 
 /// Describes the running replica of a placed group for the simulator, or those of all groups.

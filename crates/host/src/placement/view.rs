@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{Catalog, Loads, Profile};
 use super::health::Health;
 use super::record::Record;
+use crate::api::settings::zone_key;
 use crate::membership::host_of;
 use crate::storage::Reach;
 
@@ -19,16 +20,9 @@ pub(crate) struct ClusterView {
 }
 
 impl ClusterView {
-    /// Returns a copy for a job. It shares the records, and lacks the index of the names.
     pub(super) fn for_job(&self) -> Self {
-        let catalog = Catalog {
-            head: self.catalog.head.clone(),
-            records: self.catalog.records.clone(),
-            loads: self.catalog.loads.clone(),
-            ..Catalog::default()
-        };
         Self {
-            catalog,
+            catalog: self.catalog.shared(),
             health: self.health.clone(),
             planned: self.planned.clone(),
         }
@@ -68,6 +62,16 @@ impl ClusterView {
 
     pub(super) fn zone(&self, host: u64) -> &str {
         self.profile(host).map_or("", |it| &it.zone)
+    }
+
+    pub(super) fn is_in_zone(&self, host: u64, zone: &str) -> bool {
+        let own = self.zone(host);
+        own == zone || zone_key(own).eq(zone_key(zone))
+    }
+
+    pub(super) fn has_zone(&self, zone: &str) -> bool {
+        let mut hosts = self.catalog.head.profiles.keys();
+        hosts.any(|&it| self.is_in_zone(it, zone))
     }
 
     pub(super) fn replicas(&self, host: u64) -> isize {

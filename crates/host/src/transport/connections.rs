@@ -291,7 +291,14 @@ impl Connections {
         if let Some(error) = tls_error {
             let dial = connection.dial.as_ref();
             let address = dial.map_or(INCOMING, |it| &it.address).to_owned();
-            self.report(&address.clone(), Problem::Tls { address, error });
+            self.report(
+                &address.clone(),
+                Problem::Tls {
+                    address,
+                    error,
+                    member: None,
+                },
+            );
         }
         match stage {
             Stage::Open => self.close(id.link),
@@ -314,7 +321,14 @@ impl Connections {
         }
         if let Err(error) = sockets {
             let address = address.to_owned();
-            self.report(&address.clone(), Problem::Dns { address, error });
+            self.report(
+                &address.clone(),
+                Problem::Dns {
+                    address,
+                    error,
+                    member: None,
+                },
+            );
         }
     }
 
@@ -340,7 +354,14 @@ impl Connections {
         if let Notice::Answered(_, address, answer) = &notice {
             if let Answer::Refused(reason) = &**answer {
                 let (address, reason) = (address.clone(), reason.clone());
-                self.report(&address.clone(), Problem::Refused { address, reason });
+                self.report(
+                    &address.clone(),
+                    Problem::Refused {
+                        address,
+                        reason,
+                        member: None,
+                    },
+                );
             } else {
                 self.problems.remove(address);
             }

@@ -71,7 +71,7 @@ fn appended(frame: &Frame) -> Option<(GroupId, &AppendEntries)> {
 fn is_bulk(frame: &Frame) -> bool {
     appended(frame).is_some_and(|(_, it)| !it.entries.is_empty())
         || matches!(frame, Frame::Commands(..) | Frame::Relay(..))
-        || matches!(frame, Frame::Note(_, note) if note.len() > MAX_CONTROL_BYTES)
+        || matches!(frame, Frame::Note(_, note) | Frame::Checkup(note) if note.len() > MAX_CONTROL_BYTES)
 }
 
 #[derive(Default)]

@@ -43,6 +43,7 @@ const SLEEP: u8 = 11;
 const AWAKE: u8 = 12;
 const NOT_LEADING: u8 = 13;
 const RELAY: u8 = 14;
+const CHECKUP: u8 = 15;
 
 /// The first frame on a connection. The host that has opened the connection sends it. Later releases can add fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -137,6 +138,8 @@ pub(crate) enum Frame {
     Sign(GroupId, Sign),
     /// A message of `relay`.
     Relay(GroupId, Bytes),
+    /// A message of `checkup`.
+    Checkup(Bytes),
 }
 
 /// What replicas tell each other so that their group can sleep.
@@ -217,6 +220,7 @@ impl Frame {
             Self::Needed(group, _) => (NEEDED, group.0),
             Self::Note(group, _) => (NOTE, group.0),
             Self::Relay(group, _) => (RELAY, group.0),
+            Self::Checkup(_) => (CHECKUP, 0),
             Self::Epoch(epoch) => (EPOCH, epoch),
             Self::Sign(group, Sign::Sleep(..)) => (SLEEP, group.0),
             Self::Sign(group, Sign::Awake) => (AWAKE, group.0),
@@ -245,9 +249,10 @@ impl Frame {
             Self::Alive(life) => {
                 out.put_u8(u8::from(life.is_disk_full) | u8::from(life.is_unfit) << 1);
             }
-            Self::Needed(_, content) | Self::Note(_, content) | Self::Relay(_, content) => {
-                out.put_slice(content)
-            }
+            Self::Needed(_, content)
+            | Self::Note(_, content)
+            | Self::Relay(_, content)
+            | Self::Checkup(content) => out.put_slice(content),
             Self::Sign(_, Sign::Sleep(epoch, Lull { term, last })) => {
                 for number in [*epoch, term.0, last.0] {
                     out.put_u64_le(number);
@@ -287,6 +292,7 @@ impl Frame {
             NEEDED if !content.is_empty() => Ok(Self::Needed(group, content)),
             NOTE => Ok(Self::Note(group, content)),
             RELAY => Ok(Self::Relay(group, content)),
+            CHECKUP => Ok(Self::Checkup(content)),
             EPOCH if content.is_empty() => Ok(Self::Epoch(group.0)),
             AWAKE if content.is_empty() => Ok(Self::Sign(group, Sign::Awake)),
             NOT_LEADING if content.is_empty() => Ok(Self::Sign(group, Sign::NotLeading)),

@@ -42,10 +42,17 @@ fn is_hit(view: View<'_, '_>, hits: &[Hit], at: usize, group: u64) -> bool {
         .any(|hit| is_leaving || hit.group.is_none_or(|it| it == FIRST || it == group))
 }
 
-/// Returns whether a machine cannot reach some other one.
-fn is_cut(hits: &[Hit], at: usize) -> bool {
-    hits.iter()
-        .any(|it| it.fault == Fault::PartialPartition && [it.at, it.other].contains(&at))
+/// Returns whether a machine cannot reach some other one, and none of these voters can lead in their place.
+fn is_cut(view: View<'_, '_>, hits: &[Hit], at: usize, voters: &[usize]) -> bool {
+    let is_end = |at| {
+        let mut cuts = hits.iter().filter(|it| it.fault == Fault::PartialPartition);
+        cuts.any(|it| [it.at, it.other].contains(&at))
+    };
+    // Earlier releases do not notice a cut, and further faults can stop the voters between its ends.
+    let is_avoided = hits.len() == 1
+        && !view.cluster.climate.lacks_features()
+        && voters.iter().any(|&it| !is_end(it));
+    is_end(at) && !is_avoided
 }
 
 fn waiting_call(
@@ -86,7 +93,8 @@ fn lagging(view: View<'_, '_>, hits: &[Hit], at: usize, group: u64) -> Option<St
 fn of_group_on_all_hosts(view: View<'_, '_>, hits: &[Hit], group: u64) -> Option<String> {
     let operator = view.operator;
     // Such a group cannot move, and its leader has to reach each replica.
-    let is_excused = |at| is_hit(view, hits, at, group) || is_cut(hits, at);
+    let voters = Vec::from_iter(operator.members.difference(&operator.learners).copied());
+    let is_excused = |at| is_hit(view, hits, at, group) || is_cut(view, hits, at, &voters);
     let working = operator
         .members
         .difference(&operator.learners)
@@ -121,10 +129,18 @@ fn of_placed_group(
         .members
         .iter()
         .find(|&&at| hits.iter().all(|it| it.at != at) && !homes.contains(&Some(at)));
-    let replicas = homes.iter().flatten().filter(|&&at| !is_cut(hits, at)).find_map(|&at| match (works(at), spare) {
+    let voters = Vec::from_iter(homes.iter().flatten().copied());
+    let mut reached = voters
+        .iter()
+        .filter(|&&at| !is_cut(view, hits, at, &voters));
+    let replicas = reached.find_map(|&at| match (works(at), spare) {
         (true, _) => lagging(view, hits, at, group),
         (false, Some(&spare)) => lagging(view, hits, at, group).map(|_| {
-            format!("the stopped replica of group {group} on {} is not replaced, although {} is spare", name(at), name(spare))
+            format!(
+                "the stopped replica of group {group} on {} is not replaced, although {} is spare",
+                name(at),
+                name(spare)
+            )
         }),
         (false, None) => None,
     });

@@ -137,7 +137,7 @@ fn of_host(view: View<'_, '_>, at: usize, status: &Status) -> Option<String> {
                 | Problem::Refused { .. }
                 | Problem::Encoding { .. }
         );
-        !(is_old || may_keep && matches!(it, Problem::EntriesPileUp { .. }))
+        !(is_old || operator.accepts(it) || may_keep && matches!(it, Problem::EntriesPileUp { .. }))
     };
     let groups = view
         .handle(at, FIRST)

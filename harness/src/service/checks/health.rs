@@ -40,11 +40,11 @@ fn claims_health(view: View<'_, '_>) -> bool {
                 let is_recent = cluster.clock(at) - it.updated < Duration::from_secs(1);
                 it.state == State::Running
                     && it.leader.is_some()
-                    && it.problems.is_empty()
+                    && it.problems.iter().all(|it| view.operator.accepts(it))
                     && it.pending_changes.is_empty()
-&& is_recent
-// With the first release, a transfer over a dead connection takes ten minutes.
-&& (it.transfers.is_empty() || !cluster.climate.has_old_release)
+                    && is_recent
+                    // With the first release, a transfer over a dead connection takes ten minutes.
+                    && (it.transfers.is_empty() || !cluster.climate.has_old_release)
             })
     };
     let report = placed

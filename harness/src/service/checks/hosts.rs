@@ -144,6 +144,14 @@ impl Hosts {
         }
     }
 
+    pub(super) fn check_same(&self, view: View<'_, '_>, group: u64, verification: &Verification) {
+        assert!(
+            verification.different.is_empty() || self.expects_alarms,
+            "group {group}: two hosts have different states: {verification:?}. {ADVICE}{}",
+            view.cluster.history.lock().last_commands(group, u64::MAX)
+        );
+    }
+
     pub(super) fn verified(
         &mut self,
         view: View<'_, '_>,
@@ -151,11 +159,7 @@ impl Hosts {
         verification: Verification,
         totals: &mut Totals,
     ) {
-        assert!(
-            verification.different.is_empty() || self.expects_alarms,
-            "group {group}: two hosts have different states: {verification:?}. {ADVICE}{}",
-            view.cluster.history.lock().last_commands(group, u64::MAX)
-        );
+        self.check_same(view, group, &verification);
         totals.verified += u64::from(verification.is_confirmed());
         self.last_verification = Some(verification);
     }

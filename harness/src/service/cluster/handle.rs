@@ -5,8 +5,9 @@ use std::io::{self, Cursor, Read};
 
 use almadia_host::host_engine::Backup;
 use almadia_host::{
-    BackupError, BackupSummary, OpenError, Placed, Placement, PlacementError, ReadError,
-    RecoveryError, RecoveryPlan, Replicated, Status, Verification, WriteError,
+    BackupError, BackupSummary, HostVerification, NotReady, OpenError, Placed, Placement,
+    PlacementError, ReadError, RecoveryError, RecoveryPlan, Replicated, Status, StopCheck,
+    Verification, WriteError,
 };
 use bytes::Bytes;
 
@@ -80,25 +81,29 @@ impl Handle {
     }
 
     forward! {
-            async fn write(command: Vec<u8>) -> Result<Bytes, WriteError>;
-            async fn try_write(command: Vec<u8>) -> Result<Bytes, WriteError>;
-            async fn ready() -> Result<(), ReadError>;
-            async fn verify() -> Result<Verification, WriteError>;
-            async fn backup_content() -> io::Result<Box<dyn Read + Send>>;
-            async fn add_member(name: String) -> Result<(), WriteError>;
-            async fn add_learner(name: String) -> Result<(), WriteError>;
-            async fn promote_member(name: String) -> Result<(), WriteError>;
-            async fn demote_member(name: String) -> Result<(), WriteError>;
-            async fn remove_member(name: String) -> Result<(), WriteError>;
-            async fn replace_member(old: String, new: String) -> Result<(), WriteError>;
-            async fn transfer_leader(to: String) -> Result<(), WriteError>;
-            async fn close_group(id: u64) -> Result<(), WriteError>;
-            async fn delete_group(id: u64) -> Result<(), WriteError>;
-            async fn hand_over() -> ();
-            async fn shutdown() -> ();
-    async fn plan_recovery(lost: Vec<String>) -> Result<RecoveryPlan, RecoveryError>;
-    async fn apply_recovery(plan: RecoveryPlan) -> Result<RecoveryPlan, RecoveryError>;
-        }
+        async fn write(command: Vec<u8>) -> Result<Bytes, WriteError>;
+        async fn try_write(command: Vec<u8>) -> Result<Bytes, WriteError>;
+        async fn ready() -> Result<(), ReadError>;
+        async fn verify() -> Result<Verification, WriteError>;
+        async fn backup_content() -> io::Result<Box<dyn Read + Send>>;
+        async fn add_member(name: String) -> Result<(), WriteError>;
+        async fn add_learner(name: String) -> Result<(), WriteError>;
+        async fn promote_member(name: String) -> Result<(), WriteError>;
+        async fn demote_member(name: String) -> Result<(), WriteError>;
+        async fn remove_member(name: String) -> Result<(), WriteError>;
+        async fn replace_member(old: String, new: String) -> Result<(), WriteError>;
+        async fn transfer_leader(to: String) -> Result<(), WriteError>;
+        async fn close_group(id: u64) -> Result<(), WriteError>;
+        async fn delete_group(id: u64) -> Result<(), WriteError>;
+        async fn hand_over() -> ();
+        async fn shutdown() -> ();
+        async fn plan_recovery(lost: Vec<String>) -> Result<RecoveryPlan, RecoveryError>;
+        async fn apply_recovery(plan: RecoveryPlan) -> Result<RecoveryPlan, RecoveryError>;
+        async fn keep_voters(count: Option<usize>) -> Result<(), WriteError>;
+        async fn can_stop(members: Vec<String>) -> Result<StopCheck, WriteError>;
+        async fn ready_all() -> Result<(), NotReady>;
+        async fn verify_all() -> Result<HostVerification, WriteError>;
+    }
 
     pub(crate) async fn back_up_cluster(
         &self,

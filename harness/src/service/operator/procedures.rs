@@ -146,7 +146,7 @@ impl Operator {
         let is_healthy = |it: &Status| {
             it.state == State::Running
                 && it.leader.is_some()
-                && it.problems.is_empty()
+                && it.problems.iter().all(|it| self.accepts(it))
                 && it.pending_changes.is_empty()
         };
         let statuses = self.statuses(|at, group| console.handle(at, group));

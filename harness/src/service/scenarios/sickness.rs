@@ -9,12 +9,12 @@ use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::{Fault, Hit};
 use crate::service::world::World;
 
-fn hosts_of(world: &World<'_>, id: u64) -> Vec<usize> {
+pub(super) fn hosts_of(world: &World<'_>, id: u64) -> Vec<usize> {
     let replicas = running_replicas(&world.cluster, Some(id));
     replicas.into_iter().map(|it| it.0).collect()
 }
 
-fn hang(world: &mut World<'_>, at: usize, hook: Hook, group: u64) {
+pub(super) fn hang(world: &mut World<'_>, at: usize, hook: Hook, group: u64) {
     world.cluster.machines[at].add_defect(Defect {
         group: Some(group),
         ..Defect::new(hook, Mishap::Hangs, FOREVER)

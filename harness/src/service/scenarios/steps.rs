@@ -8,7 +8,7 @@ use almadia_host::{OpenError, Placement, PlacementReport, Policy, Problem, Statu
 
 use crate::service::checks::{check_rest, describe};
 use crate::service::cluster::{
-    FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time, name,
+    FIRST, FOREVER, Handle, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time, name,
 };
 use crate::service::code::{Defect, Hook, Mishap, Observed, Sort};
 use crate::service::operator::Operator;
@@ -153,26 +153,42 @@ impl World<'_> {
         });
     }
 
-    /// Makes a call on a running host, and lets the time pass until it returns.
+    /// Begins a call on a running host. Returns the place of its result.
+    pub(super) fn call_on<T: 'static, F: Future<Output = T> + 'static>(
+        &mut self,
+        at: usize,
+        kind: &'static str,
+        call: impl FnOnce(Handle) -> F,
+    ) -> Rc<Cell<Option<T>>> {
+        let result = Rc::new(Cell::new(None));
+        let host = self.cluster.handle(at, FIRST).expect("the host runs");
+        let (slot, call) = (Rc::clone(&result), call(host.clone()));
+        self.cluster.call(at, (kind, 0), async move {
+            slot.set(Some(call.await));
+            Signal::Nothing
+        });
+        result
+    }
+
+    /// Like [`complete_on`](Self::complete_on), for a call of placement.
     pub(super) fn complete<T: 'static, F: Future<Output = T> + 'static>(
         &mut self,
         at: usize,
         call: impl FnOnce(Placement) -> F,
     ) -> T {
-        let (result, limit) = (Rc::new(Cell::new(None)), self.now() + 120 * SECOND);
-        let (slot, call) = (
-            Rc::clone(&result),
-            call(
-                self.cluster
-                    .handle(at, FIRST)
-                    .expect("the host runs")
-                    .placement(),
-            ),
+        self.complete_on(at, |it| call(it.placement()))
+    }
+
+    /// Makes a call on a running host, and lets the time pass until it returns.
+    pub(super) fn complete_on<T: 'static, F: Future<Output = T> + 'static>(
+        &mut self,
+        at: usize,
+        call: impl FnOnce(Handle) -> F,
+    ) -> T {
+        let (result, limit) = (
+            self.call_on(at, "complete", call),
+            self.now() + 120 * SECOND,
         );
-        self.cluster.call(at, ("complete", 0), async move {
-            slot.set(Some(call.await));
-            Signal::Nothing
-        });
         loop {
             match result.take() {
                 Some(result) => return result,

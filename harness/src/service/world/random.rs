@@ -41,6 +41,9 @@ pub(crate) fn run(world: &mut World<'_>) {
         [fault] => disasters::endure(world, fault),
         ref faults => endurance::endure_all(world, faults),
     }
+    if world.plan.ends_with_permanent {
+        return;
+    }
     let has_happened = disasters::cause_one(world);
     if !has_happened
         && world

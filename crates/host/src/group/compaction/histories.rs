@@ -132,6 +132,7 @@ impl Compaction {
         self.is_over_limit().then(|| Problem::EntriesPileUp {
             groups: groups(),
             bytes,
+            group_names: BTreeMap::new(),
         })
     }
 }

@@ -38,6 +38,7 @@ impl Trials {
         first.map(|(id, it)| Problem::Encoding {
             group: id.0,
             error: it.1.clone(),
+            group_name: None,
         })
     }
 

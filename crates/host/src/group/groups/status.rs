@@ -113,11 +113,21 @@ impl Groups {
             }
         }
         gauge!("almadia_groups_led").set(led);
+        let Some(first) = self.first() else {
+            return;
+        };
+        // A gauge cannot be removed, so that of a former member becomes 0.
+        let known = self.wanted.members.known.values();
+        let mut by_name: BTreeMap<&str, u64> = known.map(|it| (&*it.name, 0)).collect();
         for (id, lag) in lags {
-            let first = self.first().filter(|it| it.node().id() != id);
-            if let Some(name) = first.and_then(|it| it.name(id)) {
-                gauge!("almadia_peer_lag_entries", "peer" => name).set(lag as f64);
-            }
+            let known = first.name(id).and_then(|it| by_name.get_mut(&*it));
+            known.into_iter().for_each(|it| *it = lag.max(*it));
+        }
+        first
+            .name(first.node().id())
+            .and_then(|it| by_name.remove(&*it));
+        for (name, lag) in by_name {
+            gauge!("almadia_peer_lag_entries", "peer" => name.to_owned()).set(lag as f64);
         }
     }
 }

@@ -75,12 +75,11 @@ fn a_failed_group_is_a_problem_until_it_is_closed() {
         .life_cycle
         .fail(ID, State::Failed(error.clone()), &mut parts.groups);
     parts.work();
-    assert!(
-        parts
-            .life_cycle
-            .problems(0)
-            .eq([Problem::GroupFailed { group: 2, error }])
-    );
+    assert!(parts.life_cycle.problems(0).eq([Problem::GroupFailed {
+        group: 2,
+        error,
+        group_name: None
+    }]));
 
     parts.life_cycle.close_at_once(ID, &mut parts.groups);
     parts.work();

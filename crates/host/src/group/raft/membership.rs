@@ -36,8 +36,17 @@ impl<F: Files> Group<F> {
     /// Returns whether a replica votes, or follows the group as a member that is not meant to vote.
     pub(crate) fn takes_part(&self, id: NodeId) -> bool {
         let members = self.node.membership();
-        let is_learner = |name: String| self.roles().learners.contains(&name);
-        members.is_voter(id) || members.contains(id) && self.name(id).is_some_and(is_learner)
+        members.is_voter(id) || members.contains(id) && self.is_learner_member(id)
+    }
+
+    fn is_learner_member(&self, id: NodeId) -> bool {
+        let name = self.name(id);
+        name.is_some_and(|it| self.roles().learners.contains(&it))
+    }
+
+    /// Returns whether a replica should not vote in this group.
+    pub(super) fn is_to_learn(&self, id: NodeId) -> bool {
+        !self.is_placed() && self.is_learner_member(id)
     }
 
     /// Records that a replica is running and wants to be a member of the group.

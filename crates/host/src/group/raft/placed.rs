@@ -22,6 +22,8 @@ pub(super) struct Placed {
     /// The target of the current move and the wanted leader, as this host has them from the catalog.
     target: Option<Target>,
     leader: u64,
+    /// Whether the wanted leader reaches fewer replicas than this one.
+    is_leader_cut: bool,
     last_directive: LogId,
     next_transfer: u64,
     /// The command that waits for the stamp of a service.
@@ -151,8 +153,26 @@ impl<F: Files> Group<F> {
         }
     }
 
+    /// Returns whether a replica is in the newest target in the log of the group, if there is one.
+    pub(super) fn is_in_target(&self, id: NodeId) -> bool {
+        let target = self
+            .placed
+            .as_ref()
+            .and_then(|it| it.directed.target.as_ref());
+        target.is_none_or(|it| it.0.voters.contains(&id.get()))
+    }
+
+    pub(super) fn review_wanted_leader(&mut self, hosts: &Liveness) {
+        let wanted = self.placed.as_ref().and_then(|it| NodeId::new(it.leader));
+        let is_cut =
+            wanted.is_some_and(|it| self.misses(it, hosts) > self.misses(self.node.id(), hosts));
+        self.placed
+            .iter_mut()
+            .for_each(|it| it.is_leader_cut = is_cut);
+    }
+
     fn wanted_leader(&self) -> Option<NodeId> {
-        let wanted = NodeId::new(self.placed.as_ref()?.leader)?;
+        let wanted = NodeId::new(self.placed.as_ref().filter(|it| !it.is_leader_cut)?.leader)?;
         (wanted != self.node.id() && self.node.membership().is_voter(wanted)).then_some(wanted)
     }
 

@@ -72,7 +72,7 @@ impl<F: Files> Group<F> {
         if !self.has_quorum(&supporters) || self.node.status().transferee.is_some() {
             return None;
         }
-        if self.awaits_successor(&supporters, hosts) {
+        if self.awaits_successor(&supporters, hosts) || self.better_leader(hosts).is_some() {
             return None;
         }
         self.node.ping();

@@ -61,6 +61,11 @@ impl RunningGroup {
         }
     }
 
+    /// Returns whether the group sleeps, and has applied its whole log.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.raft.is_asleep() && self.applied >= self.raft.node().last_log().index
+    }
+
     /// Returns whether the group has no callers and no problems, and its state machine has no work.
     fn is_well(&self) -> bool {
         let has_callers =

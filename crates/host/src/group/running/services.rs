@@ -287,10 +287,14 @@ impl RunningGroup {
             (Some(Pause::NeedsUpgrade(reason)), _) => Some(Problem::NeedsUpgrade {
                 group,
                 reason: reason.clone(),
+                group_name: None,
             }),
-            (Some(Pause::Diverged) | None, span) => {
-                span.map(|(first, last)| Problem::Diverged { group, first, last })
-            }
+            (Some(Pause::Diverged) | None, span) => span.map(|(first, last)| Problem::Diverged {
+                group,
+                first,
+                last,
+                group_name: None,
+            }),
         }
     }
 
@@ -308,6 +312,7 @@ impl RunningGroup {
                 name: self.raft.name(id).unwrap_or_default(),
                 first: after + 1,
                 last,
+                group_name: None,
             });
         }
         if checks.has_wrong_clock(self.raft.now()) {

@@ -168,7 +168,11 @@ fn the_mark_of_a_deleted_replica_stays_until_its_data_is_removed() {
     subject.run(20);
     assert!(subject.removals() > 1 && subject.is_marked(id));
     let error = "its data cannot be removed: it is busy".to_owned();
-    let problem = Problem::ReplicaFailed { group: id.0, error };
+    let problem = Problem::ReplicaFailed {
+        group: id.0,
+        error,
+        group_name: None,
+    };
     assert!(
         subject
             .reconciler

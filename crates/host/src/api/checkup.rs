@@ -1,0 +1,246 @@
+//! The calls that answer the questions of an operator about a whole host.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::future::pending;
+use std::pin::pin;
+
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{Receiver, Sender};
+
+use super::error::WriteError;
+use super::replicated::Replicated;
+use super::status::Verification;
+use super::timeout::within;
+use super::waiting::{has_ended, race};
+use crate::checkup::CheckupRequest;
+use crate::checkup::local::{GroupVerification, HostVerification, Inspected, NotReady, Scope};
+use crate::checkup::stopping::StopCheck;
+use crate::machine::Machine;
+use crate::membership::{CATALOG, FIRST_GROUP};
+use crate::node::event::Request;
+use crate::node::tuning::{ELECTION_TICKS, MAX_INSPECTED, MAX_VERIFYING, VERIFY_PATIENCE};
+use crate::storage::log::GroupId;
+
+type Verified = Receiver<Result<Verification, WriteError>>;
+
+/// Removes the groups whose reads succeed. Does not return while other groups remain.
+async fn complete_reads(waiting: &mut VecDeque<Inspected>) {
+    while let Some(read) = waiting.front_mut().and_then(|it| it.read.as_mut()) {
+        match read.await {
+            Ok(Ok(_)) => drop(waiting.pop_front()),
+            Ok(Err(_)) | Err(_) => waiting[0].read = None,
+        }
+    }
+    if !waiting.is_empty() {
+        pending().await
+    }
+}
+
+impl<M: Machine> Replicated<M> {
+    fn check_up<T>(&self, request: impl FnOnce(Sender<T>) -> CheckupRequest) -> Receiver<T> {
+        let request = |caller| Request::CheckUp(Box::new(request(caller)));
+        self.host.ask(request)
+    }
+
+    async fn inspect(&self, scope: Scope) -> Result<Vec<Inspected>, WriteError> {
+        let found = self.check_up(|it| CheckupRequest::Inspect(scope, it)).await;
+        found.map_err(|_| WriteError::Stopped)
+    }
+
+    /// Returns which groups would lose their majority if the members with these names stopped now. Pass one name before the restart of
+    /// a host, or all names of a zone.
+    ///
+    /// A replica counts only if it works, and has caught up with its leader. The call asks all hosts, but wakes no group. It waits for at
+    /// most two election timeouts for those that do not answer. It reserves nothing, so stop only the members of one call at a time.
+    ///
+    /// # Errors
+    ///
+    /// If a name is unknown, if a member runs a release without this call, or if this host takes no part in a cluster.
+    pub async fn can_stop(
+        &self,
+        members: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<StopCheck, WriteError> {
+        let members: BTreeSet<String> = members.into_iter().map(Into::into).collect();
+        let roll = self.request(|it| Request::CheckUp(Box::new(CheckupRequest::RollCall(it))));
+        let roll = self.in_time(pin!(roll), WriteError::TimedOut).await;
+        roll?.judge(&members)
+    }
+
+    /// Waits until all groups of this host are [ready](Self::ready): the first group, all [groups on all hosts](Self::groups), the
+    /// catalog, and each placed group that has a voter here. The call wakes no idle group.
+    ///
+    /// Use it after a restart, and with [`with_timeout`](Self::with_timeout) for a readiness route. A host is not ready while a group is
+    /// closed, while its disk stores nothing, or after [`hand_over`](Self::hand_over).
+    ///
+    /// # Errors
+    ///
+    /// If the time limit passes, or this host stops. The error lists the groups that were not ready, with the reasons.
+    pub async fn ready_all(&self) -> Result<(), NotReady> {
+        let mut waiting = VecDeque::new();
+        let wait = self.wait_for_all(&mut waiting, u64::MAX);
+        let result = self.in_time(pin!(wait), WriteError::TimedOut).await;
+        if let (Err(error), true) = (result, waiting.is_empty()) {
+            waiting.push_back(Inspected {
+                id: FIRST_GROUP,
+                name: None,
+                reason: match error == WriteError::TimedOut {
+                    true => "this host has not answered in time".into(),
+                    false => "this host has stopped".into(),
+                },
+                read: None,
+            });
+        }
+        let groups = waiting.into_iter().map(Inspected::unready).collect();
+        result.map_err(|_| NotReady { groups })
+    }
+
+    /// The first group shows which groups on all hosts exist, and the catalog which placed ones. So these come first.
+    async fn wait_for_all(
+        &self,
+        waiting: &mut VecDeque<Inspected>,
+        ticks: u64,
+    ) -> Result<(), WriteError> {
+        for id in [FIRST_GROUP, CATALOG] {
+            self.wait_for_groups(Scope::Only(vec![id]), waiting, ticks)
+                .await?;
+        }
+        self.wait_for_groups(Scope::Further, waiting, ticks).await
+    }
+
+    /// Gives up after this number of ticks in which no group has become ready. `waiting` then has the remaining ones.
+    async fn wait_for_groups(
+        &self,
+        scope: Scope,
+        waiting: &mut VecDeque<Inspected>,
+        ticks: u64,
+    ) -> Result<(), WriteError> {
+        let published = &self.host.published;
+        let (mut ticked, mut waited) = (published.ticked.notified(), 0);
+        *waiting = self.inspect(scope).await?.into();
+        loop {
+            let before = waiting.len();
+            race(complete_reads(waiting), ticked).await;
+            if waiting.is_empty() {
+                return Ok(());
+            }
+            // The groups take turns, so that each tick costs the engine little.
+            let count = waiting.len().min(MAX_INSPECTED);
+            let is_read = |it: &mut Inspected| {
+                let result = it.read.as_mut().map(Receiver::try_recv);
+                it.read.take_if(|_| !is_pending(result.as_ref()));
+                matches!(result, Some(Ok(Ok(_))))
+            };
+            let mut turn = Vec::from_iter(waiting.drain(..count));
+            turn.retain_mut(|it| !is_read(it));
+            let stuck = turn.iter().filter(|it| it.read.is_none());
+            let stuck = Vec::from_iter(stuck.map(|it| it.id));
+            let kept = turn.len();
+            waiting.extend(turn);
+            ticked = published.ticked.notified();
+            let again = self.inspect(Scope::Only(stuck)).await?;
+            let turn = waiting.split_off(waiting.len() - kept).into_iter();
+            waiting.extend(turn.filter(|it| it.read.is_some()).chain(again));
+            waited = if waiting.len() < before {
+                0
+            } else {
+                waited + 1
+            };
+            if !waiting.is_empty() && has_ended(&published.first.lock().state) {
+                return Err(WriteError::Stopped);
+            } else if waited > ticks {
+                return Err(WriteError::TimedOut);
+            }
+        }
+    }
+
+    /// Like [`verify`](Self::verify), but for all groups of this host, including the placed ones that have a voter here. To cover all
+    /// placed groups, call this on each host.
+    ///
+    /// The call compares up to 32 groups at a time, and logs its progress. The [time limit](Self::with_timeout) applies to each group.
+    /// The result also lists each group that does not work here. It leaves out the working groups whose replicas are
+    /// [not compared](crate::HostBuilder::on_divergence).
+    ///
+    /// # Errors
+    ///
+    /// If this host compares no group or stops, or if a member runs a release without `verify`.
+    pub async fn verify_all(&self) -> Result<HostVerification, WriteError> {
+        let (mut unready, mut found) = (VecDeque::new(), HostVerification::default());
+        if self.wait_for_all(&mut unready, VERIFY_PATIENCE).await == Err(WriteError::Stopped) {
+            return Err(WriteError::Stopped);
+        }
+        let failed: BTreeSet<GroupId> = unready.iter().map(|it| it.id).collect();
+        found.unready = unready.into_iter().map(Inspected::unready).collect();
+        let mut groups = self.inspect(Scope::List).await?;
+        groups.retain(|it| !failed.contains(&it.id));
+        if failed.contains(&FIRST_GROUP) || failed.contains(&CATALOG) {
+            groups.clear();
+        }
+        let (count, mut rest, mut running) = (groups.len(), groups.into_iter(), VecDeque::new());
+        for done in 0.. {
+            let next = rest.by_ref().take(MAX_VERIFYING - running.len());
+            running.extend(next.map(|group| {
+                let verified = self.check_up(|it| CheckupRequest::Verify(group.id, it));
+                (group, verified)
+            }));
+            let Some((group, verified)) = running.pop_front() else {
+                break;
+            };
+            if done % 1000 == 999 {
+                tracing::info!(done, count, "this host is verifying its groups");
+            }
+            self.conclude(group, verified, &mut found).await?;
+        }
+        match found == HostVerification::default() {
+            true => Err(WriteError::NotCompared),
+            false => Ok(found),
+        }
+    }
+
+    /// Adds the result of one comparison.
+    async fn conclude(
+        &self,
+        mut group: Inspected,
+        verified: Verified,
+        found: &mut HostVerification,
+    ) -> Result<(), WriteError> {
+        let id = group.id;
+        let verified = async { verified.await.unwrap_or(Err(WriteError::Stopped)) };
+        let call = race(verified, async { Err(self.failure_of(id).await) });
+        match within(self.timeout, pin!(call), WriteError::TimedOut).await {
+            Ok(result) => found.compared.push(GroupVerification {
+                group: id.0,
+                group_name: group.name,
+                result,
+            }),
+            Err(WriteError::NotCompared) => {}
+            Err(WriteError::NeedsUpgrade) => return Err(WriteError::NeedsUpgrade),
+            Err(error) => match self.inspect(Scope::Only(vec![id])).await?.pop() {
+                Some(now) if now.read.is_none() => found.unready.push(now.unready()),
+                // The group was deleted, or has moved.
+                None if error == WriteError::Stopped => {}
+                Some(_) | None => {
+                    group.reason = "its comparison has not ended. Try again".into();
+                    found.unready.push(group.unready());
+                }
+            },
+        }
+        Ok(())
+    }
+
+    /// Returns when a group has not been ready for some time. A comparison would wait forever then.
+    async fn failure_of(&self, id: GroupId) -> WriteError {
+        loop {
+            for _ in 0..ELECTION_TICKS {
+                self.host.published.ticked.notified().await;
+            }
+            let (scope, waiting) = (Scope::Only(vec![id]), &mut VecDeque::new());
+            if let Err(error) = self.wait_for_groups(scope, waiting, VERIFY_PATIENCE).await {
+                return error;
+            }
+        }
+    }
+}
+
+fn is_pending<T>(result: Option<&Result<T, TryRecvError>>) -> bool {
+    matches!(result, Some(Err(TryRecvError::Empty)))
+}

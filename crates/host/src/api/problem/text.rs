@@ -1,0 +1,301 @@
+//! The texts of problems. They name groups and hosts as an operator knows them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::{Operation, Problem};
+use crate::membership::CATALOG;
+
+/// A group as texts name it: its id, and its name if it is placed.
+pub(crate) struct Label<'a>(pub(crate) u64, pub(crate) &'a Option<String>);
+
+impl fmt::Display for Label<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self(_, Some(name)) => write!(f, "group {name:?}"),
+            Self(id, None) if *id == CATALOG.0 => f.write_str("the catalog"),
+            Self(id, None) => write!(f, "group {id}"),
+        }
+    }
+}
+
+/// What a problem knows about another host.
+#[derive(Clone, Copy)]
+pub(crate) enum HostKey<'a> {
+    Id(u64),
+    Address(&'a str),
+}
+
+fn list(groups: &[u64], names: &BTreeMap<u64, String>) -> String {
+    let label = |id: &u64| match names.get(id) {
+        Some(name) => format!("{name:?}"),
+        None if *id == CATALOG.0 => "the catalog".to_owned(),
+        None => id.to_string(),
+    };
+    format!("[{}]", Vec::from_iter(groups.iter().map(label)).join(", "))
+}
+
+fn place(member: &Option<String>, address: &str) -> String {
+    let named = member.as_ref().map(|it| format!("{it} at {address}"));
+    named.unwrap_or_else(|| address.to_owned())
+}
+
+/// Matches the problems that have the fields `group` and `group_name`.
+macro_rules! of_one_group {
+    ($group:pat, $name:pat) => {
+        Problem::Machine {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::MachineHanging {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::CallsWait {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::GroupFailed {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::Transfer {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::LeadershipWaits {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::NeedsUpgrade {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::Diverged {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::MemberDiffers {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::ReplicaFailed {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::AwaitsRecovery {
+            group: $group,
+            group_name: $name,
+            ..
+        } | Problem::Encoding {
+            group: $group,
+            group_name: $name,
+            ..
+        }
+    };
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the other problems have no such fields"
+)]
+impl Problem {
+    const fn label(&self) -> Option<Label<'_>> {
+        match self {
+            of_one_group!(group, name) => Some(Label(*group, name)),
+            _ => None,
+        }
+    }
+
+    /// Adds the names to a problem of a part, which knows only ids and addresses.
+    pub(crate) fn add_names(
+        &mut self,
+        of_group: impl Fn(u64) -> Option<String>,
+        of_host: impl Fn(HostKey<'_>) -> Option<String>,
+    ) {
+        match self {
+            of_one_group!(group, name) => *name = of_group(*group),
+            Self::LogFull {
+                groups,
+                group_names,
+            }
+            | Self::EntriesPileUp {
+                groups,
+                group_names,
+                ..
+            } => group_names.extend(groups.iter().filter_map(|&id| Some((id, of_group(id)?)))),
+            // This released variant can get no further field.
+            Self::Timer { group, error } => {
+                *error = format!("in {}, {error}", Label(*group, &of_group(*group)))
+            }
+            _ => {}
+        }
+        match self {
+            Self::Transfer {
+                replica, member, ..
+            } => *member = of_host(HostKey::Id(*replica)),
+            Self::Dns {
+                address, member, ..
+            }
+            | Self::Tls {
+                address, member, ..
+            }
+            | Self::Refused {
+                address, member, ..
+            } => *member = of_host(HostKey::Address(address)),
+            _ => {}
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    #[expect(clippy::too_many_lines, reason = "one text for each problem")]
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let group = self.label().map(|it| it.to_string()).unwrap_or_default();
+        match self {
+            Self::DiskFull => f.write_str("the disk is full, so this host rejects writes"),
+            Self::DiskNearlyFull => {
+                f.write_str("the disk is nearly full, so this host receives no replicas")
+            }
+            Self::MajorityLost {
+                name,
+                have_all_failed,
+                ..
+            } => match have_all_failed {
+                true => write!(f, "all replicas of group {name:?} have failed"),
+                false => write!(f, "group {name:?} has lost the majority of its replicas"),
+            },
+            Self::Isolated => f.write_str("this host hears no majority of the voters"),
+            Self::TooFewVoters {
+                working,
+                wanted,
+                learners,
+            } => {
+                write!(
+                    f,
+                    "too few members vote: {working} of {wanted}, and the working learners are {learners:?}"
+                )
+            }
+            Self::ReplicasMissing { count, names } => match count - names.len() {
+                0 => write!(f, "placed groups lack replicas: {names:?}"),
+                more => write!(f, "placed groups lack replicas: {names:?}, and {more} more"),
+            },
+            Self::ReplicaFailed { error, .. } => {
+                write!(f, "the replica of {group} has failed: {error}")
+            }
+            Self::AwaitsRecovery { .. } => {
+                write!(f, "{group} waits for the end of a recovery")
+            }
+            Self::DiskHanging => f.write_str("the disk does not answer"),
+            Self::Log { error } => write!(f, "the log does not work: {error}"),
+            Self::LogFull { groups, .. } if groups.is_empty() => {
+                f.write_str("writes wait until the log is compacted")
+            }
+            Self::LogFull {
+                groups,
+                group_names,
+            } => write!(
+                f,
+                "writes wait until the groups {} have compacted the log",
+                list(groups, group_names)
+            ),
+            Self::Machine {
+                operation, error, ..
+            } => {
+                let operation = match operation {
+                    Operation::Apply => "apply commands",
+                    Operation::Restore => "restore a snapshot",
+                    Operation::Snapshot => "write a snapshot",
+                    Operation::Flush => "make its state durable",
+                };
+                write!(f, "{group} cannot {operation}: {error}")
+            }
+            Self::Encoding { error, .. } => {
+                write!(f, "the state of {group} changes in its encoding: {error}")
+            }
+            Self::EntriesPileUp {
+                groups,
+                group_names,
+                bytes,
+            } => write!(
+                f,
+                "entries pile up: the groups {} keep {bytes} bytes",
+                list(groups, group_names)
+            ),
+            Self::Timer { error, .. } => write!(f, "a service has a fault: {error}"),
+            Self::MachineHanging { .. } => write!(
+                f,
+                "the state machine of {group} does not finish its commands, its snapshot, its opening or its removal"
+            ),
+            Self::CallsWait { members, .. } => write!(
+                f,
+                "the calls of {group} wait: {} must take part",
+                members.join(", ")
+            ),
+            Self::GroupFailed { error, .. } => write!(f, "{group} has stopped: {error}"),
+            Self::Transfer {
+                replica,
+                member,
+                error,
+                ..
+            } => write!(
+                f,
+                "the transfer of a snapshot of {group} with {} has failed: {error}",
+                member
+                    .clone()
+                    .unwrap_or_else(|| format!("replica {replica}"))
+            ),
+            Self::LeadershipWaits { to, .. } => {
+                write!(f, "{to} does not become the leader of {group}")
+            }
+            Self::Unreachable { name, address } => write!(f, "{name} does not answer at {address}"),
+            Self::Dns {
+                address,
+                member,
+                error,
+            } => write!(f, "{} cannot be resolved: {error}", place(member, address)),
+            Self::Tls {
+                address,
+                member,
+                error,
+            } => write!(
+                f,
+                "a connection with another host has failed in TLS ({}): {error}",
+                place(member, address)
+            ),
+            Self::Certificates { error } => f.write_str(error),
+            Self::Refused {
+                address,
+                member,
+                reason,
+            } => {
+                write!(
+                    f,
+                    "{} refuses connections: {reason}",
+                    place(member, address)
+                )
+            }
+            Self::NeedsUpgrade { reason, .. } => write!(
+                f,
+                "{group} needs an upgrade: this program cannot use {reason}"
+            ),
+            Self::Diverged { first, last, .. } => write!(
+                f,
+                "this replica of {group} has diverged from a majority between the indexes {first} and {last}"
+            ),
+            Self::MemberDiffers {
+                name, first, last, ..
+            } => write!(
+                f,
+                "in {group}, {name} has begun to differ from this host between the indexes {first} and {last}"
+            ),
+            Self::Clock => {
+                f.write_str("the clock of this host differs from those of other members")
+            }
+            Self::OtherCluster { address, cluster } => write!(
+                f,
+                "the listed host at {address} belongs to another cluster, {cluster}"
+            ),
+        }
+    }
+}

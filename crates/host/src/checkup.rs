@@ -1,0 +1,65 @@
+//! Judgements about whole hosts that need more than keepalives, and the answers for operators. They work with and without placement.
+//!
+//! * `cuts` finds the pairs of running hosts that cannot reach each other. Leaders and the planner avoid them.
+//! * `voters` keeps the wanted number of voters, or reports that a learner should vote.
+//! * `stopping` asks all hosts for their working replicas, and tells whether some hosts can be stopped.
+//! * `local` looks at each group that this host should run, for its readiness and its verification.
+//!
+//! The hosts exchange [`Message`]s in `Frame::Checkup`. None of them wakes a group, and safety depends on none of them.
+
+mod cuts;
+pub(crate) mod local;
+pub(crate) mod stopping;
+mod voters;
+
+use almadia::NodeId;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot::Sender;
+
+pub(crate) use self::cuts::CutDetector;
+use self::local::{Inspected, Scope};
+use self::stopping::{Roll, RollCalls, Standing};
+pub(crate) use self::voters::VoterKeeper;
+use crate::api::error::WriteError;
+use crate::api::status::Verification;
+use crate::placement::machine::encode;
+use crate::storage::log::GroupId;
+use crate::transport::{Frame, Transport};
+
+/// Identifies a roll call of a host: the number of its start, and its own number.
+type Ticket = (u32, u64);
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Message {
+    Probe(cuts::Probe),
+    /// The sender cannot reach these running hosts.
+    Cuts(Vec<u64>),
+    Zone(String),
+    /// Asks for the replicas of the receiver.
+    Call(Ticket),
+    /// One part of the answer, and the number of all parts. They can arrive in any order.
+    Answer(Ticket, Vec<Standing>, usize),
+}
+
+/// Messages with their receivers.
+pub(crate) type Outbox = Vec<(NodeId, Message)>;
+
+/// A call of a handle.
+pub(crate) enum CheckupRequest {
+    RollCall(Sender<Result<Roll, WriteError>>),
+    Inspect(Scope, Sender<Vec<Inspected>>),
+    Verify(GroupId, Sender<Result<Verification, WriteError>>),
+}
+
+#[derive(Default)]
+pub(crate) struct Checkup {
+    pub(crate) cuts: CutDetector,
+    pub(crate) voters: VoterKeeper,
+    pub(crate) roll_calls: RollCalls,
+}
+
+pub(crate) fn send(messages: Outbox, transport: &mut Transport) {
+    for (to, message) in messages {
+        transport.send(to, Frame::Checkup(encode(&message).into()));
+    }
+}

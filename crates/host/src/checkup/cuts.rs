@@ -1,0 +1,166 @@
+//! The detection of *cuts*: two running hosts of which at least one does not hear the other.
+//!
+//! A host sends probes to each silent member through a third host, and gets answers the same way. If probes keep arriving, both ends know
+//! the cut. They announce it to all members.
+
+use std::collections::BTreeMap;
+
+use almadia::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::{Message, Outbox};
+use crate::membership::{Cuts, Liveness};
+use crate::node::tuning::{CUT_TICKS, ELECTION_TICKS, PROBE_TICKS};
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    from: u64,
+    to: u64,
+    is_answer: bool,
+}
+
+/// The ticks of the first and of the last probe from a host, and the host that has passed the last one on.
+struct Proof {
+    first: u64,
+    last: u64,
+    via: NodeId,
+}
+
+#[derive(Default)]
+pub(crate) struct CutDetector {
+    proofs: BTreeMap<NodeId, Proof>,
+    /// What the other hosts have announced, and at which tick.
+    announced: BTreeMap<NodeId, (Vec<u64>, u64)>,
+}
+
+impl CutDetector {
+    pub(crate) fn probed(
+        &mut self,
+        (via, probe): (NodeId, Probe),
+        me: u64,
+        hosts: &Liveness,
+        now: u64,
+    ) -> Option<(NodeId, Message)> {
+        let (from, to) = (NodeId::new(probe.from)?, NodeId::new(probe.to)?);
+        if probe.to != me {
+            return (via == from && !hosts.is_lost(to)).then_some((to, Message::Probe(probe)));
+        }
+        let first = self.proofs.get(&from).map_or(now, |it| it.first);
+        let last = now;
+        self.proofs.insert(from, Proof { first, last, via });
+        let answer = Probe {
+            from: me,
+            to: probe.from,
+            is_answer: true,
+        };
+        (!probe.is_answer).then_some((via, Message::Probe(answer)))
+    }
+
+    pub(crate) fn note_announcement(&mut self, from: NodeId, others: Vec<u64>, now: u64) {
+        self.announced.insert(from, (others, now));
+    }
+
+    /// Passes the known cuts to `hosts`. Call this every [`PROBE_TICKS`].
+    pub(crate) fn tick(
+        &mut self,
+        me: u64,
+        others: &[NodeId],
+        hosts: &mut Liveness,
+        now: u64,
+    ) -> Outbox {
+        self.proofs.retain(|_, it| now - it.last <= CUT_TICKS);
+        self.announced.retain(|_, it| now - it.1 <= CUT_TICKS);
+        let running = Vec::from_iter(others.iter().copied().filter(|&it| !hosts.is_lost(it)));
+        // Some of the running hosts may be cut off from the silent one too.
+        let next = (now / PROBE_TICKS).checked_rem(running.len() as u64);
+        let probe = |&to: &NodeId| {
+            let known = self.proofs.get(&to);
+            let known = known.filter(|it| now - it.last <= PROBE_TICKS);
+            let via = known.map(|it| it.via).or(Some(running[next? as usize]))?;
+            let probe = Probe {
+                from: me,
+                to: to.get(),
+                is_answer: false,
+            };
+            Some((via, Message::Probe(probe)))
+        };
+        let silent = others.iter().filter(|&&it| hosts.is_lost(it));
+        let mut outbox = Vec::from_iter(silent.filter_map(probe));
+
+        // After a restart, a probe can arrive before the direct connection is there.
+        let lasting = self.proofs.iter();
+        let lasting = lasting.filter(|it| it.1.last - it.1.first >= ELECTION_TICKS);
+        let detours: BTreeMap<NodeId, NodeId> = lasting.map(|(&to, it)| (to, it.via)).collect();
+        let own = Vec::from_iter(detours.keys().map(|it| it.get()));
+        if !own.is_empty() {
+            outbox.extend(running.iter().map(|&it| (it, Message::Cuts(own.clone()))));
+        }
+        let all = self.announced.iter().map(|(host, it)| (host.get(), &it.0));
+        let pairs = all
+            .chain([(me, &own)])
+            .flat_map(|(host, others)| others.iter().map(move |&it| (host, it)));
+        hosts.set_cuts(Cuts::new(pairs), detours);
+        outbox
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(host: u64) -> NodeId {
+        NodeId::new(host).unwrap()
+    }
+
+    /// Runs the hosts 1 to 4, and returns for each whether it knows a cut between the first two.
+    fn run(ticks: u64, arrives: impl Fn(u64, u64, u64) -> bool) -> Vec<bool> {
+        let mut all = Vec::from_iter((1..=4).map(|_| <(CutDetector, Liveness)>::default()));
+        for now in 1..=ticks {
+            let mut queue = Vec::new();
+            for (me, (detector, hosts)) in (1..).zip(&mut all) {
+                let others = Vec::from_iter((1..=4).filter(|&it| it != me).map(id));
+                hosts.tick();
+                let heard = others.iter().filter(|it| arrives(it.get(), me, now));
+                heard.for_each(|&it| hosts.heard(it));
+                if now % PROBE_TICKS == 0 {
+                    let sent = detector.tick(me, &others, hosts, now);
+                    queue.extend(sent.into_iter().map(|it| (me, it)));
+                }
+            }
+            while let Some((from, (to, message))) = queue.pop() {
+                let (me, (detector, hosts)) = (to.get(), &mut all[to.get() as usize - 1]);
+                match message {
+                    _ if !arrives(from, me, now) => {}
+                    Message::Probe(it) => {
+                        let next = detector.probed((id(from), it), me, hosts, now);
+                        queue.extend(next.map(|it| (me, it)));
+                    }
+                    Message::Cuts(it) => detector.note_announcement(id(from), it, now),
+                    Message::Zone(_) | Message::Call(_) | Message::Answer(..) => unreachable!(),
+                }
+            }
+        }
+        all.iter()
+            .map(|it| it.1.cuts().misses(1, [2]) > 0)
+            .collect()
+    }
+
+    #[test]
+    fn all_hosts_learn_of_a_cut_in_one_direction() {
+        assert_eq!(run(100, |from, to, _| (from, to) != (1, 2)), [true; 4]);
+    }
+
+    #[test]
+    fn probes_find_the_host_that_reaches_both_ends() {
+        let is_cut = |first, second| first == 1 && second != 4;
+        let arrives = |from, to, _| !is_cut(from, to) && !is_cut(to, from);
+        assert_eq!(run(100, arrives), [true; 4]);
+    }
+
+    #[test]
+    fn a_dead_host_and_a_former_cut_are_no_cuts() {
+        assert_eq!(run(100, |from, to, _| from != 1 && to != 1), [false; 4]);
+        let arrives = |from, to, now| (from, to) != (1, 2) || now > 100;
+        assert_eq!(run(100 + 3 * CUT_TICKS, arrives), [false; 4]);
+    }
+}

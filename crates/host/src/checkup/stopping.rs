@@ -1,0 +1,375 @@
+//! Whether some hosts can be stopped now.
+//!
+//! In a *roll call*, each host lists its running replicas, and each leader adds which of its voters have its log. A voter counts only if
+//! both agree: its own host knows whether it works, and its leader whether it has caught up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use almadia::NodeId;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot::Sender;
+
+use super::{Message, Outbox, Ticket};
+use crate::api::error::WriteError;
+use crate::api::problem::Label;
+use crate::group::{Groups, RunningGroup};
+use crate::jobs::reply;
+use crate::membership::{Cuts, Liveness, host_of};
+use crate::node::tuning::{MAX_NAMED, SURVEY_TICKS};
+use crate::placement::Catalog;
+use crate::transport::in_parts;
+
+/// The result of [`can_stop`](crate::Replicated::can_stop). `Display` writes it for people.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct StopCheck {
+    /// The groups that would have no working majority without these members.
+    pub groups: Vec<GroupAtRisk>,
+}
+
+/// One group in a [`StopCheck`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct GroupAtRisk {
+    /// The id of the group.
+    pub group: u64,
+    /// The name of the group, if it is placed.
+    pub group_name: Option<String>,
+    /// The members that vote in the group. Empty if no leader has answered.
+    pub voters: Vec<String>,
+    /// Those that would remain, work, and have caught up.
+    pub remaining: Vec<String>,
+}
+
+impl StopCheck {
+    /// Returns whether each group keeps a working majority.
+    #[must_use]
+    pub fn is_safe(&self) -> bool {
+        self.groups.is_empty()
+    }
+}
+
+impl fmt::Display for StopCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_safe() {
+            return f.write_str("safe: each group keeps a working majority");
+        }
+        f.write_str("not safe. Wait for the repair, or check the other hosts of these groups:")?;
+        for it in self.groups.iter().take(MAX_NAMED) {
+            let (label, voters) = (Label(it.group, &it.group_name), &it.voters);
+            match voters.is_empty() {
+                true => write!(f, "\n{label} has no leader that answers"),
+                false => write!(
+                    f,
+                    "\n{label} would keep only {:?} of {voters:?}",
+                    it.remaining
+                ),
+            }?;
+        }
+        match self.groups.len().saturating_sub(MAX_NAMED) {
+            0 => Ok(()),
+            more => write!(f, "\nand {more} more"),
+        }
+    }
+}
+
+/// What a host reports about one of its replicas.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Standing {
+    group: u64,
+    replica: u64,
+    works: bool,
+    lead: Option<Box<Lead>>,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Lead {
+    term: u64,
+    /// The voters, and the former voters during a joint change.
+    voters: [Vec<u64>; 2],
+    caught_up: Vec<u64>,
+}
+
+/// The answers to a roll call, and the names for their ids.
+#[derive(Default)]
+pub(crate) struct Roll {
+    answers: BTreeMap<u64, Vec<Standing>>,
+    /// The name of each host.
+    members: BTreeMap<u64, String>,
+    catalog: Catalog,
+    cuts: Cuts,
+}
+
+struct RollCall {
+    roll: Roll,
+    /// The number of the parts that have arrived from each host whose answer is incomplete.
+    awaited: BTreeMap<NodeId, usize>,
+    since: u64,
+    caller: Sender<Result<Roll, WriteError>>,
+}
+
+#[derive(Default)]
+pub(crate) struct RollCalls {
+    count: u64,
+    running: BTreeMap<Ticket, RollCall>,
+}
+
+fn standing(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Standing {
+    let (node, members) = (group.raft.node(), group.raft.node().membership());
+    let has_log = |stored| {
+        stored >= node.commit_index() || !group.raft.is_asleep() && group.raft.has_caught_up(stored)
+    };
+    let has_caught_up = |&id: &NodeId| {
+        let progress = node.progress(id).filter(|_| !hosts.is_lost(id));
+        id == node.id() || progress.is_some_and(|it| has_log(it.match_index()))
+    };
+    let lead = || Lead {
+        term: node.current_term().0,
+        voters: [members.incoming(), members.outgoing()]
+            .map(|it| it.iter().map(|it| it.get()).collect()),
+        caught_up: Vec::from_iter(
+            (members.voters().into_iter().filter(has_caught_up)).map(NodeId::get),
+        ),
+    };
+    Standing {
+        group: group.id().0,
+        replica: node.id().get(),
+        works: is_fit && group.makes_progress() && !group.raft.is_held(),
+        lead: group.is_leader().then(|| Box::new(lead())),
+    }
+}
+
+/// `is_fit` says whether this host works.
+fn standings(groups: &Groups, (hosts, is_fit): (&Liveness, bool)) -> Vec<Standing> {
+    let members = groups.all().filter(|it| !it.raft.is_removed());
+    members.map(|it| standing(it, hosts, is_fit)).collect()
+}
+
+/// Answers the roll call of another host.
+pub(crate) fn answer(
+    (to, ticket): (NodeId, Ticket),
+    groups: &Groups,
+    hosts: (&Liveness, bool),
+) -> Outbox {
+    let voters = |it: &Standing| it.lead.as_ref().map_or(0, |it| it.voters[0].len());
+    let (all, max_bytes) = (
+        standings(groups, hosts),
+        groups.settings.max_message_bytes(),
+    );
+    let mut parts = Vec::from_iter(in_parts(all, max_bytes, |it| 32 * (1 + voters(it))));
+    parts.resize_with(parts.len().max(1), Vec::new);
+    let count = parts.len();
+    let message = |part| (to, Message::Answer(ticket, part, count));
+    parts.into_iter().map(message).collect()
+}
+
+impl RollCalls {
+    /// `start` is the number of this start of the host.
+    pub(crate) fn begin(
+        &mut self,
+        caller: Sender<Result<Roll, WriteError>>,
+        (me, start): (u64, u32),
+        (groups, catalog): (&Groups, Catalog),
+        hosts: (&Liveness, bool),
+    ) -> Outbox {
+        let (known, members) = (&groups.wanted().members.known, groups.member_ids());
+        let roll = Roll {
+            answers: [(me, standings(groups, hosts))].into(),
+            members: known.iter().map(|it| (it.0.0, it.1.name.clone())).collect(),
+            catalog,
+            cuts: hosts.0.cuts().clone(),
+        };
+        let others = members.into_iter().filter(|it| it.get() != me);
+        let asked = Vec::from_iter(others.filter(|&it| !hosts.0.is_lost(it)));
+        self.count += 1;
+        let call = RollCall {
+            roll,
+            awaited: asked.iter().map(|&it| (it, 0)).collect(),
+            since: groups.now(),
+            caller,
+        };
+        let ticket = (start, self.count);
+        self.keep_or_end(ticket, call);
+        let message = |to| (to, Message::Call(ticket));
+        asked.into_iter().map(message).collect()
+    }
+
+    fn keep_or_end(&mut self, ticket: Ticket, call: RollCall) {
+        match call.awaited.is_empty() {
+            true => reply(call.caller, Ok(call.roll)),
+            false => drop(self.running.insert(ticket, call)),
+        }
+    }
+
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        ticket: Ticket,
+        part: Vec<Standing>,
+        parts: usize,
+    ) {
+        if let Some(mut call) = self.running.remove(&ticket) {
+            if let Some(arrived) = call.awaited.remove(&from).map(|it| it + 1) {
+                call.awaited
+                    .extend((arrived < parts).then_some((from, arrived)));
+                call.roll
+                    .answers
+                    .entry(from.get())
+                    .or_default()
+                    .extend(part);
+            }
+            self.keep_or_end(ticket, call);
+        }
+    }
+
+    /// Ends the roll calls that have waited too long. An incomplete answer counts as none.
+    pub(crate) fn tick(&mut self, now: u64) {
+        let is_late = |it: &RollCall| now - it.since > SURVEY_TICKS;
+        while let Some(late) = self.running.first_entry().filter(|it| is_late(it.get())) {
+            let mut call = late.remove();
+            for host in call.awaited.into_keys() {
+                call.roll.answers.remove(&host.get());
+            }
+            reply(call.caller, Ok(call.roll));
+        }
+    }
+}
+
+/// The answers about one group.
+#[derive(Default)]
+struct Attendance<'a> {
+    lead: Option<&'a Lead>,
+    working: Vec<u64>,
+    /// Whether a host that is to stop has a running replica.
+    is_concerned: bool,
+}
+
+impl Roll {
+    fn name(&self, replica: u64) -> Option<&String> {
+        let members = &self.members;
+        members.get(&replica).or(members.get(&host_of(replica)))
+    }
+
+    fn names<'a>(&self, replicas: impl Iterator<Item = &'a u64>) -> Vec<String> {
+        let names: BTreeSet<_> = replicas.filter_map(|&it| self.name(it)).collect();
+        names.into_iter().cloned().collect()
+    }
+
+    /// Returns the groups that need one of the members with these names.
+    pub(crate) fn judge(&self, stopping: &BTreeSet<String>) -> Result<StopCheck, WriteError> {
+        let is_known = |name| self.members.values().any(|it| it == name);
+        if !stopping.iter().all(is_known) {
+            return Err(WriteError::NoSuchMember);
+        }
+        let stops = |replica: u64| self.name(replica).is_some_and(|it| stopping.contains(it));
+        let placed = self
+            .catalog
+            .groups()
+            .map(|it| (it.0, Attendance::default()));
+        let mut groups: BTreeMap<u64, Attendance<'_>> = placed.collect();
+        for it in self.answers.values().flatten() {
+            let group = groups.entry(it.group).or_default();
+            let leads = group.lead.into_iter().chain(it.lead.as_deref());
+            group.lead = leads.max_by_key(|it| it.term);
+            group.is_concerned |= stops(it.replica);
+            group
+                .working
+                .extend((it.works && !stops(it.replica)).then_some(it.replica));
+        }
+        // A silent host may still run, and vote in a part of the cluster that this host does not reach.
+        let answering = self.names(self.answers.keys());
+        let silent = Vec::from_iter(stopping.iter().filter(|it| !answering.contains(it)));
+        let is_silent = |&replica: &u64| self.name(replica).is_some_and(|it| silent.contains(&it));
+        let at_risk = |(group, it): (u64, Attendance<'_>)| {
+            let record = self.catalog.get(group);
+            let voters = || it.lead.iter().flat_map(|it| it.voters.iter().flatten());
+            let remains = |id: &&u64| {
+                it.working.contains(id) && it.lead.is_some_and(|it| it.caught_up.contains(id))
+            };
+            let lacks_majority = |half: &Vec<u64>| {
+                let remaining = || half.iter().filter(remains).copied();
+                let reached = |it| remaining().count() - self.cuts.misses(it, remaining());
+                !half.is_empty() && remaining().all(|it| reached(it) <= half.len() / 2)
+            };
+            let is_at_risk = match (it.lead, record) {
+                (Some(lead), _) => {
+                    voters().any(|&it| stops(it)) && lead.voters.iter().any(lacks_majority)
+                }
+                (None, Some(record)) => it.is_concerned || record.replicas.iter().any(is_silent),
+                (None, None) => it.is_concerned || !silent.is_empty(),
+            };
+            is_at_risk.then(|| GroupAtRisk {
+                group,
+                group_name: record.map(|it| it.about.name.clone()),
+                voters: self.names(voters()),
+                remaining: self.names(voters().filter(remains)),
+            })
+        };
+        let groups = groups.into_iter().filter_map(at_risk).collect();
+        Ok(StopCheck { groups })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lead(term: u64, voters: [&[u64]; 2], caught_up: &[u64]) -> Option<Box<Lead>> {
+        let (voters, caught_up) = (voters.map(<[u64]>::to_vec), caught_up.to_vec());
+        Some(Box::new(Lead {
+            term,
+            voters,
+            caught_up,
+        }))
+    }
+
+    /// Returns those of the hosts 1 to 4 that can be stopped. Each answer has a host, and whether its replica works.
+    fn stoppable<const N: usize>(answers: [(u64, bool, Option<Box<Lead>>); N]) -> Vec<u64> {
+        let answer = |(replica, works, lead)| {
+            let standing = Standing {
+                group: 1,
+                replica,
+                works,
+                lead,
+            };
+            (replica, vec![standing])
+        };
+        let roll = Roll {
+            answers: answers.map(answer).into(),
+            members: (1..=4).map(|it| (it, it.to_string())).collect(),
+            ..Roll::default()
+        };
+        assert_eq!(
+            roll.judge(&["5".to_owned()].into()),
+            Err(WriteError::NoSuchMember)
+        );
+        let is_safe = |it: &u64| roll.judge(&[it.to_string()].into()).unwrap().is_safe();
+        (1..=4).filter(is_safe).collect()
+    }
+
+    #[test]
+    fn a_voter_counts_only_if_it_answers_works_and_has_caught_up() {
+        let leader = |caught_up| (1, true, lead(1, [&[1, 2, 3], &[]], caught_up));
+        let [second, third] = [2, 3].map(|it| move |works| (it, works, None));
+        let all = [leader(&[1, 2, 3]), second(true), third(true)];
+        assert_eq!(stoppable(all), [1, 2, 3, 4]);
+        assert_eq!(stoppable([leader(&[1, 2, 3]), second(true)]), [3, 4]);
+        let sick = [leader(&[1, 2, 3]), second(true), third(false)];
+        assert_eq!(stoppable(sick), [3, 4]);
+        let behind = [leader(&[1, 2]), second(true), third(true)];
+        assert_eq!(stoppable(behind), [3, 4]);
+    }
+
+    #[test]
+    fn the_latest_leader_and_both_halves_of_a_change_count() {
+        let former = (2, true, lead(1, [&[1, 2, 3], &[]], &[1, 2, 3]));
+        let leader = (1, true, lead(2, [&[1, 2, 3], &[1, 2, 4]], &[1, 2, 3]));
+        assert_eq!(stoppable([leader, former, (3, true, None)]), [3, 4]);
+    }
+
+    #[test]
+    fn an_isolated_host_allows_nothing() {
+        assert_eq!(stoppable([(1, true, None)]), [0; 0]);
+    }
+}

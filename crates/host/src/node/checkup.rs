@@ -1,0 +1,94 @@
+//! The connections of the checkup to the other parts.
+
+use almadia::NodeId;
+
+use super::Engine;
+use super::event::Request;
+use super::tuning::PROBE_TICKS;
+use crate::api::error::WriteError;
+use crate::checkup::local::Inspector;
+use crate::checkup::{self, CheckupRequest, Message, Outbox, stopping};
+use crate::jobs::reply;
+use crate::membership::Features;
+use crate::placement::machine::decode;
+
+impl Engine {
+    pub(super) fn check_up(&mut self, request: CheckupRequest) {
+        let (groups, storage, parts) = (&mut self.groups, &self.storage, &self.placement);
+        match request {
+            CheckupRequest::RollCall(_) if groups.first().is_none_or(|it| it.is_removed()) => {}
+            CheckupRequest::RollCall(caller)
+                if !groups.all_members_have(Features::CHECKUP, &self.transport) =>
+            {
+                reply(caller, Err(WriteError::NeedsUpgrade))
+            }
+            CheckupRequest::RollCall(caller) => {
+                let hosts = (&self.neighbors.hosts, groups.is_host_fit(storage));
+                let (own, catalog) = (
+                    (storage.me(), storage.about.starts),
+                    parts.catalog.catalog(),
+                );
+                let all = (&*groups, catalog.shared());
+                let calls = self.checkup.roll_calls.begin(caller, own, all, hosts);
+                checkup::send(calls, &mut self.transport);
+            }
+            CheckupRequest::Inspect(scope, caller) => {
+                let inspector = Inspector {
+                    life_cycle: &self.life_cycle,
+                    storage,
+                    catalog: &parts.catalog,
+                    reconciler: &parts.reconciler,
+                };
+                reply(caller, inspector.inspect(scope, groups));
+            }
+            CheckupRequest::Verify(id, caller) => {
+                if let Some(key) = groups.get(id).map(|it| it.key()) {
+                    self.call(Request::Verify(Some(key), caller));
+                }
+            }
+        }
+    }
+
+    pub(super) fn receive_checkup(&mut self, from: NodeId, content: &[u8]) {
+        let (groups, hosts, part) = (&self.groups, &self.neighbors.hosts, &mut self.checkup);
+        let (me, now, mut outbox) = (self.storage.me(), groups.now(), Outbox::new());
+        match decode(content) {
+            Some(Message::Probe(it)) => outbox.extend(part.cuts.probed((from, it), me, hosts, now)),
+            Some(Message::Cuts(others)) => part.cuts.note_announcement(from, others, now),
+            Some(Message::Zone(zone)) => part.voters.note_zone(from, zone),
+            Some(Message::Call(ticket)) => {
+                let is_fit = groups.is_host_fit(&self.storage);
+                outbox = stopping::answer((from, ticket), groups, (hosts, is_fit));
+            }
+            Some(Message::Answer(ticket, replicas, parts)) => {
+                part.roll_calls.receive(from, ticket, replicas, parts)
+            }
+            None => {}
+        }
+        checkup::send(outbox, &mut self.transport);
+    }
+
+    pub(super) fn tick_checkup(&mut self) {
+        let (groups, hosts, part) = (
+            &mut self.groups,
+            &mut self.neighbors.hosts,
+            &mut self.checkup,
+        );
+        let (me, now) = (self.storage.me(), groups.now());
+        part.roll_calls.tick(now);
+        if now % PROBE_TICKS != 0 {
+            return;
+        }
+        let (mut others, earlier) = (groups.member_ids(), hosts.cuts().clone());
+        others.retain(|it| it.get() != me);
+        let mut outbox = part.cuts.tick(me, &others, hosts, now);
+        if *hosts.cuts() != earlier {
+            groups.wake_leaders(|_| true);
+        }
+        let hosts = (&*hosts, groups.is_host_fit(&self.storage));
+        if let Some(change) = part.voters.tick(groups, hosts, &mut outbox) {
+            self.members.request_once(change);
+        }
+        checkup::send(outbox, &mut self.transport);
+    }
+}

@@ -1,0 +1,284 @@
+//! The scenarios about cuts between hosts, the number of voters, and the answers for operators.
+
+use almadia_host::{Policy, Problem, State, StopCheck};
+
+use super::placement::{begin_with_group, cast, create_with_data, restart, set_paused, use_group};
+use super::sickness::{hang, hosts_of};
+use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
+use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::world::World;
+
+/// Nothing arrives from the first machine at the second one. With some seeds, the other direction fails too.
+fn cut(world: &mut World<'_>, from: usize, to: usize) {
+    world.cluster.network.cut_until[from][to] = FOREVER;
+    if world.dice.chance(500) {
+        world.cluster.network.cut_until[to][from] = FOREVER;
+    }
+}
+
+fn can_stop(world: &mut World<'_>, at: usize, members: &[usize]) -> StopCheck {
+    let names = members.iter().copied().map(name).collect();
+    let check = world.complete_on(at, |it| async move { it.can_stop(names).await });
+    check.expect("all members are known")
+}
+
+/// Returns those of the machines 1 to 3 that can be stopped.
+fn stoppable(world: &mut World<'_>) -> Vec<usize> {
+    (1..=3)
+        .filter(|&at| can_stop(world, 0, &[at]).is_safe())
+        .collect()
+}
+
+fn learners(world: &World<'_>, at: usize) -> Vec<usize> {
+    let (status, all) = (world.status(at, FIRST), 0..world.cluster.machines.len());
+    let is_learner = |at: &usize| status.learners.contains(&name(*at));
+    all.filter(|it| is_learner(it) && !status.members.contains_key(&name(*it)))
+        .collect()
+}
+
+fn lacks_voters(world: &World<'_>) -> bool {
+    world.has_problem(0, |it| matches!(it, Problem::TooFewVoters { .. }))
+}
+
+pub(super) fn leaders_avoid_a_cut(world: &mut World<'_>) {
+    let group = world.second_group();
+    let leader = world.calm();
+    let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    cut(world, leader, follower);
+    world.pass(10 * SECOND);
+    for group in [FIRST, group] {
+        assert!(world.status(third, group).is_leader, "group {group}");
+        [leader, follower]
+            .into_iter()
+            .for_each(|at| use_group(world, at, group));
+    }
+    assert!(
+        !can_stop(world, third, &[third]).is_safe(),
+        "the others reach each other"
+    );
+    assert!(can_stop(world, third, &[leader]).is_safe());
+}
+
+pub(super) fn a_move_ends_although_its_leader_cannot_reach_the_receiver(world: &mut World<'_>) {
+    let id = begin_with_group(world, 5);
+    let [leader, leaving, _] = cast(world, id);
+    cut(world, leader, 4);
+    world.move_placed(0, id, leaving, 4);
+    world.wait_for_calls("move");
+    assert!(hosts_of(world, id).contains(&4), "the move was given up");
+    [leader, 4]
+        .into_iter()
+        .for_each(|at| use_group(world, at, id));
+    cast(world, id);
+}
+
+pub(super) fn a_single_replica_is_drained_past_a_cut(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    set_paused(world, false);
+    world.operator.placed.replicas = Some((1, 1));
+    world.cluster.machines[0].fill_nearly(FOREVER);
+    world.change_policy(0, id, Policy::replicas(1));
+    world.wait_until("the group does not shrink", 60 * SECOND, |it| {
+        hosts_of(it, id).len() == 1
+    });
+    set_paused(world, true);
+    let from = hosts_of(world, id)[0];
+    cut(world, from, from % 3 + 1);
+    world.move_placed(0, id, from, from % 3 + 1);
+    world.pass(SECOND / 2);
+    set_paused(world, false);
+    world.wait_for_calls("move");
+    world.begin_change(None, Some(from));
+    world.wait_for_roles();
+    use_group(world, 0, id);
+}
+
+pub(super) fn a_host_can_stop_only_while_the_other_replicas_work(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [_, sick, _] = cast(world, id);
+    world.pass(5 * SECOND);
+    assert_eq!(stoppable(world), [1, 2, 3]);
+    assert!(!can_stop(world, 1, &[0]).is_safe(), "it is the only voter");
+    let both = can_stop(world, 0, &[1, 2]);
+    let named = world.operator.placed.known[&id].name.clone();
+    assert_eq!(both.groups[0].group_name, Some(named));
+    assert_eq!(both.groups[0].remaining, [name(3)]);
+
+    // The host answers, and its leader remembers that it has the whole log.
+    hang(world, sick, Hook::Open, id);
+    restart(world, sick);
+    world.pass(2 * SECOND);
+    assert_eq!(stoppable(world), [sick], "a replica is not open");
+    world.heal();
+    assert_eq!(stoppable(world), [1, 2, 3]);
+
+    let [_, sick, _] = cast(world, id);
+    hang(world, sick, Hook::Apply, id);
+    use_group(world, 0, id);
+    world.pass(7 * SECOND);
+    assert_eq!(stoppable(world), [sick], "a state machine hangs");
+}
+
+pub(super) fn a_host_with_a_dead_group_is_neither_ready_nor_verified(world: &mut World<'_>) {
+    world.cluster.climate.is_compared = true;
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    let [good, bad] = [(); 2].map(|()| create_with_data(world));
+    set_paused(world, true);
+    let verify = |world: &mut World<'_>| {
+        let found = world.complete_on(2, |it| async move { it.verify_all().await });
+        found.expect("the replicas are compared")
+    };
+    let found = verify(world);
+    let compared = Vec::from_iter(found.compared.iter().map(|it| it.group));
+    assert!(
+        found.is_confirmed() && compared.ends_with(&[good, bad]),
+        "{found}"
+    );
+
+    world.cluster.machines[2].add_defect(Defect {
+        group: Some(bad),
+        ..Defect::new(Hook::Open, Mishap::Fails, FOREVER)
+    });
+    restart(world, 2);
+    world.call_on(2, "ready", |it| async move { it.ready_all().await });
+    let (found, named) = (
+        verify(world),
+        world.operator.placed.known[&bad].name.clone(),
+    );
+    assert!(
+        world.is_calling("ready"),
+        "a host with a dead group is ready"
+    );
+    let unready = Vec::from_iter(found.unready.iter().map(|it| it.group));
+    assert!(!found.is_confirmed() && unready == [bad], "{found}");
+    let texts = [found.to_string(), world.status(2, FIRST).to_string()];
+    let is_named =
+        |it: &String| it.contains(&format!("group {named:?}")) && !it.contains(&bad.to_string());
+    assert!(texts.iter().all(is_named), "{texts:?}");
+    let locals = world.complete(2, |it| async move { it.local_replicas().await });
+    let failed = locals
+        .iter()
+        .filter(|it| matches!(it.status().state, State::Failed(_)));
+    assert!(failed.map(|it| it.group.id).eq([bad]));
+}
+
+pub(super) fn a_host_is_ready_only_when_its_groups_have_caught_up(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [_, at, _] = cast(world, id);
+    world.stop_for_long(at);
+    (0..10).for_each(|_| use_group(world, 0, id));
+    let count = world.view().progress(hosts_of(world, id)[0], id);
+    world.cluster.machines[at].slow_until = FOREVER;
+    world.start(at);
+    let ready = |world: &mut World<'_>| {
+        let result = world.complete_on(at, |it| async move { it.ready_all().await });
+        result.expect("the host runs")
+    };
+    ready(world);
+    assert!(world.view().progress(at, id) >= count, "a replica lags");
+    world.cluster.machines[at].slow_until = 0;
+
+    world.pass(10 * SECOND);
+    ready(world);
+    world.pass(SECOND / 10);
+    let locals = world.complete(at, |it| async move { it.local_replicas().await });
+    assert!(
+        world.cluster.climate.is_compared || locals[0].status().is_idle,
+        "a group has woken"
+    );
+}
+
+/// The machines 0 and 3, 1 and 4, and 2 and 5 share their zones.
+pub(super) fn the_cluster_keeps_its_voters_in_different_zones(world: &mut World<'_>) {
+    world.prepare_placement(6, 6, 3..=3);
+    world.begin_placement(6);
+    let id = create_with_data(world);
+    let keep = |world: &mut World<'_>, count| {
+        let result = world.complete_on(0, |it| async move { it.keep_voters(count).await });
+        result.expect("all members know the call");
+    };
+    keep(world, Some(3));
+    world.wait_until("too many members vote", 60 * SECOND, |it| {
+        learners(it, 0).len() == 3
+    });
+    let mut zones = Vec::from_iter(learners(world, 0).iter().map(|it| it % 3));
+    zones.sort_unstable();
+    assert_eq!(zones, [0, 1, 2]);
+
+    // Without replacements, the second failure would cost the majority.
+    let lost = [1, 2].map(|zone| {
+        if learners(world, 0).contains(&zone) {
+            zone + 3
+        } else {
+            zone
+        }
+    });
+    for at in lost {
+        world.stop_for_long(at);
+        world.wait_until("a lost voter stays", 60 * SECOND, |it| {
+            learners(it, 0).contains(&at)
+        });
+        assert!(
+            !learners(world, 0).contains(&((at + 3) % 6)),
+            "a zone has no voter"
+        );
+        world.pass(2 * SECOND);
+    }
+    [FIRST, id]
+        .into_iter()
+        .for_each(|group| use_group(world, 0, group));
+    keep(world, None);
+    world.operator.learners = learners(world, 0).into_iter().collect();
+}
+
+pub(super) fn a_drained_voter_is_missed_and_then_replaced(world: &mut World<'_>) {
+    world.prepare_placement(4, 4, 3..=3);
+    world.begin_placement(3);
+    create_with_data(world);
+    world.heal();
+    assert!(!lacks_voters(world));
+    world.begin_change(None, Some(2));
+    world.wait_for_roles();
+    world.wait_until("two voters are no problem", 5 * SECOND, lacks_voters);
+    let result = world.complete_on(0, |it| async move { it.keep_voters(Some(3)).await });
+    assert_eq!(result, Ok(()));
+    world.wait_until("no learner takes over", 20 * SECOND, |it| {
+        it.status(0, FIRST).members.len() == 3 && !lacks_voters(it)
+    });
+    world.operator.learners.clear();
+}
+
+pub(super) fn an_isolated_host_calls_no_group_lost(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    create_with_data(world);
+    world.cluster.network.isolate(2, FOREVER);
+    world.pass(20 * SECOND);
+    assert!(world.has_problem(2, |it| *it == Problem::Isolated));
+    assert!(!world.has_problem(2, |it| matches!(it, Problem::MajorityLost { .. })));
+    assert!(!world.has_problem(0, |it| *it == Problem::Isolated));
+    assert!(!can_stop(world, 2, &[0]).is_safe());
+}
+
+pub(super) fn a_fault_of_the_program_is_reported_and_moves_nothing(world: &mut World<'_>) {
+    let id = begin_with_group(world, 5);
+    set_paused(world, false);
+    cast(world, id);
+    let created = world.totals().replicas_created;
+    (0..5).for_each(|at| hang(world, at, Hook::Apply, id));
+    world.write(0, id, 100);
+    world.wait_until("the program is not blamed", 60 * SECOND, |world| {
+        world.has_problem(0, |it| {
+            matches!(
+                it,
+                Problem::MajorityLost {
+                    have_all_failed: true,
+                    ..
+                }
+            )
+        })
+    });
+    world.pass(20 * SECOND);
+    assert_eq!(world.totals().replicas_created, created);
+}
