@@ -4,10 +4,12 @@
 //! * `voters` keeps the wanted number of voters, or reports that a learner should vote.
 //! * `stopping` asks all hosts for their working replicas, and tells whether some hosts can be stopped.
 //! * `local` looks at each group that this host should run, for its readiness and its verification.
+//! * `joining` tells a new host which member it may have to replace.
 //!
 //! The hosts exchange [`Message`]s in `Frame::Checkup`. None of them wakes a group, and safety depends on none of them.
 
 mod cuts;
+pub(crate) mod joining;
 pub(crate) mod local;
 pub(crate) mod stopping;
 mod voters;
@@ -35,6 +37,8 @@ pub(crate) enum Message {
     /// The sender cannot reach these running hosts.
     Cuts(Vec<u64>),
     Zone(String),
+    /// The name of the receiver, which is not wanted, and the members that do not answer.
+    Vacancies(String, Vec<String>),
     /// Asks for the replicas of the receiver.
     Call(Ticket),
     /// One part of the answer, and the number of all parts. They can arrive in any order.

@@ -282,8 +282,8 @@ impl Placement {
         self.change(name, GroupOrder::Lead(to.to_owned())).await
     }
 
-    /// Pauses the planner of the cluster, for example during maintenance. Current moves end, but nothing is repaired, drained or balanced
-    /// until [`resume`](Self::resume). The pause outlasts restarts.
+    /// Pauses the planner of the cluster, for example during maintenance. Current moves end, even if one of their hosts fails. But nothing is
+    /// repaired, drained or balanced until [`resume`](Self::resume). The pause outlasts restarts.
     ///
     /// # Errors
     ///

@@ -81,6 +81,8 @@ pub(crate) struct Groups {
     pub(super) with_losses: Vec<GroupId>,
     /// The number of entries that all groups have applied since the last tick.
     pub(super) applied_entries: u64,
+    /// What the cluster has advised this new host, and at which tick.
+    pub(crate) advice: Option<(String, u64)>,
     pub(crate) jobs: Jobs<GroupDone>,
 }
 
@@ -105,6 +107,7 @@ impl Groups {
             untried: VecDeque::new(),
             with_losses: Vec::new(),
             applied_entries: 0,
+            advice: None,
             jobs: Jobs::new(),
         }
     }

@@ -7,9 +7,9 @@ use super::event::Request;
 use super::tuning::PROBE_TICKS;
 use crate::api::error::WriteError;
 use crate::checkup::local::Inspector;
-use crate::checkup::{self, CheckupRequest, Message, Outbox, stopping};
+use crate::checkup::{self, CheckupRequest, Message, Outbox, joining, stopping};
 use crate::jobs::reply;
-use crate::membership::Features;
+use crate::membership::{Features, Member, ReplicaId};
 use crate::placement::machine::decode;
 
 impl Engine {
@@ -63,9 +63,18 @@ impl Engine {
             Some(Message::Answer(ticket, replicas, parts)) => {
                 part.roll_calls.receive(from, ticket, replicas, parts)
             }
+            Some(Message::Vacancies(name, silent)) => {
+                self.groups.advice = Some((joining::explain(&name, &silent), now))
+            }
             None => {}
         }
         checkup::send(outbox, &mut self.transport);
+    }
+
+    pub(super) fn advise(&mut self, replica: ReplicaId, member: &Member) {
+        let advice = joining::advice(member, &self.groups, &self.neighbors.hosts, &self.transport);
+        let message = NodeId::new(replica.0).zip(advice);
+        checkup::send(Vec::from_iter(message), &mut self.transport);
     }
 
     pub(super) fn tick_checkup(&mut self) {

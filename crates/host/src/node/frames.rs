@@ -31,7 +31,8 @@ impl Engine {
                     self.advance_bootstrap();
                 }
                 Report::Candidate(replica, member) => {
-                    admission::asked(replica, &member, groups, storage, transport)
+                    admission::asked(replica, &member, groups, storage, transport);
+                    self.advise(replica, &member);
                 }
                 Report::OthersChanged => {
                     storage.store_others(&transport.starts, &transport.features)

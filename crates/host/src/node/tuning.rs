@@ -420,6 +420,9 @@ pub(crate) const CUT_TICKS: u64 = 3 * ELECTION_TICKS;
 /// Working voters are exchanged only after the members have been complete for this number of ticks.
 pub(crate) const VOTERS_CALM_TICKS: u64 = 3 * ELECTION_TICKS;
 
+/// A new host shows the advice of a member for this number of ticks.
+pub(crate) const ADVICE_TICKS: u64 = 3 * ELECTION_TICKS;
+
 /// A wait for all groups of a host looks at this number of groups in each tick.
 pub(crate) const MAX_INSPECTED: usize = 1024;
 

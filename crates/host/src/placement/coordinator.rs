@@ -202,7 +202,8 @@ impl Coordinator {
         let (view, head) = (&catalog.view, &catalog.view.catalog.head);
         let input = Some((head.index, view.health.clone(), may_balance));
         let is_busy = self.is_planning || catalog.authors.contains(&Author::Planner);
-        if !is_busy && !head.is_paused && self.planned != input {
+        let has_work = !head.is_paused || !view.catalog.moving.is_empty();
+        if !is_busy && has_work && self.planned != input {
             (self.is_planning, self.planned) = (true, input);
             let view = view.for_job();
             self.jobs.push(TypedJob::background(move || {

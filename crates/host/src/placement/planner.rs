@@ -30,9 +30,10 @@ struct Planner {
 pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -> Vec<Change> {
     let mut records = Vec::from_iter(std::mem::take(&mut view.catalog.records));
     records.retain(|(_, it)| !it.is_deleted() && !it.is_splitting());
+    let is_paused = view.catalog.head.is_paused;
     let kinds: BTreeSet<&String> = records.iter().map(|it| &it.1.about.kind).collect();
     let candidates = |kind: &String| {
-        let hosts = view.usable(kind).filter(|&it| view.is_well(it));
+        let hosts = view.usable(kind).filter(|&it| !is_paused && view.is_well(it));
         (kind.clone(), hosts.collect())
     };
     let candidates = kinds.into_iter().map(candidates).collect();
@@ -42,6 +43,12 @@ pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -
         max_moves,
         candidates,
     };
+    if is_paused {
+        let endings = records.iter().filter_map(|(id, it)| {
+            Some(Change::Group(*id, Some(it.epoch), planner.end_move(*id, it)?))
+        });
+        return endings.collect();
+    }
     // A move that does not end must not keep other groups from being repaired.
     let moving = records.iter().filter(|it| it.1.moving.is_some()).cloned();
     let (mut overdue, recent): (Vec<_>, Vec<_>) =
@@ -174,6 +181,20 @@ impl Planner {
             .put_leader_first(&mut hosts, Some(record.leader));
         self.count_change(record, &hosts);
         Some(GroupChange::Retarget(hosts, reason))
+    }
+
+    /// Ends a move that waits for a replica with a fault, while the planner is paused. The group gets no further replica.
+    fn end_move(&self, id: u64, record: &Record) -> Option<GroupChange> {
+        let is_faulty = |&it: &u64| self.fault(id, record, it) == Some(MoveReason::Repair);
+        let moving = record.moving.as_ref()?;
+        let mut awaited = moving.target.voters.iter().filter(|it| !moving.confirmed.contains(it));
+        awaited.find(|it| is_faulty(it))?;
+        self.complete(id, record).or_else(|| {
+            let mut hosts = self.mend(id, record, MoveReason::Repair)?;
+            self.choice(id, record).put_leader_first(&mut hosts, Some(record.leader));
+            // A paused catalog refuses all other reasons.
+            Some(GroupChange::Retarget(hosts, MoveReason::Operator))
+        })
     }
 
     /// Returns a voter that has to be repaired, if a majority has confirmed the move and it waits only for such voters.

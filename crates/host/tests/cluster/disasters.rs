@@ -4,6 +4,7 @@
 
 mod processes;
 mod program;
+mod sickness;
 
 use std::fs;
 use std::path::Path;

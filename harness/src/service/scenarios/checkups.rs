@@ -282,3 +282,14 @@ pub(super) fn a_fault_of_the_program_is_reported_and_moves_nothing(world: &mut W
     world.pass(20 * SECOND);
     assert_eq!(world.totals().replicas_created, created);
 }
+
+pub(super) fn a_new_host_names_the_member_that_it_may_replace(world: &mut World<'_>) {
+    world.calm();
+    world.stop_for_long(2);
+    world.operate(|_, console| console.put_into_service(3));
+    world.wait_until("a new host gives no advice", 20 * SECOND, |world| {
+        let state = world.cluster.handle(3, FIRST).map(|it| it.status().state);
+        state.is_some_and(|it| it.to_string().contains(r#"replace_member("c", "d")"#))
+    });
+    world.begin_change(Some(3), Some(2));
+}

@@ -64,17 +64,37 @@ pub(super) fn a_replica_without_progress_is_missing_and_then_replaced(world: &mu
     }
 }
 
-pub(super) fn a_slow_replica_stays(world: &mut World<'_>) {
-    let id = begin_with_group(world, 4);
-    let [_, slow, _] = cast(world, id);
-    set_paused(world, false);
-    let (created, end) = (world.totals().replicas_created, world.now() + 30 * SECOND);
-    world.cluster.machines[slow].slow_until = end;
+/// Disks and state machines are as slow as the manual allows, at random places and often without a break.
+pub(super) fn slow_disks_and_state_machines_cause_no_repair(world: &mut World<'_>) {
+    world.cluster.climate.repair_after = SECOND;
+    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES).filter(|_| world.dice.chance(500));
+    world.prepare_placement(4, 4, 3..=3);
+    world.begin_placement(3);
+    let groups = [(); 4].map(|()| create_with_data(world));
+    world.heal();
+    let (created, end) = (world.totals().replicas_created, world.now() + 25 * SECOND);
+    let hooks = [Hook::Apply, Hook::Answer, Hook::Snapshot, Hook::Restore, Hook::Flush];
+    let (chance, mut code_until) = ([30, 200, 1000][world.dice.position(3)], [0; 4]);
     while world.now() < end {
-        world.write(0, id, 100);
-        world.pass(SECOND / 5);
+        for (at, until) in code_until.iter_mut().enumerate() {
+            let (now, dice) = (world.now(), &mut world.dice);
+            let machine = &mut world.cluster.machines[at];
+            if machine.hangs_until + SECOND / 10 < now && dice.chance(chance) {
+                machine.hangs_until = now + dice.below(SECOND);
+            }
+            if *until + SECOND / 10 < now && dice.chance(chance) {
+                *until = now + dice.below(5 * SECOND);
+                machine.add_defect(Defect::new(hooks[dice.position(5)], Mishap::Hangs, *until));
+                machine.slow_until = if dice.chance(300) { *until } else { 0 };
+            }
+        }
+        let (at, group) = (world.dice.position(4), groups[world.dice.position(4)]);
+        world.write(at, group, 1 << 10);
+        world.read(at, group);
+        world.pass(SECOND / 10);
     }
-    assert_eq!(world.totals().replicas_created, created);
+    world.heal();
+    assert_eq!(world.totals().replicas_created, created, "a slow replica was replaced");
 }
 
 pub(super) fn an_opening_that_hangs_spares_other_groups(world: &mut World<'_>) {

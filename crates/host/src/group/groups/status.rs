@@ -11,9 +11,10 @@ use crate::api::status::State;
 use crate::api::status::published::{self, Leader};
 use crate::group::running::RunningGroup;
 use crate::membership::FIRST_GROUP;
+use crate::node::tuning::ADVICE_TICKS;
 use crate::storage::log::GroupId;
 
-fn state_of(group: &RunningGroup) -> State {
+fn state_of(group: &RunningGroup, advice: Option<&String>) -> State {
     let (members, me) = (group.raft.node().membership(), group.raft.node().id());
     let describe = |it: Problem| format!("{it}. {}", it.remedy());
     match (group.raft.is_removed(), members.contains(me)) {
@@ -21,7 +22,10 @@ fn state_of(group: &RunningGroup) -> State {
         (false, _) if group.is_paused() => {
             State::Paused(group.worst_problem().map(describe).unwrap_or_default())
         }
-        (false, false) => State::Waiting("the host has asked its cluster to add it".to_owned()),
+        (false, false) => {
+            let advice = advice.map(|it| format!(". {it}")).unwrap_or_default();
+            State::Waiting(format!("the host has asked its cluster to add it{advice}"))
+        }
         (false, true) if group.raft.takes_part(me) => State::Running,
         (false, true) => State::Waiting("the host is receiving the data of its cluster".to_owned()),
     }
@@ -40,7 +44,11 @@ impl Groups {
             true => State::Waiting(
                 "the host is leaving its cluster, but some groups still need it".to_owned(),
             ),
-            false => state_of(group),
+            false => {
+                let advice = self.advice.as_ref();
+                let recent = advice.filter(|it| id == FIRST_GROUP && self.now - it.1 < ADVICE_TICKS);
+                state_of(group, recent.map(|it| &it.0))
+            }
         };
         let mut status = group.status.lock();
         if let Some(leader) = node.leader().filter(|_| !group.shows_leader()) {

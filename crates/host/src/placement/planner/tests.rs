@@ -201,3 +201,37 @@ fn a_move_that_drops_no_replica_keeps_a_lost_voter() {
     let record = &view.catalog.records[&id];
     assert!(record.is_at_rest() && record.voters.contains(&voters[2]));
 }
+
+#[test]
+fn the_letter_case_of_a_zone_makes_no_difference() {
+    let mut view = cluster("aAbc", 5);
+    assert_eq!(settle(&mut view, false), [MoveReason::Zones; 5]);
+    let mut view = cluster("aAA", 0);
+    let profile = Profile {
+        zone: "a ".to_owned(),
+        ..Profile::default()
+    };
+    view.catalog.apply(Change::Register(3, profile)).unwrap();
+    assert!((1..=3).all(|it| view.is_in_zone(it, "a")));
+}
+
+#[test]
+fn a_paused_planner_ends_moves_without_new_replicas() {
+    for (lost, remaining) in [(4, [1, 2, 3]), (2, [1, 3, 4])] {
+        let mut view = cluster("aaaaa", 2);
+        let id = *view.catalog.records.keys().next().unwrap();
+        let moved = GroupChange::Retarget(vec![1, 2, 4], MoveReason::Operator);
+        for change in [Change::Pause(true), Change::Group(id, None, moved)] {
+            view.catalog.apply(change).unwrap();
+        }
+        let epoch = view.catalog.records[&id].epoch;
+        for voter in view.catalog.records[&id].target().to_vec() {
+            let confirm = Change::Group(id, None, GroupChange::Confirm(voter, epoch));
+            (lost == 2 && host_of(voter) != 2).then(|| view.catalog.apply(confirm));
+        }
+        lose(&mut view, &[lost]);
+        assert_eq!(settle(&mut view, true), [MoveReason::Operator]);
+        let hosts = BTreeSet::from_iter(hosts_of(&view.catalog.records[&id].replicas));
+        assert_eq!(hosts, remaining.into());
+    }
+}

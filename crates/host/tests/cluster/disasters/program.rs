@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
+use std::ops::Range;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::parent_id;
@@ -27,6 +28,7 @@ pub(super) const CHAIN: usize = 8;
 
 /// The longest time of a write of the chain, in milliseconds.
 static LONGEST_WAIT: AtomicU64 = AtomicU64::new(0);
+static WRITES: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Account {
@@ -40,6 +42,7 @@ pub(super) enum Change {
     Divide(u64),
     /// Adds notes of this size.
     Fill(usize),
+    Hang,
 }
 
 impl Service for Account {
@@ -52,6 +55,7 @@ impl Service for Account {
             Change::Divide(0) if env::var_os(FAULTY).is_none() => {}
             Change::Divide(by) => self.balance /= by,
             Change::Fill(bytes) => self.notes = "x".repeat(bytes),
+            Change::Hang => thread::sleep(Duration::MAX),
         }
         self.balance
     }
@@ -100,6 +104,14 @@ pub(super) enum Request {
     /// Keeps writing to this number of accounts. The first ones form a chain, which gets one write after the other.
     Load(usize),
     LongestWait,
+    /// Keeps writing to these accounts from 64 threads.
+    Spread(Range<usize>),
+    /// The number of these writes.
+    Writes,
+    CanStop(Vec<String>),
+    Ready,
+    /// Whether all groups are confirmed, and the number of the compared placed ones.
+    Verify,
     Status,
     Report,
     Recover(Vec<String>),
@@ -154,6 +166,20 @@ fn start_load(host: &Replicated<()>, accounts: usize) {
     }
 }
 
+fn spread_writes(host: &Replicated<()>, accounts: Range<usize>) -> Result<(), Failure> {
+    let find = |it: usize| block_on(host.placement().group(&it.to_string()));
+    let tenants: Vec<Tenant> = accounts.map(find).collect::<Result<_, _>>()?;
+    for own in tenants.chunks(tenants.len().div_ceil(64)).map(<[_]>::to_vec) {
+        thread::spawn(move || {
+            for tenant in own.iter().cycle() {
+                block_on(tenant.call(Change::Add(0))).unwrap();
+                WRITES.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+    }
+    Ok(())
+}
+
 fn answer(host: &Replicated<()>, request: Request) -> Result<Value, Failure> {
     let placement = host.placement();
     Ok(match request {
@@ -178,6 +204,15 @@ fn answer(host: &Replicated<()>, request: Request) -> Result<Value, Failure> {
         })?,
         Request::Load(accounts) => json!(start_load(host, accounts)),
         Request::LongestWait => json!(LONGEST_WAIT.swap(0, Ordering::Relaxed)),
+        Request::Spread(accounts) => json!(spread_writes(host, accounts)?),
+        Request::Writes => json!(WRITES.load(Ordering::Relaxed)),
+        Request::CanStop(members) => json!(block_on(host.can_stop(members))?),
+        Request::Ready => json!(block_on(host.with_timeout(Duration::from_secs(1)).ready_all())?),
+        Request::Verify => {
+            let found = block_on(host.verify_all())?;
+            let placed = found.compared.iter().filter(|it| it.group_name.is_some());
+            json!((found.is_confirmed(), placed.count()))
+        }
         Request::Status => json!(host.status()),
         Request::Report => json!(block_on(placement.report())?),
         Request::Recover(lost) => {

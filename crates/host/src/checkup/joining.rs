@@ -1,0 +1,41 @@
+//! The advice for a new host that no call has added. It has no log, so only the members know whom it may have to replace.
+
+use almadia::NodeId;
+
+use super::Message;
+use crate::group::Groups;
+use crate::membership::{Liveness, Member};
+use crate::transport::Transport;
+
+/// Returns the answer to the request of a new replica, if its name is not wanted and members are silent.
+pub(crate) fn advice(
+    candidate: &Member,
+    groups: &Groups,
+    hosts: &Liveness,
+    transport: &Transport,
+) -> Option<Message> {
+    let (wanted, name) = (groups.wanted(), &candidate.name);
+    let first = groups.first().filter(|_| !wanted.members.wanted.contains(name))?;
+    let is_silent = |&id: &NodeId| id != first.node().id() && !hosts.is_alive(id);
+    let mut silent = Vec::from_iter(groups.member_ids().into_iter().filter(is_silent));
+    // A host without a configured name is named after its first address. It can have changed this address since.
+    let was_there = |&id: &NodeId| transport.address(id) == Some(&candidate.address);
+    if silent.iter().any(was_there) {
+        silent.retain(was_there);
+    }
+    let names = silent.into_iter().filter_map(|it| first.name(it));
+    let names = Vec::from_iter(names.filter(|it| wanted.stays(it)));
+    (!names.is_empty()).then(|| Message::Vacancies(name.clone(), names))
+}
+
+/// Returns what the status of the new host `name` says about these silent members.
+pub(crate) fn explain(name: &str, silent: &[String]) -> String {
+    let old = match silent {
+        [only] => format!("{only:?}"),
+        _ => "old".to_owned(),
+    };
+    format!(
+        "No member is named {name:?}, and the members {silent:?} do not answer. If this host takes the place of one, call \
+         `replace_member({old}, {name:?})` on a member. Otherwise call `add_member`"
+    )
+}
