@@ -5,6 +5,7 @@
 //! * `groups` owns all running groups. It passes messages and ticks to them, and lets idle ones sleep.
 //! * `life_cycle` opens, closes and removes groups. `opener` is its job.
 //! * `compaction` decides which groups save their state, and which writes wait for room in the log.
+//! * `scrubber` reads the stored files in the background, and has damaged ones replaced.
 //!
 //! The way of a message: `Groups::step` passes it to the Raft node, and marks the group as *touched*. In the next round,
 //! `Groups::work` adds the new entries to the batch of the log, sends the answers, and starts a job for the committed entries.
@@ -20,6 +21,7 @@ mod proposals;
 pub(crate) mod raft;
 mod reads;
 mod running;
+mod scrubber;
 mod writes;
 
 pub(crate) use self::compaction::{Compaction, CompactionDone};
@@ -28,4 +30,5 @@ pub(crate) use self::life_cycle::{LifeCycle, LifeDone, LifeEvent, OpenRequest, O
 pub(crate) use self::proposals::Proposals;
 pub(crate) use self::raft::Group;
 pub(crate) use self::running::RunningGroup;
+pub(crate) use self::scrubber::{Scrubbed, Scrubber};
 pub(crate) use self::writes::Writes;

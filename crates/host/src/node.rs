@@ -50,7 +50,7 @@ use crate::api::status::published::{HostStatus, Published};
 use crate::checkup::Checkup;
 use crate::clock::Clock;
 use crate::cluster::{Bootstrap, HandOver, MemberChanges, Neighbors, Reporter};
-use crate::group::{Compaction, Groups, LifeCycle};
+use crate::group::{Compaction, Groups, LifeCycle, Scrubber};
 use crate::machine::AnyReplica;
 use crate::membership::{ClusterId, Plan};
 use crate::recovery::Agent;
@@ -69,6 +69,7 @@ pub struct Engine {
     groups: Groups,
     life_cycle: LifeCycle,
     compaction: Compaction,
+    scrubber: Scrubber,
     /// `None` as soon as this host belongs to a cluster.
     bootstrap: Option<Bootstrap>,
     /// The calls that wait until the first group runs. `None` afterwards.
@@ -101,6 +102,7 @@ impl Engine {
         let storage = Storage::new(log, snapshots, about, settings.limits.kept_bytes);
         let published = Arc::new(Published::new(storage.me(), settings.key_limits, now));
         let (settings, shown) = (Arc::new(settings), Arc::clone(&published));
+        let life_cycle = LifeCycle::new(settings.clone(), shown, first_replica, &storage);
         Self {
             random: directory.random,
             clock: Clock::new(now, tick, settings.has_leases),
@@ -108,7 +110,8 @@ impl Engine {
                 .then(|| Clock::new(now, MAX_TRANSPORT_TICK, false)),
             transport,
             groups: Groups::new(settings.clone(), now),
-            life_cycle: LifeCycle::new(settings.clone(), shown, first_replica, &storage),
+            scrubber: Scrubber::new(&settings, &storage, life_cycle.group_file()),
+            life_cycle,
             compaction: Compaction::new(settings.clone()),
             bootstrap: None,
             backlog: None,

@@ -29,15 +29,16 @@ use metrics::{counter, histogram};
 use self::files::AnyFiles;
 pub(crate) use self::group::{
     GroupStorage, PLACED, has_state, is_placed, is_temporary, is_to_recover, read_diverged,
-    read_first_voters, read_on_disk, read_version, write_blank, write_diverged, write_durable,
-    write_first_voters, write_on_disk, write_snapshot, write_to_recover, write_version,
+    read_first_voters, read_on_disk, read_version, snapshot_id, write_blank, write_diverged,
+    write_durable, write_first_voters, write_on_disk, write_snapshot, write_to_recover,
+    write_version,
 };
 pub(crate) use self::hold::{Hold, read_hold, write_hold};
 use self::host::{About, Others};
 pub(crate) use self::host::{
     HostDirectory, Random, read_acted, write_acted, write_fence, write_outdated,
 };
-use self::log::{Batch, Cleaning, GroupId, GroupLog, Log, LogError, Need};
+use self::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, Need};
 pub(crate) use self::reach::{Reach, entries_from, later_entries, reaches, take_over};
 use self::snapshots::Snapshots;
 pub(crate) use self::writer::{LogJob, LogReport, Writer};
@@ -46,8 +47,8 @@ use crate::api::problem::Problem;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::membership::{FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
 use crate::node::tuning::{
-    CLEAN_TICKS, ELECTION_TICKS, HANGING_TICKS, INLINE_WRITE_BYTES, INLINE_WRITE_TIME,
-    LOG_CHECK_TICKS, WRITE_RETRY_TICKS,
+    CLEAN_TICKS, DAMAGED_COPY_TICKS, ELECTION_TICKS, HANGING_TICKS, INLINE_WRITE_BYTES,
+    INLINE_WRITE_TIME, LOG_CHECK_TICKS, WRITE_RETRY_TICKS,
 };
 
 /// Something that waits until a batch is durable.
@@ -124,6 +125,9 @@ pub(crate) struct Storage {
     has_cleaned: bool,
     /// Whether a log with kept files is cleaned only every [`CLEAN_TICKS`]. That slows down writers that outrun a snapshot transfer.
     pub(crate) brakes: bool,
+    /// The files that cleaning has to replace, and the tick from which it tries to copy their entries again.
+    damaged: BTreeSet<FileId>,
+    next_damaged_copy: u64,
     /// The ticks from which the next cleaning and the next check are due.
     next_clean: u64,
     next_check: u64,
@@ -165,6 +169,8 @@ impl Storage {
             is_untidy: true,
             has_cleaned: false,
             brakes: false,
+            damaged: BTreeSet::new(),
+            next_damaged_copy: 0,
             next_clean: 0,
             next_check: LOG_CHECK_TICKS,
             write_time: Duration::ZERO,
@@ -315,7 +321,9 @@ impl Storage {
         if needs_cleaning && !self.is_cleaning && is_due {
             (self.is_cleaning, self.is_untidy) = (true, false);
             self.next_clean = self.now + CLEAN_TICKS;
-            let cleaning = Cleaning::new(stuck(), self.kept_bytes);
+            let mut cleaning = Cleaning::new(stuck(), self.kept_bytes);
+            cleaning.damaged.clone_from(&self.damaged);
+            cleaning.copies_damaged = self.now >= self.next_damaged_copy;
             self.jobs.push(LogJob::Clean(Box::new(cleaning)));
         }
         let jobs = mem::take(&mut self.jobs).into_iter();
@@ -337,6 +345,17 @@ impl Storage {
         if is_urgent {
             self.next_clean = 0;
         }
+    }
+
+    pub(crate) fn has_file(&self, id: FileId) -> bool {
+        self.log.has_file(id)
+    }
+
+    /// Sets the files that are damaged. The log is cleaned until they are gone.
+    pub(crate) fn replace_files(&mut self, damaged: BTreeSet<FileId>) {
+        planted!(DamagedLogStays => return);
+        self.is_untidy |= !damaged.is_empty();
+        self.damaged = damaged;
     }
 
     /// Advances the clock by one tick. `is_voter` is true if other hosts rely on this log.
@@ -377,12 +396,14 @@ impl Storage {
             }
             LogOutcome::Cleaned {
                 blocking,
+                failure,
                 kept,
                 rest,
             } => {
                 self.is_cleaning = rest.is_some();
                 self.jobs.extend(rest.map(LogJob::Copy));
-                self.cleaned(blocking, kept)
+                self.cleaned(failure, !kept.is_empty());
+                Consequence::Cleaned(blocking, kept)
             }
             LogOutcome::Checked(checked) => {
                 self.is_checking = false;
@@ -421,10 +442,13 @@ impl Storage {
         Consequence::Written(all)
     }
 
-    fn cleaned(&mut self, blocking: Result<Vec<Need>, LogError>, kept: Vec<Need>) -> Consequence {
-        self.is_untidy |= blocking.is_err() || !kept.is_empty();
-        let (blocking, failure) =
-            blocking.map_or_else(|error| (Vec::new(), Some(error)), |it| (it, None));
+    fn cleaned(&mut self, mut failure: Option<LogError>, has_kept: bool) {
+        self.is_untidy |= failure.is_some() || has_kept || !self.damaged.is_empty();
+        if failure.is_some() && !self.damaged.is_empty() {
+            self.next_damaged_copy = self.now + DAMAGED_COPY_TICKS;
+            // The log still works, as long as it need not shrink.
+            failure.take_if(|_| self.state.size_bytes <= self.state.max_bytes);
+        }
         self.has_cleaned = self.state.size_bytes <= self.state.max_bytes
             && !self.state.is_disk_full
             && failure.is_none();
@@ -434,7 +458,6 @@ impl Storage {
         if !self.is_cleaning {
             self.clean_failure = failure;
         }
-        Consequence::Cleaned(blocking, kept)
     }
 
     /// Returns whether a job has already taken longer than an election timeout.

@@ -28,7 +28,7 @@ pub(crate) use self::console::{Application, Console, Errand, Presence, Signal};
 pub(crate) use self::handle::{Either, Handle, PlacedHandle, backup_reader, either, wrapped};
 pub(crate) use self::jobs::Activity;
 use self::jobs::JobQueue;
-pub(crate) use self::machine::{Climate, Machine, SMALL_LOG_BYTES};
+pub(crate) use self::machine::{Climate, Machine, SCRUB_RATE, SMALL_LOG_BYTES};
 use self::network::{Direction, Network};
 pub(crate) use self::network::{FOREVER, MILLISECOND, ProcessId, SECOND, Time};
 pub(crate) use self::process::{Call, Running};

@@ -5,6 +5,7 @@
 //! each scenario its name, and a test with this name.
 
 mod checkups;
+mod damage;
 mod groups;
 mod keys;
 mod large;
@@ -58,6 +59,7 @@ enum Setting {
 const ALL: &[Sort] = &[Sort::Service, Sort::Memory, Sort::Disk];
 const BOTH: &[Sort] = &[Sort::Memory, Sort::Disk];
 const MEMORY: &[Sort] = &[Sort::Memory];
+const IN_MEMORY: &[Sort] = &[Sort::Service, Sort::Memory];
 const DISK: &[Sort] = &[Sort::Disk];
 const SERVICE: &[Sort] = &[Sort::Service];
 
@@ -150,6 +152,13 @@ scenarios! {
     storage::a_write_waits_for_a_majority_of_disks: Hosts(3), BOTH;
     storage::snapshots_without_a_log_are_refused: Hosts(1), MEMORY;
     storage::a_start_on_a_full_disk_frees_the_log: Hosts(1), DISK;
+    damage::snapshots_of_sleeping_groups_are_replaced: Placement, IN_MEMORY;
+    damage::damaged_log_files_are_replaced: Placement, ALL;
+    damage::damage_of_a_closed_group_is_reported: Hosts(3), MEMORY;
+    damage::small_files_are_replaced: Hosts(1), DISK;
+    damage::a_damaged_history_is_set_aside: Upgrade, SERVICE;
+    damage::a_disk_that_cannot_be_read_has_no_damaged_files: Hosts(1), MEMORY;
+    damage::the_check_keeps_its_rate: Hosts(2), MEMORY;
     transport::large_commands_cause_no_election: Hosts(3), BOTH;
     transport::waiting_writes_are_not_multiplied: Hosts(3), BOTH;
     transport::one_transfer_is_enough: Hosts(1), BOTH;

@@ -53,6 +53,10 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("kept-unsynced", "a kept file has its name before it is durable", Scenario("a_closed_group_stops_no_other")),
     ("copy-outdated", "a kept file restores entries that were replaced during the copy", Scenario("entries_are_replaced_during_their_copy")),
     ("damaged-end", "damage of the last write goes unnoticed after a normal stop", Scenario("lost_files_are_noticed")),
+    ("damaged-snapshot-stays", "a damaged snapshot is not replaced", Scenario("snapshots_of_sleeping_groups_are_replaced")),
+    ("damaged-log-stays", "a damaged log file is not replaced", Scenario("damaged_log_files_are_replaced")),
+    ("read-error-is-damage", "all files of a disk that fails count as damaged", Scenario("a_disk_that_cannot_be_read_has_no_damaged_files")),
+    ("remains-dropped", "a damaged history is replaced without a copy", Scenario("a_damaged_history_is_set_aside")),
     ("transfer-unchecked", "a received snapshot is not checked", Scenario("a_damaged_snapshot_is_replaced")),
     // Each disk is its own replica, and a cluster forms once.
     ("other-owner", "the data of another group is accepted", Scenario("foreign_data_is_refused")),

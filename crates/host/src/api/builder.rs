@@ -151,6 +151,16 @@ impl HostBuilder {
         self
     }
 
+    /// Limits the speed at which this host reads its stored files to find damage, in bytes per second. 0 turns this check off.
+    /// Default: 1 MiB.
+    ///
+    /// The host replaces a damaged file by itself if it can, and reports [`Problem::DamagedFile`](crate::Problem::DamagedFile) until
+    /// then. Each file counts as at least 64 KiB, and one pass over all files as at least 64 MiB.
+    pub fn scrub_bytes_per_second(mut self, bytes: u64) -> Self {
+        self.settings.scrub_bytes_per_second = bytes;
+        self
+    }
+
     /// Enables lease reads: the leader answers reads immediately, without asking the other hosts. All hosts of the cluster must
     /// have the same setting, so stop all of them before you change it.
     ///

@@ -61,6 +61,9 @@ pub struct Config {
     /// See [`HostBuilder::snapshot_bytes_per_second`].
     #[serde(default, deserialize_with = "size")]
     pub snapshot_bytes_per_second: Option<u64>,
+    /// See [`HostBuilder::scrub_bytes_per_second`].
+    #[serde(default, deserialize_with = "size")]
+    pub scrub_bytes_per_second: Option<u64>,
     /// See [`HostBuilder::lease_reads`].
     #[serde(default)]
     pub lease_reads: bool,
@@ -206,6 +209,10 @@ impl Host {
             .with(
                 config.snapshot_bytes_per_second,
                 HostBuilder::snapshot_bytes_per_second,
+            )
+            .with(
+                config.scrub_bytes_per_second,
+                HostBuilder::scrub_bytes_per_second,
             )
             .with(config.max_clock_offset, HostBuilder::max_clock_offset)
             .with(config.keep_keys, HostBuilder::keep_keys)

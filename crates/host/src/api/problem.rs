@@ -271,6 +271,15 @@ pub enum Problem {
         /// The learners that work.
         learners: Vec<String>,
     },
+    /// A stored file is damaged or missing, so the host or one of its groups would not start again. The host replaces the file as soon
+    /// as the groups that need it can save their states.
+    #[non_exhaustive]
+    DamagedFile {
+        /// The name of the file in the directory of the host.
+        file: String,
+        /// What is wrong with it.
+        error: String,
+    },
 }
 
 /// An operation of a state machine.
@@ -342,6 +351,10 @@ impl Problem {
             }
             Self::DiskHanging | Self::Log { .. } => {
                 "Check the disk. If it is broken, replace the host"
+            }
+            Self::DamagedFile { .. } => {
+                "Keep the host running, open its closed groups, and check its disk and its other problems. If this one stays, make a backup. \
+                 Then start the host with an empty directory while the other hosts are healthy, and keep the old one"
             }
             Self::LogFull { .. } => {
                 "Check the other problems of these groups. If their snapshots take long, or if you have to write a correction, raise `max_log_bytes`"

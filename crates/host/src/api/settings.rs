@@ -28,6 +28,8 @@ pub struct Limits {
     pub kept_bytes: u64,
     /// The size of the steps in which a snapshot is made durable.
     pub step_bytes: u64,
+    /// The number of bytes that one job of the check of the stored files reads.
+    pub scrub_bytes: u64,
     /// A paced replica gains at least this number of bytes on its leader in a tick.
     pub gain_bytes: u64,
     /// The size of all frames that wait in one lane. Further frames with users' data are dropped.
@@ -52,6 +54,7 @@ impl Default for Limits {
             allocation_bytes: 256 << 10,
             kept_bytes: 32 << 20,
             step_bytes: SYNC_BYTES,
+            scrub_bytes: 1 << 20,
             gain_bytes: 1 << 20,
             queued_bytes: 64 << 20,
             large_bytes: 1 << 20,
@@ -117,6 +120,7 @@ pub struct Settings {
     /// The limit of the log in bytes. The sizes of log files, messages and pieces of snapshots follow it.
     pub max_log_bytes: u64,
     pub(crate) snapshot_bytes_per_second: u64,
+    pub(crate) scrub_bytes_per_second: u64,
     pub(crate) has_leases: bool,
     pub(crate) may_poll: bool,
     pub(crate) zone: String,
@@ -164,6 +168,7 @@ impl Settings {
             replace_after: Duration::from_secs(30),
             max_log_bytes: Options::default().max_bytes,
             snapshot_bytes_per_second: 128 << 20,
+            scrub_bytes_per_second: 1 << 20,
             has_leases: false,
             may_poll: true,
             zone: String::new(),

@@ -2,13 +2,17 @@
 //!
 //! The file is a row of [`Record`]s in JSON, and only grows. A position contains a [`Mark`] instead of the list. A crash can take the
 //! state machine back to an earlier position, whose part of the file is still the same.
+//!
+//! The host keeps the content in memory too, so that it can replace a damaged file by one that fits all these positions.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::files::{AnyFiles, File, Files};
+use crate::storage::snapshots::INCOMPLETE;
 
 const NAME: &str = "groups";
 
@@ -35,16 +39,21 @@ pub(crate) struct GroupFile {
     files: AnyFiles,
     /// The length of the longest list that stays in the positions.
     max_listed: AtomicUsize,
+    /// The beginning of the file that positions can need.
+    content: Mutex<Vec<u8>>,
 }
 
 /// The public type `Replica` contains this one, and was released with this trait.
 impl std::panic::RefUnwindSafe for GroupFile {}
 
 impl GroupFile {
+    pub(crate) const NAME: &str = NAME;
+
     pub(crate) const fn new(files: AnyFiles) -> Self {
         Self {
             files,
             max_listed: AtomicUsize::new(usize::MAX),
+            content: Mutex::new(Vec::new()),
         }
     }
 
@@ -59,6 +68,8 @@ impl GroupFile {
 
     /// Replaces the file by an empty one. No position that can survive a crash may refer to the old one.
     pub(crate) fn create(&self) -> io::Result<Mark> {
+        let mut content = self.content.lock();
+        content.clear();
         self.files.create(NAME)?;
         self.files.sync_names()?;
         Ok(Mark::default())
@@ -74,11 +85,14 @@ impl GroupFile {
         for record in records {
             serde_json::to_writer(&mut bytes, &record)?;
         }
+        let mut content = self.content.lock();
         let file = self.files.open(NAME)?;
         file.write_at(&bytes, after.size_bytes)?;
         if !planted!(ListUnsynced) {
             file.sync()?;
         }
+        content.truncate(after.size_bytes as usize);
+        content.extend_from_slice(&bytes);
         let mut checksum = crc32fast::Hasher::new_with_initial(after.checksum);
         checksum.update(&bytes);
         Ok(Mark {
@@ -86,16 +100,51 @@ impl GroupFile {
             checksum: checksum.finalize(),
         })
     }
+
+    /// Continues with the file that a stored position refers to.
+    pub(super) fn resume(&self, mark: Mark) -> io::Result<()> {
+        *self.content.lock() = read_bytes(&self.files, mark)?;
+        Ok(())
+    }
+
+    /// Compares the file with its content in memory. Returns its size.
+    pub(crate) fn check(&self) -> io::Result<u64> {
+        let content = self.content.lock();
+        let mut bytes = vec![0; content.len()];
+        if !bytes.is_empty() {
+            let file = self.files.open(NAME)?;
+            file.drop_cache();
+            file.read_at(&mut bytes, 0)?;
+        }
+        let changed = || io::Error::new(io::ErrorKind::InvalidData, "it was changed");
+        let size = (bytes == *content).then_some(bytes.len() as u64);
+        size.ok_or_else(changed)
+    }
+
+    /// Writes the file again.
+    pub(crate) fn replace(&self) -> io::Result<()> {
+        let (content, draft) = (self.content.lock(), format!("{NAME}{INCOMPLETE}"));
+        let file = self.files.create(&draft)?;
+        file.write_at(&content, 0)?;
+        file.sync()?;
+        self.files.rename(&draft, NAME)?;
+        self.files.sync_names()
+    }
 }
 
-/// Returns the records up to a mark.
-pub(crate) fn read(files: &impl Files, mark: Mark) -> io::Result<Vec<Record>> {
+fn read_bytes(files: &impl Files, mark: Mark) -> io::Result<Vec<u8>> {
     let file = files.open(NAME)?;
     let mut bytes = vec![0; mark.size_bytes.min(file.size_bytes()?) as usize];
     file.read_at(&mut bytes, 0)?;
     if crc32fast::hash(&bytes) != mark.checksum {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it is damaged"));
     }
+    Ok(bytes)
+}
+
+/// Returns the records up to a mark.
+pub(crate) fn read(files: &impl Files, mark: Mark) -> io::Result<Vec<Record>> {
+    let bytes = read_bytes(files, mark)?;
     let records = serde_json::Deserializer::from_slice(&bytes).into_iter();
     Ok(records.collect::<Result<_, _>>()?)
 }

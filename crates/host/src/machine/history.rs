@@ -48,7 +48,7 @@ impl History {
 
     /// Returns the snapshot and the entries up to the applied entry `last`, as the backup of one group.
     pub(super) fn backup(&self, last: LogIndex) -> io::Result<impl Read + Send + use<>> {
-        let (log, id) = (self.log.clone(), self.snapshot_id()?);
+        let (log, id) = (&self.log, self.snapshot_id()?);
         let (size, state): (_, Box<dyn Read + Send>) = match id {
             Some(id) => (
                 self.snapshots.open_file(log.id(), id)?.0,
@@ -56,7 +56,14 @@ impl History {
             ),
             None => (0, Box::new(io::empty())),
         };
-        let mut prev_log = id.unwrap_or(LogId::ZERO);
+        Ok(Cursor::new(ReplicaBackup::header(size))
+            .chain(state)
+            .chain(self.entries(id.unwrap_or(LogId::ZERO), last)))
+    }
+
+    /// Returns the part of a backup that contains the entries after `prev_log`.
+    fn entries(&self, mut prev_log: LogId, last: LogIndex) -> impl Read + Send + use<> {
+        let log = self.log.clone();
         let entries = std::iter::from_fn(move || {
             let request =
                 EntriesRequest::new(prev_log.index.next(), last, ENTRIES_BYTES, Purpose::Scan);
@@ -74,9 +81,7 @@ impl History {
                 )))
             }))
         });
-        Ok(Cursor::new(ReplicaBackup::header(size))
-            .chain(state)
-            .chain(Joined::new(entries)))
+        Joined::new(entries)
     }
 
     /// Writes the [backup](Self::backup) into a file that only the operator deletes. Its name begins with `label`.
@@ -97,11 +102,29 @@ impl History {
             }
             // Only the new snapshot can repair this.
             Err(error) if is_permanent(&error) => {
-                tracing::warn!(%group, %error, "the earlier snapshot cannot be set aside")
+                self.set_remains_aside(&name, last, inspection)?;
+                tracing::warn!(%group, %error, "a snapshot lacks values, and the earlier one is damaged. Its remains and the entries are set aside")
             }
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Keeps a damaged snapshot and the entries after it in two files. They are no backup, but may have the only copy of some values.
+    fn set_remains_aside(
+        &self,
+        name: &str,
+        last: LogIndex,
+        inspection: &Inspection,
+    ) -> io::Result<()> {
+        let Some(id) = self.snapshot_id()?.filter(|_| !planted!(RemainsDropped)) else {
+            return Ok(());
+        };
+        let (snapshots, on_piece) = (&self.snapshots, || inspection.steps.add());
+        let file = format!("damaged-{name}.snapshot");
+        snapshots.copy_aside((self.log.id(), id), &file, &on_piece)?;
+        let file = format!("damaged-{name}.entries");
+        snapshots.write_state_aside(&file, &mut self.entries(id, last), &on_piece)
     }
 
     /// Returns the id in the name of a provisional snapshot. No entry has such a term, so the file never replaces another snapshot.

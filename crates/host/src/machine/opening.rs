@@ -142,8 +142,10 @@ impl Opening {
             // After an error, the group starts with its whole log.
             drop(self.free_log(&replica));
         }
-        replica.group_file =
-            (M::HAS_DISK && self.log.id() == FIRST_GROUP).then(|| Arc::clone(&self.group_file));
+        if M::HAS_DISK && self.log.id() == FIRST_GROUP {
+            let file = Arc::clone(&self.group_file);
+            replica.use_group_file(file).map_err(OpenError::State)?;
+        }
         let is_compared = self.divergence != Some(Divergence::Ignore);
         replica.results = is_compared.then(|| Items::new(replica.machine().rules().is_some()));
         Ok((replica, storage))

@@ -8,7 +8,7 @@ use tokio::sync::oneshot::Sender;
 use crate::api::error::WriteError;
 use crate::api::status::Verification;
 use crate::checkup::CheckupRequest;
-use crate::group::{CompactionDone, GroupDone, LifeDone, OpenRequest};
+use crate::group::{CompactionDone, GroupDone, LifeDone, OpenRequest, Scrubbed};
 use crate::jobs::{Queue, TypedJob, Worker};
 use crate::machine::{Caller, Reader, Waiter};
 use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
@@ -110,6 +110,7 @@ pub(super) enum Outcome {
     Group(Box<GroupDone>),
     LifeCycle(Box<LifeDone>),
     Compaction(Box<CompactionDone>),
+    Scrubber(Box<Scrubbed>),
     Coordinator(Box<CoordinatorDone>),
     Answer(Box<Answered>),
     Survey(Box<SurveyDone>),

@@ -26,6 +26,7 @@ impl Engine {
             Outcome::Group(done) => self.group_done(*done),
             Outcome::LifeCycle(done) => self.life_cycle.done(*done, groups, storage),
             Outcome::Compaction(done) => self.compaction.done(*done, groups, storage),
+            Outcome::Scrubber(done) => self.scrubber.done(*done, groups, storage),
             Outcome::Coordinator(done) => {
                 let (parts, settings) = (&mut self.placement, &self.settings);
                 parts

@@ -94,6 +94,7 @@ impl Engine {
         take(&mut placement.surveys.jobs, Outcome::Survey, jobs);
         take(&mut placement.coordinator.jobs, Outcome::Coordinator, jobs);
         take(&mut self.compaction.jobs, Outcome::Compaction, jobs);
+        take(&mut self.scrubber.jobs, Outcome::Scrubber, jobs);
         take(&mut self.agent.jobs, Outcome::Agent, jobs);
         take(&mut self.life_cycle.jobs, Outcome::LifeCycle, jobs);
         let transfers = self.transport.jobs();

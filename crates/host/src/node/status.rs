@@ -27,6 +27,7 @@ impl Engine {
             .chain(placement.router.problems(&placement.catalog, now))
             .chain(self.groups.awake().flat_map(RunningGroup::problems));
         let mut all: Vec<Problem> = (self.storage.problems())
+            .chain(self.scrubber.problems(now, &self.storage))
             .chain(self.compaction.problems(now))
             .chain(limited(of_groups))
             .chain(self.transport.problems())

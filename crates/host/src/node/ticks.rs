@@ -57,6 +57,7 @@ impl Engine {
         let (groups, storage, transport) =
             (&mut self.groups, &mut self.storage, &mut self.transport);
         self.compaction.tick(groups, storage, transport);
+        self.scrubber.tick(groups, storage);
         let stage = (self.bootstrap.is_some(), self.life_cycle.has_placement());
         self.neighbors.lacks_catalog = self.placement.catalog.has_failed(groups);
         self.neighbors.tick(stage, groups, storage, transport);

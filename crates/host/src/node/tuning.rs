@@ -53,6 +53,27 @@ pub(crate) const LOG_CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
 pub(crate) const INLINE_WRITE_BYTES: usize = 32 << 10;
 pub(crate) const INLINE_WRITE_TIME: Duration = Duration::from_millis(1);
 
+// The check of the stored files
+
+/// At a high rate, one job reads more than usual, but at most this number of bytes. `shutdown` waits for it.
+pub(crate) const MAX_SCRUB_BYTES: u64 = 16 << 20;
+
+/// A usual job opens at most this number of files, or looks at this number of groups without a snapshot.
+pub(crate) const SCRUB_FILES: u64 = 16;
+pub(crate) const SCRUB_GROUPS: u64 = 2048;
+
+/// A pass over all files takes at least the time of this number of usual jobs. Otherwise a few small files would be read all the time.
+pub(crate) const SCRUB_PASS_STEPS: u64 = 64;
+
+/// A file counts as damaged after this number of failed reads, with an election timeout between them.
+pub(crate) const SCRUB_ATTEMPTS: u8 = 3;
+
+/// The number of ticks between two looks at the damaged files.
+pub(crate) const SCRUB_REVIEW_TICKS: u64 = 10;
+
+/// The number of ticks before cleaning tries again to copy the entries of a damaged file.
+pub(crate) const DAMAGED_COPY_TICKS: u64 = 10 * ELECTION_TICKS;
+
 // Connections and snapshot transfers
 
 /// The longest time between two ticks of the transport.

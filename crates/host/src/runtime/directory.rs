@@ -146,25 +146,19 @@ impl Files for Directory {
 }
 
 /// Reserves space without writing it.
-#[cfg(any(
-    target_os = "linux",
-    target_os = "android",
-    target_os = "freebsd",
-    target_vendor = "apple"
-))]
+#[allow(unreachable_code, unused_variables, reason = "systems differ")]
 fn reserve(file: &fs::File, bytes: u64) -> io::Result<()> {
-    let flags = rustix::fs::FallocateFlags::empty();
-    rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, bytes))?;
-    file.set_len(bytes)
-}
-
-#[cfg(not(any(
-    target_os = "linux",
-    target_os = "android",
-    target_os = "freebsd",
-    target_vendor = "apple"
-)))]
-fn reserve(_: &fs::File, _: u64) -> io::Result<()> {
+    #[cfg(any(
+        target_os = "linux",
+        target_os = "android",
+        target_os = "freebsd",
+        target_vendor = "apple"
+    ))]
+    {
+        let flags = rustix::fs::FallocateFlags::empty();
+        rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, bytes))?;
+        return file.set_len(bytes);
+    }
     Err(Errno::NOSYS.into())
 }
 
@@ -203,5 +197,10 @@ impl File for fs::File {
 
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
+    }
+
+    #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
+    fn drop_cache(&self) {
+        let _ = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed);
     }
 }

@@ -108,6 +108,9 @@ pub trait File: Send + Sync + 'static {
     ///
     /// If the disk fails. In this case, all writes since the last successful call may be lost.
     fn sync(&self) -> io::Result<()>;
+
+    /// Asks the system to drop the file from its cache, so that the next reads reach the disk. The default does nothing.
+    fn drop_cache(&self) {}
 }
 
 /// A directory of any type. With it, the engine and the handles are the same code for real and for simulated disks.
@@ -222,5 +225,9 @@ impl File for AnyFile {
 
     fn sync(&self) -> io::Result<()> {
         self.0.sync()
+    }
+
+    fn drop_cache(&self) {
+        self.0.drop_cache();
     }
 }

@@ -259,6 +259,11 @@ pub(crate) fn has_state<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(SNAPSHOT).is_some() || is_to_recover(log)
 }
 
+/// Returns the last entry in the snapshot to which the log refers.
+pub(crate) fn snapshot_id<F: Files>(log: &GroupLog<F>) -> Option<LogId> {
+    Some(Snapshot::decode(log.value(SNAPSHOT)?).ok()?.last_included)
+}
+
 pub(crate) fn is_placed<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(PLACED).is_some()
 }

@@ -24,6 +24,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod checking;
 mod cleaning;
 mod end;
 mod extract;
@@ -60,7 +61,9 @@ pub use super::files::{File, Files};
 use super::files::{is_disk_full, remove_if_exists};
 pub use crate::runtime::directory::{Directory, sync_name};
 
+pub(crate) use self::checking::{FileCheck, FileId};
 pub(crate) use self::cleaning::Cleaning;
+pub(crate) use self::end::NAME as END_FILE;
 
 /// The id of a group. The log contains separate entries for each group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -285,6 +288,8 @@ pub struct Log<F: Files = Directory> {
     has_reserve: bool,
     /// The size of each log file in bytes, by its number.
     sizes: BTreeMap<u64, u64>,
+    /// The sequence number of the first frame of each log file, by its number.
+    first_sequences: BTreeMap<u64, u64>,
     /// The number of the oldest log file that must exist.
     first_number: u64,
     /// The format version of the newest log file.
@@ -523,6 +528,8 @@ impl<F: Files> Log<F> {
         self.shared.segments.write().insert(header.number, file);
         self.next_number += 1;
         self.sizes.insert(header.number, open.allocated);
+        self.first_sequences
+            .insert(header.number, header.first_sequence);
         (self.newest_version, self.values_bytes) = (header.version, values_bytes);
         // The old record stays true, and a later one replaces it.
         drop(self.record_end());

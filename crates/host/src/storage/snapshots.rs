@@ -27,7 +27,7 @@ use super::log::{Directory, File, Files, GroupId};
 /// The file extension of a complete snapshot.
 const COMPLETE: &str = ".snapshot";
 /// The file extension of a snapshot that is still being written.
-const INCOMPLETE: &str = ".incomplete";
+pub(crate) const INCOMPLETE: &str = ".incomplete";
 /// The name of the spare file: an old snapshot that only reserves disk space. If the disk is full, this file is removed to make
 /// room for the next snapshot.
 const SPARE: &str = "spare";
@@ -155,6 +155,17 @@ impl<F: Files> Snapshots<F> {
         }
     }
 
+    /// Like [`read`](Self::read), but avoids the cache of the system, and does not count as progress of the group.
+    pub(crate) fn read_from_disk(
+        &self,
+        group: GroupId,
+        id: LogId,
+    ) -> io::Result<Checked<impl Read + use<F>>> {
+        let (content, file) = self.open_file(group, id)?;
+        file.drop_cache();
+        Ok(Checked::new(FileReader::new(file, content), content))
+    }
+
     /// Opens the file of a snapshot, to send it to another host. Returns the size of the content, and a reader for the content
     /// and its checksum.
     ///
@@ -163,12 +174,7 @@ impl<F: Files> Snapshots<F> {
     /// If there is no such snapshot, or the file cannot be read.
     pub fn read_raw(&self, group: GroupId, id: LogId) -> io::Result<(u64, impl Read + use<F>)> {
         let (content, file) = self.open_file(group, id)?;
-        let size = content + CHECKSUM_BYTES as u64;
-        let file = FileReader {
-            file,
-            offset: 0,
-            size,
-        };
+        let file = FileReader::new(file, content);
         let capacity = content.min(PIECE_BYTES as u64) as usize;
         Ok((
             content,
@@ -418,7 +424,7 @@ fn named(name: &str, error: &io::Error) -> io::Error {
 }
 
 /// Returns the name of a snapshot file. Such names sort by group, and within a group by the last entry of the snapshot.
-fn name_of(group: GroupId, id: LogId) -> String {
+pub(crate) fn name_of(group: GroupId, id: LogId) -> String {
     let (index, term) = (id.index.0, id.term.0);
     format!("{:016x}-{index:016x}-{term:016x}{COMPLETE}", group.0)
 }
@@ -442,6 +448,17 @@ struct FileReader<T> {
     file: T,
     offset: u64,
     size: u64,
+}
+
+impl<T> FileReader<T> {
+    /// Creates a reader for `content_bytes` and their checksum.
+    const fn new(file: T, content_bytes: u64) -> Self {
+        Self {
+            file,
+            offset: 0,
+            size: content_bytes + CHECKSUM_BYTES as u64,
+        }
+    }
 }
 
 impl<T: File> Read for FileReader<T> {

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::files::AnyFiles;
 use super::log::{Batch, Cleaning, Log, LogError, Need};
@@ -40,7 +40,8 @@ pub(crate) enum LogOutcome {
     Copied(Box<Cleaning<AnyFiles>>),
     Cleaned {
         /// The groups that keep the oldest file in the log.
-        blocking: Result<Vec<Need>, LogError>,
+        blocking: Vec<Need>,
+        failure: Option<LogError>,
         /// The groups with entries in kept files.
         kept: Vec<Need>,
         /// The cleaning, if it continues after a copy.
@@ -91,6 +92,11 @@ impl Writer {
     /// Writes a batch before the waiting ones. These must not concern the same group.
     pub(crate) fn write_now(&self, batch: &Batch) -> Result<(), LogError> {
         self.log.lock().write(batch)
+    }
+
+    /// Waits until no job uses the log. All writes wait while the caller has it.
+    pub(crate) fn log(&self) -> MutexGuard<'_, Log<AnyFiles>> {
+        self.log.lock()
     }
 
     pub(crate) fn run(&self, job: LogJob) -> Option<LogReport> {
@@ -169,17 +175,22 @@ impl Writer {
         let max_bytes = if log.is_disk_full() {
             // Every file that can go helps. Moving entries into kept files would free nothing.
             cleaning.stuck.clear();
+            cleaning.damaged.clear();
             2 * log.reserve_bytes()
         } else {
             log.max_bytes()
         };
-        let blocking = log.clean_to(max_bytes, &mut cleaning);
+        let (blocking, failure) = match log.clean_to(max_bytes, &mut cleaning) {
+            Ok(blocking) => (blocking, None),
+            Err(error) => (log.blocking_after(&error, &cleaning), Some(error)),
+        };
         // A snapshot frees more space than it takes, but only when it is complete.
         if !self.snapshots.is_writing() {
             log.reserve();
         }
         LogOutcome::Cleaned {
             blocking,
+            failure,
             kept: log.kept_needs(),
             rest: Some(cleaning).filter(|it| it.is_interrupted()),
         }

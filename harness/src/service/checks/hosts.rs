@@ -169,6 +169,14 @@ impl Hosts {
 fn check_alarms(view: View<'_, '_>, at: usize, status: &Status, totals: &mut Totals) {
     let (cluster, is_undeclared) = (view.cluster, may_pause(view, at));
     for problem in &status.problems {
+        let machine = &cluster.machines[at];
+        let may_be_damaged =
+            machine.is_damaged || machine.has_harmed_file || cluster.totals.missing_files > 0;
+        assert!(
+            may_be_damaged || !matches!(problem, Problem::DamagedFile { .. }),
+            "{} raises a false alarm: {problem}",
+            name(at)
+        );
         let is_unknown = |error: &String| error.contains("this program cannot use");
         let (group, advice) = if let Problem::NeedsUpgrade { group, .. } = problem {
             totals.paused += 1;

@@ -77,7 +77,12 @@ impl Files for Unreliable<SimDisk> {
     }
 
     fn open(&self, name: &str) -> io::Result<Self::File> {
-        Ok(Unreliable(self.0.open(name)?, Arc::clone(&self.1)))
+        let mut breakdown = Arc::clone(&self.1);
+        if self.1.bad_files().contains(name) {
+            breakdown = Arc::default();
+            breakdown.reads.store(true, Relaxed);
+        }
+        Ok(Unreliable(self.0.open(name)?, breakdown))
     }
 
     fn create(&self, name: &str) -> io::Result<Self::File> {
@@ -85,7 +90,9 @@ impl Files for Unreliable<SimDisk> {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.rename(from, to)
+        self.0.rename(from, to)?;
+        self.1.bad_files().remove(to);
+        Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -114,6 +121,7 @@ impl File for Unreliable<SimFile> {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.1.read_bytes.fetch_add(buffer.len() as u64, Relaxed);
         match self.1.reads.load(Relaxed) {
             true => Err(io::Error::other("the simulated disk cannot be read")),
             false => File::read_at(&self.0, buffer, offset),

@@ -18,6 +18,9 @@ use crate::storage::{Place, SimDisk};
 /// The limit of the logs in most runs, in bytes. The minimum of the builder would make runs much slower.
 pub(crate) const SMALL_LOG_BYTES: u64 = 32 << 10;
 
+/// The rate at which the hosts check their files, in bytes per second.
+pub(crate) const SCRUB_RATE: u64 = 128 << 10;
+
 /// The settings, the software and the speed of the machines.
 #[derive(Clone, Debug)]
 pub(crate) struct Climate {
@@ -66,7 +69,10 @@ impl Climate {
             snapshot_padding: [0, 3 << 10, 40 << 10][dice.position(3)],
             job_time: [MILLISECOND, 5 * MILLISECOND, 30 * MILLISECOND][dice.position(3)],
             latency: [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)],
-            limits: Limits::default(),
+            limits: Limits {
+                scrub_bytes: 16 << 10,
+                ..Limits::default()
+            },
             is_cramped: false,
             is_compared: first == Sort::Service,
             forgets_keys: false,
@@ -91,6 +97,7 @@ impl Climate {
             allocation_bytes: 512,
             kept_bytes: 1,
             gain_bytes: 1,
+            scrub_bytes: 2 << 10,
             step_bytes: 2 << 10 << dice.below(4),
             queued_bytes: 4 << 10 << dice.below(4),
             large_bytes: 1 << 10,
@@ -164,6 +171,8 @@ pub(crate) struct Machine {
     pub(crate) has_rival: bool,
     /// Whether a fault has damaged the directory, so that the host may refuse it.
     pub(crate) is_damaged: bool,
+    /// Whether a file was ever changed, so that the host may report it.
+    pub(crate) has_harmed_file: bool,
     /// Whether the directory is an old copy.
     pub(crate) is_old_copy: bool,
 }
@@ -197,6 +206,7 @@ impl Machine {
             has_hanging_copies: false,
             has_rival: false,
             is_damaged: false,
+            has_harmed_file: false,
             is_old_copy: false,
         }
     }

@@ -15,7 +15,7 @@ use super::disk::Unreliable;
 use super::handle::{Either, either, wrapped};
 use super::jobs::{Activity, JobQueue, Work};
 use super::network::{ProcessId, SECOND, Time};
-use super::{Cluster, EQUAL_TIMERS, FIRST, name};
+use super::{Cluster, EQUAL_TIMERS, FIRST, SCRUB_RATE, name};
 use crate::service::checks::Record;
 use crate::service::code::{Code, Observed, Sort, Workshop, Wrapped};
 use crate::service::history::Point;
@@ -79,6 +79,7 @@ impl Cluster<'_> {
             .cluster((0..listed).map(|it| self.address(it)))
             .replace_after(Duration::from_secs(2))
             .snapshot_bytes_per_second(200 << 10)
+            .scrub_bytes_per_second(SCRUB_RATE)
             .max_log_bytes(0);
         if !machine.may_form {
             builder = builder.join();

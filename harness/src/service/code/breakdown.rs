@@ -3,10 +3,10 @@
 //! Jobs run on the thread of the simulator, so a call cannot really hang. It marks its job instead. The cluster then holds back
 //! everything that this job reports afterwards, and the later jobs of its queue, until the defect ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::panic::resume_unwind;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use almadia_host::host_engine::Agenda;
@@ -85,6 +85,9 @@ pub(crate) struct Breakdown {
     pub(crate) interrupts: AtomicBool,
     /// The host cannot read its own files.
     pub(crate) reads: AtomicBool,
+    /// The files that cannot be read until they are replaced.
+    bad_files: Mutex<BTreeSet<String>>,
+    pub(crate) read_bytes: AtomicU64,
     pub(crate) is_nearly_full: AtomicBool,
     /// How the program deviates from the others, and the only group in which it does.
     skew: Mutex<(Skew, Option<u64>)>,
@@ -109,6 +112,10 @@ impl Breakdown {
 
     pub(crate) fn defects(&self) -> MutexGuard<'_, Vec<Defect>> {
         locked(&self.defects)
+    }
+
+    pub(crate) fn bad_files(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        locked(&self.bad_files)
     }
 
     pub(crate) fn skew(&self) -> MutexGuard<'_, (Skew, Option<u64>)> {

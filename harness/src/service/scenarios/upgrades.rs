@@ -8,7 +8,7 @@ use crate::service::code::{Defect, Hook, Mishap, Sort};
 use crate::service::operator::{Operator, Rollout};
 use crate::service::world::World;
 
-fn begin(world: &mut World<'_>) {
+pub(super) fn begin(world: &mut World<'_>) {
     world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
     world.operator.rollout = Rollout::Manual;
 }
@@ -19,7 +19,7 @@ fn start_with(world: &mut World<'_>, at: usize, is_new: bool) {
     world.start(at);
 }
 
-fn install(world: &mut World<'_>, at: usize, is_new: bool) {
+pub(super) fn install(world: &mut World<'_>, at: usize, is_new: bool) {
     start_with(world, at, is_new);
     world.pass(3 * SECOND);
 }
@@ -38,7 +38,7 @@ fn has_notice(world: &World<'_>, at: usize, is_it: impl Fn(&Notice) -> bool) -> 
     world.status(at, FIRST).notices.iter().any(is_it)
 }
 
-fn finish(world: &mut World<'_>) {
+pub(super) fn finish(world: &mut World<'_>) {
     world.operator.rollout = Rollout::Forward;
     world.heal();
 }

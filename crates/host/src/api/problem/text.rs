@@ -187,6 +187,7 @@ impl fmt::Display for Problem {
                 write!(f, "{group} waits for the end of a recovery")
             }
             Self::DiskHanging => f.write_str("the disk does not answer"),
+            Self::DamagedFile { file, error } => write!(f, "file {file} is damaged: {error}"),
             Self::Log { error } => write!(f, "the log does not work: {error}"),
             Self::LogFull { groups, .. } if groups.is_empty() => {
                 f.write_str("writes wait until the log is compacted")

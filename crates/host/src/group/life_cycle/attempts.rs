@@ -191,6 +191,10 @@ impl LifeCycle {
             .allow_above(self.settings.limits.listed_groups);
     }
 
+    pub(crate) fn group_file(&self) -> Arc<GroupFile> {
+        Arc::clone(&self.attempts.group_file)
+    }
+
     fn opener(
         &self,
         key: ReplicaKey,

@@ -1,6 +1,7 @@
 //! The position that a state machine on a disk stores with each transaction.
 
 use std::io;
+use std::sync::Arc;
 
 use almadia::Snapshot;
 use almadia_proto::Decode;
@@ -8,6 +9,7 @@ use almadia_proto::Decode;
 use super::Replica;
 use crate::api::error::replica::ReplicaError;
 use crate::machine::Machine;
+use crate::machine::group_file::GroupFile;
 use crate::machine::state::State;
 
 impl<M: Machine> Replica<M> {
@@ -24,6 +26,15 @@ impl<M: Machine> Replica<M> {
         let stored = self.machine.apply_all(&[], |_| position);
         stored.map_err(ReplicaError::Disk)?;
         self.stored = self.state.last_applied;
+        Ok(())
+    }
+
+    /// Lets a replica that was just opened keep its list of groups in this file.
+    pub(crate) fn use_group_file(&mut self, file: Arc<GroupFile>) -> Result<(), ReplicaError> {
+        if let Some(mark) = self.state.groups.mark() {
+            file.resume(mark).map_err(ReplicaError::GroupFile)?;
+        }
+        self.group_file = Some(file);
         Ok(())
     }
 
@@ -71,12 +82,10 @@ impl<M: Machine> Replica<M> {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
-    use std::sync::Arc;
 
     use bytes::Bytes;
 
     use super::*;
-    use crate::machine::group_file::GroupFile;
     use crate::machine::{Command, DiskStateMachine, OnDisk, Task};
     use crate::storage::files::AnyFiles;
     use crate::storage::log::{Directory, GroupId};

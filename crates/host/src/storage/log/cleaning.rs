@@ -1,19 +1,26 @@
 //! The removal of old log files.
 //!
 //! Decides which files are still needed, and which groups must be compacted before the oldest file can go.
+//!
+//! A damaged log file has to go even if the log is small, and so do all files before it. Each run of entries has its own checksum, so a
+//! copy succeeds unless needed entries are damaged. Then only the compaction of their group helps.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::io;
 
 use super::kept::Draft;
-use super::{GroupId, KEPT, Log, LogError, NEW, Need, io_error, name_of};
+use super::{FileId, GroupId, KEPT, Log, LogError, NEW, Need, io_error, name_of};
 use crate::storage::files::Files;
 
 /// One cleaning of the log. It is interrupted for each kept file, so that the writers need not wait for the copy.
 pub(crate) struct Cleaning<F: Files> {
     /// Cleaning does not wait for these groups, but moves their entries into kept files.
     pub(crate) stuck: BTreeSet<GroupId>,
+    /// The files that have to be replaced.
+    pub(crate) damaged: BTreeSet<FileId>,
+    /// Whether entries are copied for this. The last attempt may have failed a moment ago.
+    pub(crate) copies_damaged: bool,
     /// No further kept file begins after this number of bytes.
     remaining_bytes: u64,
     /// The first log file that has begun during this cleaning.
@@ -25,10 +32,18 @@ impl<F: Files> Cleaning<F> {
     pub(crate) const fn new(stuck: BTreeSet<GroupId>, max_kept_bytes: u64) -> Self {
         Self {
             stuck,
+            damaged: BTreeSet::new(),
+            copies_damaged: true,
             remaining_bytes: max_kept_bytes,
             first_new: None,
             draft: None,
         }
+    }
+
+    /// Returns whether this log file or a later one is damaged.
+    fn has_damage_from(&self, number: u64) -> bool {
+        let next = self.damaged.range(FileId(number)..).next();
+        next.is_some_and(|it| !it.is_kept())
     }
 
     pub(crate) const fn is_interrupted(&self) -> bool {
@@ -70,12 +85,34 @@ impl<F: Files> Log<F> {
             Some(draft) => self.keep(draft)?,
             None => self.tidy_kept()?,
         }
+        let blocking = self.remove_oldest(max_bytes, cleaning)?;
+        if cleaning.copies_damaged && !cleaning.is_interrupted() && self.size_bytes() <= max_bytes {
+            cleaning.draft = self.draft_again(&cleaning.damaged);
+        }
+        Ok(blocking)
+    }
+
+    /// Returns the groups that have to be compacted after a cleaning has failed. It may have been unable to copy their entries.
+    pub(crate) fn blocking_after(&self, error: &LogError, cleaning: &Cleaning<F>) -> Vec<Need> {
+        let is_damaged = matches!(error, LogError::Damaged { .. });
+        let oldest = self.sizes.keys().next().filter(|&&it| {
+            cleaning.has_damage_from(it) || is_damaged && self.size_bytes() > self.max_bytes()
+        });
+        oldest.map(|&it| self.users_of(it)).unwrap_or_default()
+    }
+
+    fn remove_oldest(
+        &mut self,
+        max_bytes: u64,
+        cleaning: &mut Cleaning<F>,
+    ) -> Result<Vec<Need>, LogError> {
         // Each entry moves at most once. If that is not enough, the groups need too much space.
         let first_new = *cleaning.first_new.get_or_insert(self.next_number);
         while let Some((&oldest, _)) = self.sizes.first_key_value() {
             let is_small = self.size_bytes() <= max_bytes;
+            let may_stay = is_small && !cleaning.has_damage_from(oldest);
             if self.sizes.len() == 1 {
-                if is_small || oldest >= first_new {
+                if may_stay || oldest >= first_new {
                     break;
                 }
                 // The file that receives new entries cannot be removed.
@@ -86,8 +123,11 @@ impl<F: Files> Log<F> {
                 self.remove_segment(oldest)?;
                 continue;
             }
-            if is_small {
+            if may_stay {
                 break;
+            }
+            if is_small && !cleaning.copies_damaged {
+                return Ok(users);
             }
             let is_stuck = |it: &&Need| cleaning.stuck.contains(&it.group);
             let (stuck, others): (Vec<Need>, _) = users.iter().partition(is_stuck);
@@ -160,6 +200,7 @@ impl<F: Files> Log<F> {
         self.remove_file(number)?;
         self.shared.segments.write().remove(&number);
         self.sizes.remove(&number);
+        self.first_sequences.remove(&number);
         Ok(())
     }
 }

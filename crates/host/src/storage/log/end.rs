@@ -11,7 +11,7 @@ use std::io;
 
 use crate::storage::files::{File, Files, remove_if_exists};
 
-const NAME: &str = "end";
+pub(crate) const NAME: &str = "end";
 /// The distance between the slots, in bytes. They are in different sectors.
 const SLOT_BYTES: u64 = 512;
 const CONTENT_BYTES: usize = 32;
@@ -55,6 +55,18 @@ impl<F: File> End<F> {
             count: latest.map_or(0, |it| it.0),
             extent: latest.map(|it| it.1),
         })
+    }
+
+    /// Checks that a start would find the latest record.
+    pub(super) fn check(&self, files: &impl Files<File = F>) -> io::Result<()> {
+        if self.extent.is_none() {
+            return Ok(());
+        }
+        let file = files.open(NAME)?;
+        file.drop_cache();
+        let changed = || io::Error::new(io::ErrorKind::InvalidData, "it was changed or cut");
+        let record = read_slot(&file, self.count % 2)?.filter(|it| it.0 == self.count);
+        record.map(drop).ok_or_else(changed)
     }
 
     /// Makes this extent durable.

@@ -3,6 +3,7 @@
 //! Finds the position of an entry in the index, and reads the entry from the log files. This code never writes.
 
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,7 +13,7 @@ use parking_lot::RwLock;
 
 use super::index::{GroupIndex, Run};
 use super::record::decode_entry;
-use super::{Directory, GroupId, LogError, Shared, io_error};
+use super::{Directory, FileId, GroupId, LogError, Shared, io_error};
 use crate::storage::files::{File, Files};
 
 /// A reader for the log of one group. Clones are cheap. The reader sees a change as soon as the change is durable.
@@ -58,6 +59,21 @@ impl<F: Files> GroupLog<F> {
     #[must_use]
     pub fn other(&self, id: GroupId) -> Self {
         Self::new(id, Arc::clone(&self.shared))
+    }
+
+    /// Returns a reader for the group that follows this id. Its log can be empty.
+    pub(crate) fn after(&self, id: GroupId) -> Option<Self> {
+        let groups = self.shared.groups.read();
+        let (&id, index) = groups
+            .range((Bound::Excluded(id), Bound::Unbounded))
+            .next()?;
+        let (shared, index) = (Arc::clone(&self.shared), Arc::clone(index));
+        Some(Self { id, shared, index })
+    }
+
+    /// Returns whether the log still uses a file.
+    pub(crate) fn has_file(&self, id: FileId) -> bool {
+        self.shared.segments.read().contains_key(&id.0)
     }
 
     /// Returns the ids of all groups that have data in the log.

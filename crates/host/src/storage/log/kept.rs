@@ -12,7 +12,7 @@
 //! 2. The log contains the list of the kept files, so that it notices a missing one.
 //! 3. The newest log file has the format version 2. So a release that does not know kept files refuses the directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use almadia::LogIndex;
@@ -21,7 +21,7 @@ use super::extract::Extract;
 use super::index::Place;
 use super::record::{Batch, Record, read_batch};
 use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION_WITH_KEPT};
-use super::{GroupId, KEPT, Log, LogError, NEW_KEPT, NUMBER_BITS, Need, io_error};
+use super::{FileId, GroupId, KEPT, Log, LogError, NEW_KEPT, NUMBER_BITS, Need, io_error};
 use crate::storage::files::{File, Files};
 
 /// The group and the key of the value that lists the numbers of the kept files.
@@ -91,6 +91,16 @@ impl<F: Files> Log<F> {
             entries: self.extract(from, groups),
             written: None,
         }
+    }
+
+    /// Begins a new version of the first of these files that is a kept file.
+    pub(super) fn draft_again(&self, files: &BTreeSet<FileId>) -> Option<Draft<F>> {
+        let kept = self
+            .kept
+            .values()
+            .find(|it| files.contains(&FileId(it.id)))?;
+        let (users, _) = self.users_of_kept(kept);
+        Some(self.draft(kept.id, users.iter().map(|it| it.group)))
     }
 
     /// Completes a kept file.

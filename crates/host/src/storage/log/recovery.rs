@@ -44,6 +44,7 @@ impl<F: Files> Log<F> {
             buffer: Vec::new(),
             has_reserve: false,
             sizes: BTreeMap::new(),
+            first_sequences: BTreeMap::new(),
             first_number: 1,
             newest_version: VERSION,
             values_bytes: 0,
@@ -107,6 +108,7 @@ impl<F: Files> Log<F> {
             let (header, file) = self.open_file(number)?;
             let size = file.size_bytes().map_err(io_error(number))?;
             self.sizes.insert(number, size);
+            self.first_sequences.insert(number, header.first_sequence);
             self.newest_version = header.version;
             self.shared.segments.write().insert(number, Arc::new(file));
             Ok(header)

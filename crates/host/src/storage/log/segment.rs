@@ -129,9 +129,10 @@ pub(super) struct Frames<'a, F> {
     /// The bytes of the file from `buffered_at` on.
     buffer: Vec<u8>,
     buffered_at: u64,
+    buffer_bytes: u64,
 }
 
-/// The file is read in pieces of this size.
+/// By default, the file is read in pieces of this size.
 const BUFFER_BYTES: u64 = 1024 * 1024;
 
 impl<'a, F: File> Frames<'a, F> {
@@ -143,15 +144,27 @@ impl<'a, F: File> Frames<'a, F> {
             end: HEADER_BYTES as u64,
             buffer: Vec::new(),
             buffered_at: 0,
+            buffer_bytes: BUFFER_BYTES,
         })
+    }
+
+    /// Continues with the frame at `offset`, and reads at most `buffer_bytes` ahead.
+    pub(super) fn continue_at(&mut self, offset: u64, buffer_bytes: u64) {
+        (self.end, self.buffer_bytes) = (offset, buffer_bytes.min(BUFFER_BYTES));
+    }
+
+    /// Moves past the next frame, if it is valid and has this sequence number. Returns the length of its batch.
+    pub(super) fn skip(&mut self, sequence: u64) -> io::Result<Option<usize>> {
+        let length = self.find(self.end, |found| found == sequence)?;
+        self.end += length.map_or(0, frame_bytes);
+        Ok(length)
     }
 
     /// Reads the next frame, which begins at the offset `end`. If the frame is valid and has this sequence number, sets `end` to
     /// the offset after the frame.
     pub(super) fn next(&mut self, sequence: u64) -> io::Result<Found<'_>> {
-        if let Some(length) = self.find(self.end, |found| found == sequence)? {
-            let offset = self.end + FRAME_HEADER_BYTES as u64;
-            self.end += frame_bytes(length);
+        let offset = self.end + FRAME_HEADER_BYTES as u64;
+        if let Some(length) = self.skip(sequence)? {
             let batch = self.read(offset, length)?;
             return Ok(Found::Frame { batch, offset });
         }
@@ -192,7 +205,7 @@ impl<'a, F: File> Frames<'a, F> {
         let offset = offset.min(end);
         let buffered_to = self.buffered_at + self.buffer.len() as u64;
         if offset < self.buffered_at || end > buffered_to {
-            let until = end.max(self.size_bytes.min(offset + BUFFER_BYTES));
+            let until = end.max(self.size_bytes.min(offset + self.buffer_bytes));
             self.buffer.resize((until - offset) as usize, 0);
             self.buffered_at = offset;
             self.file.read_at(&mut self.buffer, offset)?;

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use almadia::LogId;
 use bytes::Bytes;
 
-use super::{Partial, Snapshots, name_of, write_checked};
+use super::{PIECE_BYTES, Partial, Snapshots, is_permanent, name_of, write_checked};
 use crate::storage::log::{File, Files, GroupId};
 
 const SET_ASIDE: &str = ".set-aside";
@@ -62,6 +62,27 @@ impl<F: Files> Snapshots<F> {
     ) -> io::Result<()> {
         self.fill_aside(name, |file| {
             write_checked(content, |piece| file.append(piece).map(|()| on_piece()))
+        })
+    }
+
+    /// Copies the file of a damaged snapshot as it is. Does nothing if it is missing or empty.
+    pub(crate) fn copy_aside(
+        &self,
+        (group, id): (GroupId, LogId),
+        name: &str,
+        on_piece: &dyn Fn(),
+    ) -> io::Result<()> {
+        let mut from = match self.read_raw(group, id) {
+            Err(error) if is_permanent(&error) => return Ok(()),
+            opened => opened?.1,
+        };
+        let mut piece = vec![0; PIECE_BYTES];
+        self.fill_aside(name, |file| {
+            while let length @ 1.. = from.read(&mut piece)? {
+                file.append(&piece[..length])?;
+                on_piece();
+            }
+            Ok(())
         })
     }
 

@@ -1,0 +1,206 @@
+//! Finds damaged files before they are needed, and has them replaced.
+//!
+//! One job at a time reads a part of the stored files: see `walk`. A pause follows that keeps the rate. The groups take no part in this,
+//! so they stay asleep.
+//!
+//! | damaged file | what replaces it |
+//! |---|---|
+//! | snapshot | a new snapshot, as soon as the replica runs and has a state that is at least as recent |
+//! | log file, kept file | cleaning: it copies the intact entries, and lets the groups of the others save their states |
+//! | `end`, `groups` | the job itself, from memory |
+//!
+//! Until then, the file is a [`Problem`].
+
+mod walk;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use metrics::counter;
+
+use self::walk::{Stop, Subject, Walk};
+use super::groups::Groups;
+use crate::api::problem::Problem;
+use crate::api::settings::Settings;
+use crate::jobs::{Jobs, TypedJob};
+use crate::machine::GroupFile;
+use crate::membership::ReplicaKey;
+use crate::node::tuning::{
+    ELECTION_TICKS, LOADING_TICKS, MAX_GROUP_PROBLEMS, MAX_SCRUB_BYTES, SCRUB_PASS_STEPS,
+    SCRUB_REVIEW_TICKS,
+};
+use crate::storage::{Storage, is_placed, snapshot_id};
+
+/// The result of a job.
+pub(crate) struct Scrubbed(Box<Walk>, walk::Report);
+
+/// A file that was found damaged, and is still needed.
+struct Damage {
+    error: String,
+    /// The last pass that has found it.
+    pass: u64,
+    /// The replica that was running when a snapshot was found, and whether it was asked for a new one.
+    replica: Option<(ReplicaKey, bool)>,
+}
+
+pub(crate) struct Scrubber {
+    /// The rate, and the least work of a job.
+    bytes_per_tick: f64,
+    step_bytes: u64,
+    /// `None` while a job runs, and if the check is turned off.
+    walk: Option<Box<Walk>>,
+    /// The tick of the next job, or of the running one.
+    next: u64,
+    /// The number of the current pass over all files, and the tick at which it has begun.
+    pass: u64,
+    pass_began: u64,
+    damaged: BTreeMap<Subject, Damage>,
+    /// The error of the last job, if it could read no file at all.
+    failure: Option<String>,
+    pub(crate) jobs: Jobs<Scrubbed>,
+}
+
+impl Scrubber {
+    pub(crate) fn new(settings: &Settings, storage: &Storage, group_file: Arc<GroupFile>) -> Self {
+        let (rate, step_bytes) = (settings.scrub_bytes_per_second, settings.limits.scrub_bytes);
+        let mut scrubber = Self {
+            bytes_per_tick: rate as f64 * settings.tick().as_secs_f64(),
+            step_bytes,
+            walk: (rate > 0).then(|| Box::new(Walk::new(storage, group_file, step_bytes))),
+            next: u64::MAX,
+            pass: 0,
+            pass_began: 0,
+            damaged: BTreeMap::new(),
+            failure: None,
+            jobs: Jobs::new(),
+        };
+        if rate > 0 {
+            // The start has just read the files.
+            scrubber.begin_pass(0);
+        }
+        scrubber
+    }
+
+    fn ticks_for(&self, bytes: u64) -> u64 {
+        (bytes as f64 / self.bytes_per_tick).ceil() as u64
+    }
+
+    fn begin_pass(&mut self, not_before: u64) {
+        let shortest = self.ticks_for(SCRUB_PASS_STEPS * self.step_bytes);
+        self.next = not_before.max(self.pass_began.saturating_add(shortest));
+        (self.pass, self.pass_began) = (self.pass + 1, self.next);
+    }
+
+    pub(crate) fn tick(&mut self, groups: &mut Groups, storage: &mut Storage) {
+        let now = groups.now();
+        if now % SCRUB_REVIEW_TICKS == 0 && !self.damaged.is_empty() {
+            self.review(groups, storage);
+        }
+        if let Some(mut walk) = self.walk.take_if(|_| now >= self.next) {
+            let bytes = (self.bytes_per_tick as u64).min(MAX_SCRUB_BYTES);
+            let bytes = bytes.max(self.step_bytes);
+            self.next = now;
+            self.jobs.push(TypedJob::background(move || {
+                let report = walk.step(bytes);
+                Some(Scrubbed(walk, report))
+            }));
+        }
+    }
+
+    pub(crate) fn done(&mut self, done: Scrubbed, groups: &mut Groups, storage: &mut Storage) {
+        let Scrubbed(walk, report) = done;
+        counter!("almadia_scrub_bytes").increment(report.read_bytes);
+        self.next = self.next.saturating_add(self.ticks_for(report.cost_bytes));
+        (self.walk, self.failure) = (Some(walk), None);
+        for (subject, error) in report.damaged {
+            if is_needed(subject, groups, storage) {
+                self.note(subject, error, groups);
+            }
+        }
+        match report.stop {
+            Stop::Limit => {}
+            Stop::End => {
+                counter!("almadia_scrub_passes").increment(1);
+                // The operator may have put a file back.
+                self.damaged.retain(|_, it| it.pass == self.pass);
+                self.begin_pass(self.next);
+            }
+            Stop::Error(failure) => {
+                self.failure = failure;
+                self.next = self.next.max(groups.now() + ELECTION_TICKS);
+            }
+        }
+        self.review(groups, storage);
+    }
+
+    fn note(&mut self, subject: Subject, error: String, groups: &mut Groups) {
+        let replica = match subject {
+            Subject::Snapshot(id, _) => groups.get(id).map(|it| (it.key(), false)),
+            Subject::End | Subject::Groups | Subject::Log(_) => None,
+        };
+        let damage = self.damaged.entry(subject).or_insert_with(|| {
+            counter!("almadia_damaged_files").increment(1);
+            groups.has_new_problem = true;
+            Damage {
+                error,
+                pass: 0,
+                replica,
+            }
+        });
+        damage.pass = self.pass;
+    }
+
+    /// Forgets the files that were replaced, and requests the replacement of the others.
+    fn review(&mut self, groups: &mut Groups, storage: &mut Storage) {
+        self.damaged.retain(|subject, damage| match *subject {
+            _ if !is_needed(*subject, groups, storage) => false,
+            Subject::End | Subject::Groups | Subject::Log(_) => true,
+            Subject::Snapshot(id, last) => {
+                let Some(group) = groups.get_mut(id) else {
+                    return true;
+                };
+                // Another run of the replica has read the file, or does not need it yet.
+                let own = damage.replica.as_mut().filter(|it| it.0 == group.key());
+                let Some((_, is_asked)) = own else {
+                    return false;
+                };
+                if !*is_asked && group.applied >= last.index && !planted!(DamagedSnapshotStays) {
+                    (*is_asked, group.has_bad_snapshot) = (true, true);
+                    groups.wake(id);
+                    return true;
+                }
+                // The new snapshot can have the name of the old one.
+                !*is_asked || group.has_bad_snapshot
+            }
+        });
+        let files = self.damaged.keys().filter_map(|it| match *it {
+            Subject::Log(file) => Some(file),
+            Subject::End | Subject::Groups | Subject::Snapshot(..) => None,
+        });
+        storage.replace_files(files.collect());
+    }
+
+    pub(crate) fn problems(&self, now: u64, storage: &Storage) -> impl Iterator<Item = Problem> {
+        let first = self.damaged.iter().take(MAX_GROUP_PROBLEMS);
+        let damaged = first.map(|(subject, it)| Problem::DamagedFile {
+            file: subject.name(),
+            error: it.error.clone(),
+        });
+        let hangs = self.walk.is_none() && now.saturating_sub(self.next) > LOADING_TICKS;
+        let hanging = (hangs && !storage.is_hanging()).then_some(Problem::DiskHanging);
+        let failure = self.failure.clone().map(|error| Problem::Log { error });
+        damaged.chain(hanging).chain(failure)
+    }
+}
+
+fn is_needed(subject: Subject, groups: &Groups, storage: &Storage) -> bool {
+    match subject {
+        Subject::End | Subject::Groups => true,
+        Subject::Log(file) => storage.has_file(file),
+        Subject::Snapshot(id, last) => {
+            // A placed replica that does not run reports its own failure, or is being removed. Its files go before its log.
+            let log = storage.log(id);
+            snapshot_id(&log) == Some(last) && (groups.contains(id) || !is_placed(&log))
+        }
+    }
+}

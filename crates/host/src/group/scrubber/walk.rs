@@ -1,0 +1,229 @@
+//! The job that reads the stored files one after the other, and decides whether they are damaged.
+//!
+//! It reads what a start or another host would need: the small files, the log, and each snapshot to which the log refers. A start ignores a
+//! damaged provisional snapshot, so these are not read.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use almadia::LogId;
+
+use crate::machine::GroupFile;
+use crate::membership::FIRST_GROUP;
+use crate::node::tuning::{SCRUB_ATTEMPTS, SCRUB_FILES, SCRUB_GROUPS};
+use crate::storage::files::{AnyFiles, File, Files};
+use crate::storage::log::{END_FILE, FileCheck, FileId, GroupId, GroupLog};
+use crate::storage::snapshots::{self, PIECE_BYTES, Snapshots, is_permanent};
+use crate::storage::{Storage, Writer, snapshot_id};
+
+/// A stored file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Subject {
+    End,
+    Groups,
+    Log(FileId),
+    Snapshot(GroupId, LogId),
+}
+
+impl Subject {
+    pub(super) fn name(self) -> String {
+        match self {
+            Self::End => END_FILE.to_owned(),
+            Self::Groups => GroupFile::NAME.to_owned(),
+            Self::Log(file) => file.name(),
+            Self::Snapshot(group, last) => snapshots::name_of(group, last),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Report {
+    pub(super) read_bytes: u64,
+    /// Also counts the work for each file and for each group.
+    pub(super) cost_bytes: u64,
+    pub(super) damaged: Vec<(Subject, String)>,
+    pub(super) stop: Stop,
+}
+
+/// Why a job has ended.
+#[derive(Default)]
+pub(super) enum Stop {
+    #[default]
+    Limit,
+    /// It has read the last file.
+    End,
+    /// The disk has returned an error, so the next job repeats the read. Contains the error if other files cannot be read either.
+    Error(Option<String>),
+}
+
+enum Position {
+    End,
+    Groups,
+    Log(FileCheck),
+    /// The file stays open, because a new snapshot with other bytes can get its name.
+    Snapshot(GroupId, LogId, Option<Box<dyn Read + Send>>),
+    /// The search for a snapshot continues after this group.
+    After(GroupId),
+}
+
+pub(super) struct Walk {
+    writer: Arc<Writer>,
+    log: GroupLog<AnyFiles>,
+    snapshots: Arc<Snapshots<AnyFiles>>,
+    group_file: Arc<GroupFile>,
+    step_bytes: u64,
+    position: Position,
+    /// The number of jobs in a row that could not read at this position, although the disk works.
+    failures: u8,
+}
+
+impl Walk {
+    pub(super) fn new(storage: &Storage, group_file: Arc<GroupFile>, step_bytes: u64) -> Self {
+        Self {
+            writer: Arc::clone(&storage.writer),
+            log: storage.log(FIRST_GROUP),
+            snapshots: Arc::clone(&storage.snapshots),
+            group_file,
+            step_bytes,
+            position: Position::End,
+            failures: 0,
+        }
+    }
+
+    /// Continues for about `max_bytes`.
+    pub(super) fn step(&mut self, max_bytes: u64) -> Report {
+        let mut report = Report::default();
+        while report.cost_bytes < max_bytes && matches!(report.stop, Stop::Limit) {
+            let mut read_bytes = 0;
+            let result = self.read(max_bytes - report.cost_bytes, &mut read_bytes);
+            report.read_bytes += read_bytes;
+            report.cost_bytes += match matches!(self.position, Position::After(_)) {
+                true => self.step_bytes.div_ceil(SCRUB_GROUPS),
+                false => read_bytes.max(self.step_bytes / SCRUB_FILES),
+            };
+            if let Some(stop) = result.as_ref().err().and_then(|it| self.retry(it)) {
+                report.stop = stop;
+                break;
+            }
+            self.failures = 0;
+            match result {
+                Ok(false) => continue,
+                Ok(true) => {}
+                Err(error) => report.damaged.extend(self.confirm(&error)),
+            }
+            if !self.advance() {
+                report.stop = Stop::End;
+            }
+        }
+        report
+    }
+
+    /// Returns whether the file has ended.
+    fn read(&mut self, max_bytes: u64, read_bytes: &mut u64) -> io::Result<bool> {
+        match &mut self.position {
+            Position::End => self.writer.log().check_end_file().map(|()| true),
+            Position::Groups => {
+                *read_bytes = self.group_file.check()?;
+                Ok(true)
+            }
+            Position::Log(check) => check.step(self.snapshots.files(), max_bytes, read_bytes),
+            Position::Snapshot(group, last, reader) => {
+                if snapshot_id(&self.log.other(*group)) != Some(*last) {
+                    return Ok(true);
+                }
+                let reader = match reader {
+                    Some(reader) => reader,
+                    None => reader.insert(Box::new(self.snapshots.read_from_disk(*group, *last)?)),
+                };
+                let mut piece = vec![0; PIECE_BYTES.min(max_bytes as usize)];
+                let length = reader.read(&mut piece)?;
+                *read_bytes = length as u64;
+                // Only the read at the end compares the checksum.
+                Ok(length < piece.len() && reader.read(&mut piece)? == 0)
+            }
+            Position::After(_) => Ok(true),
+        }
+    }
+
+    /// Returns `None` if an error shows that the file is damaged. A bad sector causes the same error as a disk that fails for a while.
+    fn retry(&mut self, error: &io::Error) -> Option<Stop> {
+        if is_permanent(error) || error.kind() == io::ErrorKind::UnexpectedEof {
+            return None;
+        }
+        let (files, names) = (self.snapshots.files(), self.writer.log().some_names());
+        let can_read = |name: &String| files.open(name).and_then(|it| it.read_at(&mut [0], 0));
+        if !names.iter().any(|it| can_read(it).is_ok()) && !planted!(ReadErrorIsDamage) {
+            self.failures = 0;
+            return Some(Stop::Error(Some(format!("no file can be read: {error}"))));
+        }
+        self.failures += 1;
+        (self.failures < SCRUB_ATTEMPTS).then_some(Stop::Error(None))
+    }
+
+    /// Returns the current file and its damage, unless the host no longer needs the file, or has replaced it at once.
+    fn confirm(&self, error: &io::Error) -> Option<(Subject, String)> {
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        let (subject, is_needed) = match self.position {
+            Position::End => {
+                let replaced = self.writer.log().replace_end_file();
+                (Subject::End, stays(Subject::End, error, replaced))
+            }
+            Position::Groups => {
+                let replaced = self.group_file.replace();
+                (Subject::Groups, stays(Subject::Groups, error, replaced))
+            }
+            // The writer notices a missing file by itself.
+            Position::Log(FileCheck { id, .. }) => {
+                // The lock waits for a cleaning that is replacing the file.
+                let _log = self.writer.log();
+                (Subject::Log(id), !is_missing && self.log.has_file(id))
+            }
+            Position::Snapshot(group, last, _) => {
+                let is_needed = snapshot_id(&self.log.other(group)) == Some(last);
+                (Subject::Snapshot(group, last), is_needed)
+            }
+            Position::After(_) => return None,
+        };
+        is_needed.then(|| (subject, describe(subject, error)))
+    }
+
+    /// Moves to the next file. Returns false if that is the first one.
+    fn advance(&mut self) -> bool {
+        let log_after = |id| {
+            let check = self.writer.log().check_after(id);
+            check.map_or(Position::After(GroupId(0)), Position::Log)
+        };
+        self.position = match self.position {
+            Position::End => Position::Groups,
+            Position::Groups => log_after(FileId::default()),
+            Position::Log(FileCheck { id, .. }) => log_after(id),
+            Position::Snapshot(group, ..) | Position::After(group) => {
+                match self.log.after(group).map(|it| (it.id(), snapshot_id(&it))) {
+                    Some((group, Some(last))) => Position::Snapshot(group, last, None),
+                    Some((group, None)) => Position::After(group),
+                    None => Position::End,
+                }
+            }
+        };
+        !matches!(self.position, Position::End)
+    }
+}
+
+/// Records the attempt to replace a small file, and returns whether it has failed.
+fn stays(subject: Subject, error: &io::Error, replaced: io::Result<()>) -> bool {
+    if replaced.is_ok() {
+        let (file, error) = (subject.name(), describe(subject, error));
+        tracing::warn!(file, error, "a damaged file was replaced");
+        metrics::counter!("almadia_damaged_files").increment(1);
+    }
+    replaced.is_err()
+}
+
+fn describe(subject: Subject, error: &io::Error) -> String {
+    match (error.kind(), subject) {
+        (io::ErrorKind::NotFound, _) => "it is missing".to_owned(),
+        (io::ErrorKind::UnexpectedEof, _) => "it is too short".to_owned(),
+        (io::ErrorKind::InvalidData, Subject::Snapshot(..)) => "it was changed or cut".to_owned(),
+        _ => error.to_string(),
+    }
+}
