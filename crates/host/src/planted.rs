@@ -62,6 +62,7 @@ pub(crate) enum Fault {
     DamagedLogStays,
     ReadErrorIsDamage,
     RemainsDropped,
+    IdleDiskUnprobed,
     TransferUnchecked,
     OtherOwner,
     StartUncounted,

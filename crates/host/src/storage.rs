@@ -109,6 +109,8 @@ pub(crate) struct Storage {
     /// The error of the last write, and the tick of the next attempt.
     write_failure: Option<(LogError, u64)>,
     clean_failure: Option<LogError>,
+    /// The error of the last probe. An idle host has no other sign of a broken disk.
+    probe_failure: Option<LogError>,
     /// The tick at which the last job has ended, or at which the writer was last without work.
     progressed: u64,
     /// The last tick at which the log was not [failing](Self::is_failing).
@@ -161,6 +163,7 @@ impl Storage {
             now: 0,
             write_failure: None,
             clean_failure: None,
+            probe_failure: None,
             progressed: 0,
             worked_at: 0,
             written_at: 0,
@@ -372,6 +375,7 @@ impl Storage {
             self.jobs.push(LogJob::Write);
         }
         if !is_voter {
+            self.probe_failure = None;
             self.next_check = self.now + LOG_CHECK_TICKS;
         } else if self.now >= self.next_check && !self.is_checking {
             (self.is_checking, self.next_check) = (true, self.now + LOG_CHECK_TICKS);
@@ -405,9 +409,14 @@ impl Storage {
                 self.cleaned(failure, !kept.is_empty());
                 Consequence::Cleaned(blocking, kept)
             }
-            LogOutcome::Checked(checked) => {
+            LogOutcome::Checked { files, probe } => {
                 self.is_checking = false;
-                checked.map_or_else(Consequence::Lost, |()| Consequence::Nothing)
+                // The log notices a full disk from its reserve.
+                self.probe_failure = probe.err().filter(|it| !it.is_disk_full());
+                if self.probe_failure.is_some() {
+                    self.next_check = self.now + WRITE_RETRY_TICKS;
+                }
+                files.map_or_else(Consequence::Lost, |()| Consequence::Nothing)
             }
         };
         if let Some((error, _)) = &self.write_failure {
@@ -471,7 +480,8 @@ impl Storage {
             .clean_failure
             .as_ref()
             .is_some_and(|it| !it.is_disk_full());
-        self.is_hanging() || self.write_failure.is_some() || cannot_clean
+        let cannot_write = self.write_failure.is_some() || self.probe_failure.is_some();
+        self.is_hanging() || cannot_write || cannot_clean
     }
 
     /// Returns whether even the groups without writes should get other leaders. A full log accepts none, and a move needs some.
@@ -491,8 +501,9 @@ impl Storage {
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
-        let write_failure = self.write_failure.iter().map(|it| &it.0);
-        let errors = write_failure.chain(&self.clean_failure);
+        let write_failure = self.write_failure.as_ref().map(|it| &it.0);
+        let write_failure = write_failure.or(self.probe_failure.as_ref());
+        let errors = write_failure.into_iter().chain(&self.clean_failure);
         let errors = errors.filter(|error| !error.is_disk_full());
         let errors = errors.map(|error| Problem::Log {
             error: error.to_string(),

@@ -46,7 +46,7 @@ pub(crate) const WRITE_RETRY_TICKS: u64 = 4;
 /// The number of ticks between two attempts to clean a log that needs it.
 pub(crate) const CLEAN_TICKS: u64 = 10;
 
-/// The number of ticks between two checks that the files of the log still exist.
+/// The number of ticks between two checks that the files of the log still exist, and that its disk works.
 pub(crate) const LOG_CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// A write is an inline job up to this size, if the last one has taken at most this time.

@@ -329,12 +329,25 @@ impl<F: Files> Log<F> {
 
     /// Records where the log ends, so that the next start notices if its end is missing or damaged.
     pub(super) fn record_end(&mut self) -> io::Result<()> {
-        let extent = Extent {
+        self.end.record(&self.files, self.extent())
+    }
+
+    /// Proves that the disk still accepts durable writes, by recording the end again. A write to the log itself would make it grow.
+    pub(super) fn probe(&mut self) -> Result<(), LogError> {
+        planted!(IdleDiskUnprobed => return self.record_end().or(Ok(())));
+        let written = self.end.write(&self.files, self.extent());
+        written.map_err(|error| LogError::Io {
+            file: END_FILE.to_owned(),
+            error,
+        })
+    }
+
+    const fn extent(&self) -> Extent {
+        Extent {
             first_file: self.first_number,
             last_file: self.next_number - 1,
             last_write: self.next_sequence - 1,
-        };
-        self.end.record(&self.files, extent)
+        }
     }
 
     /// Checks that all files of the log still exist. Writes to a deleted file succeed, but are lost at the next start.

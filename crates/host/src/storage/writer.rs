@@ -20,7 +20,7 @@ pub(crate) enum LogJob {
     Clean(Box<Cleaning<AnyFiles>>),
     /// Write a kept file. Only this job runs beside the others.
     Copy(Box<Cleaning<AnyFiles>>),
-    /// Check that the files of the log still exist, and record where it ends.
+    /// Check that the files of the log still exist, and that the disk works. Record where the log ends.
     Check,
     /// Write the remaining batches, and record where the log ends.
     Close,
@@ -47,7 +47,10 @@ pub(crate) enum LogOutcome {
         /// The cleaning, if it continues after a copy.
         rest: Option<Box<Cleaning<AnyFiles>>>,
     },
-    Checked(Result<(), LogError>),
+    Checked {
+        files: Result<(), LogError>,
+        probe: Result<(), LogError>,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,10 +114,10 @@ impl Writer {
                 })
             }
             LogJob::Check => self.with_log(|log| {
-                // The old record stays true.
-                drop(log.record_end());
+                let probe = log.probe();
                 log.review_reuse();
-                Some(LogOutcome::Checked(log.check_files()))
+                let files = log.check_files();
+                Some(LogOutcome::Checked { files, probe })
             }),
             LogJob::Close => self.with_log(|log| {
                 while let Some(LogOutcome::Written(_)) = self.write(log) {}

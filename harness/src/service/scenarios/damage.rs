@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::Problem;
 
-use super::placement::{create_with_data, restart};
+use super::placement::{begin_with_group, cast, create_with_data, restart};
 use super::upgrades::{begin, finish, install};
 use crate::service::cluster::{FIRST, FOREVER, SCRUB_RATE, SECOND, SMALL_LOG_BYTES, Time};
 use crate::service::world::World;
+use crate::storage::Place;
 
 /// The time for one pass over the files, and for the replacement.
 const PASS: Time = 30 * SECOND;
@@ -254,4 +255,27 @@ pub(super) fn the_check_keeps_its_rate(world: &mut World<'_>) {
         "{checked} bytes"
     );
     assert_eq!(unchecked, 0);
+}
+
+pub(super) fn an_idle_host_notices_its_broken_disk(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    for hangs in [false, true] {
+        let [_, at, _] = cast(world, id);
+        world.pass(10 * SECOND);
+        let machine = &mut world.cluster.machines[at];
+        if hangs {
+            machine.hangs_until = FOREVER;
+        } else {
+            machine.fails_until = FOREVER;
+            machine.disk.faults().inspect(|it| it.fail_writes_after(0));
+        }
+        world.wait_until("a broken disk is not reported", 6 * SECOND, |world| {
+            world.has_problem(at, |it| {
+                matches!(it, Problem::Log { .. } | Problem::DiskHanging)
+            })
+        });
+        world.pass(3 * SECOND);
+        assert_eq!(world.report(0).groups[0].missing, 1);
+        world.heal();
+    }
 }

@@ -75,9 +75,14 @@ impl<F: File> End<F> {
         files: &impl Files<File = F>,
         extent: Extent,
     ) -> io::Result<()> {
-        if self.extent == Some(extent) {
-            return Ok(());
+        match self.extent == Some(extent) {
+            true => Ok(()),
+            false => self.write(files, extent),
         }
+    }
+
+    /// Like [`record`](Self::record), but also writes an extent that has not changed.
+    pub(super) fn write(&mut self, files: &impl Files<File = F>, extent: Extent) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
             None => {
