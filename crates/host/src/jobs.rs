@@ -15,6 +15,8 @@ pub enum Queue {
     Log,
     /// Run the job beside those of the log. It copies entries, and calls no code of the user.
     Copy,
+    /// Run the job beside those of the log. It only reads entries, for which groups wait.
+    Read,
     /// Run the job after all earlier jobs of the group with this id.
     Apply(u64),
     /// Run the job at any time.

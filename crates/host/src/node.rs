@@ -57,7 +57,7 @@ use crate::recovery::Agent;
 use crate::storage::{HostDirectory, LogJob, Random, Storage};
 use crate::transport::Transport;
 
-/// The state of one host. It makes all decisions of the host, and does no I/O except for reading the log.
+/// The state of one host. It makes all decisions of the host, and does no I/O.
 pub struct Engine {
     settings: Arc<Settings>,
     random: Random,

@@ -63,6 +63,7 @@ pub(crate) enum Fault {
     ReadErrorIsDamage,
     RemainsDropped,
     IdleDiskUnprobed,
+    EngineReadsLog,
     TransferUnchecked,
     OtherOwner,
     StartUncounted,

@@ -2,12 +2,14 @@
 //!
 //! * `log` and `snapshots` define the formats of the files. They access the disk through `files`.
 //! * `group` and `host` define the values that a group and the host itself store in the log. `reach` compares logs.
+//! * `fetches` contains the entries that a job has read for a Raft node.
 //! * `writer` contains the jobs. [`Storage`] decides when they run, and reports what has become durable.
 //!
 //! All changes of one round of the engine form one batch. The log is compacted above its limit, and users' writes wait from one
 //! and a half times the limit on. The rest, up to twice the limit, is for votes, for the last accepted command, and for the
 //! entries that cleaning copies.
 
+mod fetches;
 pub(crate) mod files;
 pub(crate) mod group;
 mod hold;
@@ -113,6 +115,8 @@ pub(crate) struct Storage {
     probe_failure: Option<LogError>,
     /// The tick at which the last job has ended, or at which the writer was last without work.
     progressed: u64,
+    /// The tick at which the running read of entries has begun.
+    reading_since: Option<u64>,
     /// The last tick at which the log was not [failing](Self::is_failing).
     worked_at: u64,
     /// The tick at which the last batch has become durable.
@@ -165,6 +169,7 @@ impl Storage {
             clean_failure: None,
             probe_failure: None,
             progressed: 0,
+            reading_since: None,
             worked_at: 0,
             written_at: 0,
             is_cleaning: false,
@@ -469,9 +474,15 @@ impl Storage {
         }
     }
 
-    /// Returns whether a job has already taken longer than an election timeout.
-    pub(crate) const fn is_hanging(&self) -> bool {
-        self.now - self.progressed > ELECTION_TICKS
+    /// Records that a read of entries begins, or that the last one has ended.
+    pub(crate) fn set_reading(&mut self, is_reading: bool) {
+        self.reading_since = is_reading.then_some(self.now);
+    }
+
+    /// Returns whether a job or a read has already taken longer than an election timeout.
+    pub(crate) fn is_hanging(&self) -> bool {
+        let since = self.reading_since.unwrap_or(self.now).min(self.progressed);
+        self.now - since > ELECTION_TICKS
     }
 
     /// Returns whether the log cannot be written at the moment, or cannot be cleaned although the disk has space.

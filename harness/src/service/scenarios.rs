@@ -160,6 +160,7 @@ scenarios! {
     damage::a_disk_that_cannot_be_read_has_no_damaged_files: Hosts(1), MEMORY;
     damage::the_check_keeps_its_rate: Hosts(2), MEMORY;
     damage::an_idle_host_notices_its_broken_disk: Placement, SERVICE;
+    damage::a_read_that_hangs_stops_no_heartbeats: Hosts(3), MEMORY;
     transport::large_commands_cause_no_election: Hosts(3), BOTH;
     transport::waiting_writes_are_not_multiplied: Hosts(3), BOTH;
     transport::one_transfer_is_enough: Hosts(1), BOTH;

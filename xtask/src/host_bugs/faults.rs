@@ -58,6 +58,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("read-error-is-damage", "all files of a disk that fails count as damaged", Scenario("a_disk_that_cannot_be_read_has_no_damaged_files")),
     ("remains-dropped", "a damaged history is replaced without a copy", Scenario("a_damaged_history_is_set_aside")),
     ("idle-disk-unprobed", "an idle host does not notice that its disk fails", Scenario("an_idle_host_notices_its_broken_disk")),
+    ("engine-reads-log", "the heartbeats wait for reads from the disk", Scenario("a_read_that_hangs_stops_no_heartbeats")),
     ("transfer-unchecked", "a received snapshot is not checked", Scenario("a_damaged_snapshot_is_replaced")),
     // Each disk is its own replica, and a cluster forms once.
     ("other-owner", "the data of another group is accepted", Scenario("foreign_data_is_refused")),

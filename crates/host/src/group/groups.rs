@@ -5,11 +5,13 @@
 //! * `messages` passes frames to a group, and collects its output. `applying` exchanges tasks and results with its state machine.
 //! * `timetable` knows which groups need ticks, and `ticks` passes these on. `sleep` wakes groups after failures, and `turns` limits
 //!   how many wake at once.
+//! * `fetching` reads entries from the disk for the Raft nodes.
 //! * `consistency` stamps the time, fires timers, and compares the replicas.
 //! * `status` publishes the status of a group.
 
 mod applying;
 mod consistency;
+mod fetching;
 mod messages;
 mod sleep;
 mod status;
@@ -22,9 +24,10 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
-use almadia::{AppendEntries, LogId, NodeId, Term};
+use almadia::{AppendEntries, Entries, EntriesRequest, LogId, NodeId, StorageError, Term};
 
 use self::applying::Collected;
+use self::fetching::Fetching;
 use self::timetable::Timetable;
 use super::raft::Group;
 use super::running::{Activity, Line, RunningGroup};
@@ -49,6 +52,7 @@ pub(crate) enum GroupDone {
     Checked(ReplicaKey, CheckResult),
     /// The state at this index was read for a comparison, or could not be read.
     State(ReplicaKey, u64, Option<Items>),
+    Fetched(ReplicaKey, EntriesRequest, Result<Entries, StorageError>),
 }
 
 pub(crate) struct Groups {
@@ -62,6 +66,7 @@ pub(crate) struct Groups {
     touched: BTreeSet<GroupId>,
     timetable: Timetable,
     collected: Collected,
+    fetching: Fetching,
     wanted: Wanted,
     /// How often `wanted` has changed.
     member_changes: u64,
@@ -96,6 +101,7 @@ impl Groups {
             touched: BTreeSet::new(),
             timetable: Timetable::default(),
             collected: Collected::default(),
+            fetching: Fetching::default(),
             wanted: Wanted::default(),
             member_changes: 0,
             is_leaving: false,

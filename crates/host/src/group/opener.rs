@@ -63,6 +63,7 @@ impl Opener {
         if is_to_lead && !lacks_state {
             raft.campaign();
         }
+        raft.fetch_in_jobs();
 
         let applier = Applier::new(key, replica, Callers::new(origin), snapshots);
         let mut group = RunningGroup::new(raft, applier, Arc::new(Mutex::new(status)));

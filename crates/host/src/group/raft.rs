@@ -6,6 +6,7 @@
 
 mod compaction;
 mod cuts;
+mod fetching;
 mod leadership;
 mod membership;
 mod placed;

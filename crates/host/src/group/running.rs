@@ -433,12 +433,6 @@ impl RunningGroup {
         }
     }
 
-    pub(super) fn note_read_failure(&mut self) {
-        if let Some(error) = self.raft.node().storage().take_failure() {
-            self.read_failed(error);
-        }
-    }
-
     pub(super) fn read_failed(&mut self, error: String) {
         self.read_failure = Some(Box::new((error, self.raft.now())));
     }

@@ -67,7 +67,7 @@ impl Workers {
         let (pool, queue) = match job.queue {
             Queue::Log => (&self.log, 0),
             Queue::Apply(group) => (&self.appliers, group),
-            Queue::Copy | Queue::Background | Queue::After(_) => {
+            Queue::Copy | Queue::Read | Queue::Background | Queue::After(_) => {
                 let context = self.context.clone();
                 self.runtime.spawn_blocking(move || {
                     if let Queue::After(pause) = job.queue {

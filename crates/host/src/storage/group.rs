@@ -14,6 +14,7 @@ use almadia_proto::{Decode, Encode};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 
+use super::fetches::Fetches;
 use super::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
 
 /// The key under which the log stores the last snapshot of a group. In addition to the entries, the log can store a few such
@@ -36,6 +37,9 @@ pub(super) const HOLD: u8 = 7;
 /// The key of a position and the members there. Only a state machine on a disk has it, because it has no snapshot with them.
 const ON_DISK: u8 = 8;
 
+/// An opening reads at most this number of bytes of uncommitted entries in advance.
+const TAIL_BYTES: u64 = 1 << 20;
+
 /// The storage from which the Raft node of a group reads its log.
 #[derive(Clone, Debug)]
 pub struct GroupStorage<F: Files = Directory> {
@@ -44,8 +48,8 @@ pub struct GroupStorage<F: Files = Directory> {
     /// The membership that results from all entries that the state machine has applied. `None` stands for the membership of the
     /// snapshot, or for the first one.
     members: Option<Box<ConfState>>,
-    /// The error of the last attempt to read entries, if this attempt has failed because the disk does not work.
-    failure: Arc<Mutex<Option<String>>>,
+    /// `None` if the Raft node reads from the disk itself.
+    fetches: Option<Arc<Mutex<Fetches>>>,
     /// The paced replicas, and the first entry that each of them does not get yet.
     pub(crate) ends: Box<[(NodeId, LogIndex)]>,
     /// Whether a replica that was added after the last snapshot gets this one, because no later one can be written.
@@ -68,7 +72,7 @@ impl<F: Files> GroupStorage<F> {
             log,
             first_members,
             members: None,
-            failure: Arc::default(),
+            fetches: None,
             ends: Box::default(),
             has_final_snapshot: false,
         }
@@ -81,9 +85,29 @@ impl<F: Files> GroupStorage<F> {
         self.members = (!is_first).then(|| Box::new(members));
     }
 
-    /// Removes and returns the error of the last attempt to read entries, if the disk has failed.
-    pub(crate) fn take_failure(&self) -> Option<String> {
-        self.failure.lock().take()
+    /// Leaves all further reads to jobs. First reads the entries after `committed`: a new leader refuses writes while it does not know
+    /// their size.
+    pub(crate) fn fetch_in_jobs(&mut self, committed: LogIndex) {
+        planted!(EngineReadsLog => return);
+        let (mut fetches, last) = (Fetches::default(), self.log.last_index());
+        if committed < last {
+            let request = EntriesRequest::new(committed.next(), last, TAIL_BYTES, Purpose::Scan);
+            fetches.finish(Purpose::Scan, self.log.entries(&request).ok());
+        }
+        self.fetches = Some(Arc::new(Mutex::new(fetches)));
+    }
+
+    /// See [`Fetches::review`].
+    pub(crate) fn take_fetches(&self, applied: LogIndex, start: impl FnMut(EntriesRequest)) {
+        if let Some(fetches) = &self.fetches {
+            fetches.lock().review(applied, start);
+        }
+    }
+
+    pub(crate) fn finish_fetch(&self, purpose: Purpose, entries: Option<Entries>) {
+        if let Some(fetches) = &self.fetches {
+            fetches.lock().finish(purpose, entries);
+        }
     }
 
     /// See [`GroupLog::index_after`].
@@ -141,17 +165,15 @@ impl<F: Files> Storage for GroupStorage<F> {
             }
             request.last = request.last.min(end.previous());
         }
-        let mut failure = self.failure.lock();
+        if let Some(fetches) = &self.fetches {
+            return fetches.lock().entries(&self.log, request);
+        }
         match self.log.entries(&request) {
             // The disk may work again later, so the Raft node has to try again.
             Err(StorageError::Other(error)) if is_temporary(&*error) => {
-                *failure = Some(error.to_string());
                 Err(StorageError::TemporarilyUnavailable)
             }
-            entries => {
-                *failure = None;
-                entries
-            }
+            entries => entries,
         }
     }
 

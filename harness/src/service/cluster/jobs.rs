@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use almadia_host::host_engine::{
@@ -124,6 +125,8 @@ impl Cluster<'_> {
         if now < blocked_until {
             return self.wake_at(id, blocked_until);
         }
+        let breakdown = Arc::clone(&self.machines[id.machine].breakdown);
+        let read_bytes = breakdown.read_bytes.load(Relaxed);
         if let Some(end) = self.pass_events(id) {
             self.poll_calls(id);
             return self.wake_at(id, end);
@@ -134,6 +137,11 @@ impl Cluster<'_> {
                 Effect::Run(job) => self.add_job(id, job),
             }
         }
+        assert!(
+            breakdown.read_bytes.load(Relaxed) == read_bytes,
+            "the engine of {} waits for a read from the disk",
+            name(id.machine)
+        );
         self.signals
             .push_back(Signal::Record(Record::Polled(id.machine)));
         self.poll_calls(id);
@@ -184,7 +192,7 @@ impl Cluster<'_> {
                 .push_back(Signal::Record(Record::Applying(id.machine, group)));
         }
         let (queue, pause) = match job.queue {
-            Queue::Log | Queue::Copy | Queue::Apply(_) => ((job.queue, 0), 0),
+            Queue::Log | Queue::Copy | Queue::Read | Queue::Apply(_) => ((job.queue, 0), 0),
             Queue::Background => ((Queue::Background, self.next_number()), 0),
             Queue::After(pause) => {
                 self.totals.snapshot_pauses += 1;
@@ -218,9 +226,12 @@ impl Cluster<'_> {
             Queue::Background if self.dice.chance(100) => 200 * MILLISECOND,
             // The log changes while its entries are copied.
             Queue::Copy if self.is_stormy && self.dice.chance(300) => SECOND,
-            Queue::Log | Queue::Copy | Queue::Apply(_) | Queue::Background | Queue::After(_) => {
-                self.climate.job_time
-            }
+            Queue::Log
+            | Queue::Copy
+            | Queue::Read
+            | Queue::Apply(_)
+            | Queue::Background
+            | Queue::After(_) => self.climate.job_time,
         };
         let end = self.now + pause + 1 + self.dice.below(longest);
         self.schedule(end, Happening::Job(id, queue));
@@ -240,13 +251,14 @@ impl Cluster<'_> {
                 Queue::Apply(group) => machine.breakdown.hangs(Hook::Apply, group),
                 Queue::Background | Queue::After(_) => machine.hanging_jobs.contains(&queue.1),
                 Queue::Copy => machine.has_hanging_copies,
+                Queue::Read => machine.has_hanging_reads,
                 Queue::Log => false,
             },
         });
         match queue.0 {
             _ if hangs => Time::MAX,
             Queue::Apply(_) => machine.paused_until,
-            Queue::Log | Queue::Copy | Queue::Background | Queue::After(_) => {
+            Queue::Log | Queue::Copy | Queue::Read | Queue::Background | Queue::After(_) => {
                 machine.paused_until.max(machine.hangs_until)
             }
         }

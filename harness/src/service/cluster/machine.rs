@@ -167,6 +167,8 @@ pub(crate) struct Machine {
     /// The numbers of the background jobs that do not end.
     pub(crate) hanging_jobs: Range<u64>,
     pub(crate) has_hanging_copies: bool,
+    /// Whether reads of entries do not end, although the log can be written.
+    pub(crate) has_hanging_reads: bool,
     /// Whether another thread takes the processor whenever the engine polls.
     pub(crate) has_rival: bool,
     /// Whether a fault has damaged the directory, so that the host may refuse it.
@@ -204,6 +206,7 @@ impl Machine {
             breakdown: Arc::new(Breakdown::new(at)),
             hanging_jobs: 0..0,
             has_hanging_copies: false,
+            has_hanging_reads: false,
             has_rival: false,
             is_damaged: false,
             has_harmed_file: false,
@@ -267,7 +270,7 @@ impl Machine {
 
     /// Ends the faults that would last at most until `limit`.
     pub(crate) fn end_faults(&mut self, now: Time, limit: Time) {
-        self.hanging_jobs = 0..0;
+        (self.hanging_jobs, self.has_hanging_reads) = (0..0, false);
         self.breakdown.defects().retain(|it| it.until > limit);
         let ends = [
             &mut self.paused_until,

@@ -279,3 +279,27 @@ pub(super) fn an_idle_host_notices_its_broken_disk(world: &mut World<'_>) {
         world.heal();
     }
 }
+
+/// After a restart, only the disks have the entries that a follower has missed.
+pub(super) fn a_read_that_hangs_stops_no_heartbeats(world: &mut World<'_>) {
+    world.calm();
+    world.stop_for_long(2);
+    world.write(0, FIRST, 100);
+    world.wait_for_calls("write");
+    (0..2).for_each(|at| restart(world, at));
+    world.write(0, FIRST, 100);
+    world.wait_for_calls("write");
+    let leader = world.cluster.leader().expect("it has served a write");
+    let term = world.status(leader, FIRST).term;
+    world.cluster.machines[leader].has_hanging_reads = true;
+    world.start(2);
+    world.wait_until("a hanging read is not reported", 5 * SECOND, |world| {
+        world.has_problem(leader, |it| *it == Problem::DiskHanging)
+    });
+    world.write(leader, FIRST, 100);
+    world.wait_for_calls("write");
+    assert_eq!(world.status(leader, FIRST).term, term);
+    world.wait_until("a follower waits for a read", 15 * SECOND, |world| {
+        world.view().progress(2, FIRST) == world.view().progress(leader, FIRST)
+    });
+}

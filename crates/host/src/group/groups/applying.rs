@@ -128,6 +128,9 @@ impl Groups {
                 group.checks.as_mut()?.checked(result, group.raft.now());
                 self.conclude(key.group, storage, transport);
             }
+            GroupDone::Fetched(key, request, result) => {
+                self.fetched((key, request), result, storage)
+            }
             GroupDone::State(key, index, state) => {
                 self.unpin(key.group);
                 self.touch_run(key)?

@@ -122,6 +122,7 @@ impl Groups {
         }
         group.answer_reads(&work.reads);
         self.collected.hand_out(group, work.tasks, &mut self.jobs);
+        self.fetching.collect(group, storage, &mut self.jobs);
         if let Some(number) = work.written {
             storage.report(Written::Ready(group.key(), number));
         }

@@ -95,9 +95,6 @@ impl Timetable {
         if !stays {
             self.wake(group);
         }
-        if group.activity == Activity::Awake {
-            group.note_read_failure();
-        }
         if !group.raft.is_occupied() && !self.irregular.contains(&group.id()) {
             self.turns.end(group.id());
             // Most of these groups only wait until they can sleep again.

@@ -1,0 +1,81 @@
+//! The job that reads entries from the log for the Raft nodes: for a replica that catches up, or to apply them after a start.
+//!
+//! One job at a time serves all groups, so a disk that hangs occupies one thread.
+
+use std::mem;
+
+use almadia::{Entries, EntriesRequest, StorageError};
+
+use super::{GroupDone, Groups};
+use crate::group::running::RunningGroup;
+use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::membership::ReplicaKey;
+use crate::storage::files::AnyFiles;
+use crate::storage::log::GroupLog;
+use crate::storage::{Storage, is_temporary};
+
+#[derive(Default)]
+pub(super) struct Fetching {
+    waiting: Vec<(ReplicaKey, GroupLog<AnyFiles>, EntriesRequest)>,
+    /// The number of results that the running job still has to report.
+    running: usize,
+}
+
+impl Fetching {
+    /// Takes the requests of a group whose output was just collected.
+    pub(super) fn collect(
+        &mut self,
+        group: &RunningGroup,
+        storage: &mut Storage,
+        jobs: &mut Jobs<GroupDone>,
+    ) {
+        let add = |request| {
+            let log = storage.log(group.id());
+            self.waiting.push((group.key(), log, request));
+        };
+        group.raft.node().storage().take_fetches(group.applied, add);
+        self.start(storage, jobs);
+    }
+
+    fn start(&mut self, storage: &mut Storage, jobs: &mut Jobs<GroupDone>) {
+        if self.running > 0 || self.waiting.is_empty() {
+            return;
+        }
+        let requests = mem::take(&mut self.waiting);
+        self.running = requests.len();
+        storage.set_reading(true);
+        jobs.push(TypedJob::new(Queue::Read, move |worker| {
+            for (key, log, request) in requests {
+                (worker.report)(GroupDone::Fetched(key, request, log.entries(&request)));
+            }
+        }));
+    }
+}
+
+impl Groups {
+    pub(super) fn fetched(
+        &mut self,
+        (key, request): (ReplicaKey, EntriesRequest),
+        result: Result<Entries, StorageError>,
+        storage: &mut Storage,
+    ) {
+        self.fetching.running -= 1;
+        storage.set_reading(self.fetching.running > 0);
+        self.fetching.start(storage, &mut self.jobs);
+        let Some(group) = self.touch_run(key) else {
+            return;
+        };
+        match result {
+            Ok(entries) => group.raft.fetched(request, Some(entries)),
+            Err(StorageError::Other(error)) if is_temporary(&*error) => {
+                group.raft.fetch_failed(request);
+                group.read_failed(error.to_string());
+            }
+            Err(error @ StorageError::Other(_)) if request.first.0 > group.raft.log_start() => {
+                self.fail(key.group, &error)
+            }
+            // The log has changed meanwhile.
+            Err(_) => group.raft.fetched(request, None),
+        }
+    }
+}

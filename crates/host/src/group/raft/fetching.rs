@@ -1,0 +1,33 @@
+//! How the Raft node continues when a job has read entries for it.
+
+use almadia::{Entries, EntriesRequest, Purpose, RoleKind};
+
+use super::Group;
+use crate::storage::log::Files;
+
+impl<F: Files> Group<F> {
+    /// From now on, the Raft node does not read from the disk itself.
+    pub(crate) fn fetch_in_jobs(&mut self) {
+        let committed = self.node.commit_index();
+        self.node.storage_mut().fetch_in_jobs(committed);
+    }
+
+    /// Passes on the result of a fetch. `None` stands for entries that the log no longer contains.
+    pub(crate) fn fetched(&mut self, request: EntriesRequest, entries: Option<Entries>) {
+        let last = entries.as_ref().and_then(Entries::last_id);
+        let needed = request.last.min(self.node.commit_index());
+        self.node.storage().finish_fetch(request.purpose, entries);
+        self.node.on_entries_fetched(request.purpose);
+        // The node had to search these entries for a change of the members before it could campaign.
+        let is_searched =
+            request.purpose == Purpose::Scan && last.is_none_or(|it| it.index >= needed);
+        if is_searched && self.node.role() == RoleKind::Follower && self.node.leader().is_none() {
+            self.campaign();
+        }
+    }
+
+    /// Records that the disk does not work at the moment. The node asks again at a later tick.
+    pub(crate) fn fetch_failed(&self, request: EntriesRequest) {
+        self.node.storage().finish_fetch(request.purpose, None);
+    }
+}
