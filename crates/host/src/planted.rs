@@ -61,6 +61,7 @@ pub(crate) enum Fault {
     DamagedSnapshotStays,
     DamagedLogStays,
     ReadErrorIsDamage,
+    DamagedHistoryReplaced,
     RemainsDropped,
     IdleDiskUnprobed,
     EngineReadsLog,

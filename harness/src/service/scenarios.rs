@@ -156,7 +156,7 @@ scenarios! {
     damage::damaged_log_files_are_replaced: Placement, ALL;
     damage::damage_of_a_closed_group_is_reported: Hosts(3), MEMORY;
     damage::small_files_are_replaced: Hosts(1), DISK;
-    damage::a_damaged_history_is_set_aside: Upgrade, SERVICE;
+    damage::a_damaged_history_stays_until_the_upgrade_is_undone: Upgrade, SERVICE;
     damage::a_disk_that_cannot_be_read_has_no_damaged_files: Hosts(1), MEMORY;
     damage::the_check_keeps_its_rate: Hosts(2), MEMORY;
     damage::an_idle_host_notices_its_broken_disk: Placement, SERVICE;

@@ -5,7 +5,7 @@
 //!
 //! | damaged file | what replaces it |
 //! |---|---|
-//! | snapshot | a new snapshot, as soon as the replica runs and has a state that is at least as recent |
+//! | snapshot | a new snapshot, as soon as the replica runs and has a complete state that is at least as recent |
 //! | log file, kept file | cleaning: it copies the intact entries, and lets the groups of the others save their states |
 //! | `end`, `groups` | the job itself, from memory |
 //!
@@ -16,10 +16,12 @@ mod walk;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use almadia::LogId;
 use metrics::counter;
 
 use self::walk::{Stop, Subject, Walk};
 use super::groups::Groups;
+use super::running::RunningGroup;
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
 use crate::jobs::{Jobs, TypedJob};
@@ -164,7 +166,7 @@ impl Scrubber {
                 let Some((_, is_asked)) = own else {
                     return false;
                 };
-                if !*is_asked && group.applied >= last.index && !planted!(DamagedSnapshotStays) {
+                if !*is_asked && can_replace(group, last) && !planted!(DamagedSnapshotStays) {
                     (*is_asked, group.has_bad_snapshot) = (true, true);
                     groups.wake(id);
                     return true;
@@ -191,6 +193,12 @@ impl Scrubber {
         let failure = self.failure.clone().map(|error| Problem::Log { error });
         damaged.chain(hanging).chain(failure)
     }
+}
+
+/// A state that lacks values during an upgrade would make this replica differ from the others, which still have these values.
+fn can_replace(group: &RunningGroup, last: LogId) -> bool {
+    let lacks_values = group.lacks().is_some_and(|it| it.is_incomplete());
+    group.applied >= last.index && (!lacks_values || planted!(DamagedHistoryReplaced))
 }
 
 fn is_needed(subject: Subject, groups: &Groups, storage: &Storage) -> bool {

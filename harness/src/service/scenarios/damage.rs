@@ -4,8 +4,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::Problem;
 
-use super::placement::{begin_with_group, cast, create_with_data, restart};
+use super::placement::{begin_with_group, create_with_data, restart, set_paused};
 use super::upgrades::{begin, finish, install};
+use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, SCRUB_RATE, SECOND, SMALL_LOG_BYTES, Time};
 use crate::service::world::World;
 use crate::storage::Place;
@@ -54,7 +55,7 @@ fn harm(world: &mut World<'_>, at: usize, name: &str, harm: Harm) {
         Harm::Change(offset) => file.write_at(offset, &[!bytes[offset as usize]]),
         Harm::Cut(size) => file.resize(size),
         Harm::Remove => machine.disk.remove(name),
-        Harm::BadSector => return drop(machine.breakdown.bad_files().insert(name.to_owned())),
+        Harm::BadSector => return machine.breakdown.bad_files().extend([name.to_owned()]),
     };
     let durable = harmed.and_then(|()| file.sync().and(machine.disk.sync_directory()));
     durable.expect("the disk works");
@@ -194,8 +195,8 @@ pub(super) fn small_files_are_replaced(world: &mut World<'_>) {
     }
 }
 
-/// Host 1 has ignored values that only its history contains.
-pub(super) fn a_damaged_history_is_set_aside(world: &mut World<'_>) {
+/// Host 1 has ignored values. With a snapshot that lacks them, it would differ from the others after its upgrade.
+pub(super) fn a_damaged_history_stays_until_the_upgrade_is_undone(world: &mut World<'_>) {
     begin(world);
     world.calm();
     world.fill_log(0, FIRST);
@@ -204,19 +205,16 @@ pub(super) fn a_damaged_history_is_set_aside(world: &mut World<'_>) {
     let name = snapshot(world, 1, FIRST).expect("the history begins with a snapshot");
     harm(world, 1, &name, Harm::Change(9));
     let damaged = content(world, 1, &name);
-    world.wait_until("a damaged snapshot stays", PASS, |world| {
-        has_sound_snapshot(world, 1, FIRST)
-    });
+    world.pass(PASS);
+    assert!(is_reported(world, 1, &name), "a snapshot has lost values");
+    install(world, 0, false);
+    world.pass(630 * SECOND);
+    assert!(has_sound_snapshot(world, 1, FIRST), "the damage stays");
     let aside = |end| content(world, 1, files(world, 1, "damaged-", end).first()?);
-    assert!(
-        aside(".snapshot.set-aside") == damaged,
-        "a snapshot is lost"
-    );
+    assert!(aside(".snapshot.set-aside") == damaged, "a file is lost");
     let entries = aside(".entries.set-aside").unwrap_or_default();
-    assert!(
-        entries.windows(5).any(|it| it == b"bonus"),
-        "values are lost"
-    );
+    let has_values = entries.windows(5).any(|it| it == b"bonus");
+    assert!(has_values, "the ignored values are lost");
     wait_for_health(world, 1);
     restart(world, 1);
     finish(world);
@@ -260,7 +258,8 @@ pub(super) fn the_check_keeps_its_rate(world: &mut World<'_>) {
 pub(super) fn an_idle_host_notices_its_broken_disk(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
     for hangs in [false, true] {
-        let [_, at, _] = cast(world, id);
+        set_paused(world, true);
+        let at = running_replicas(&world.cluster, Some(id))[1].0;
         world.pass(10 * SECOND);
         let machine = &mut world.cluster.machines[at];
         if hangs {
