@@ -1,6 +1,7 @@
 //! Whole hosts on this machine, with their threads, files and connections.
 
 mod calls;
+mod damage;
 mod directory;
 mod disasters;
 mod encodings;

@@ -17,10 +17,10 @@ use tempfile::TempDir;
 use super::{Counter, PATIENCE, builder, sockets, wait_until};
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-struct Words(BTreeSet<String>);
+pub(super) struct Words(BTreeSet<String>);
 
 #[derive(Serialize, Deserialize)]
-enum Edit {
+pub(super) enum Edit {
     Add(String),
     KeepBelow(String, bool),
 }

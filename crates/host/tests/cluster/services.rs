@@ -463,7 +463,7 @@ fn calls_wait_for_conditions_and_end_at_their_time_limit() {
 
 #[test]
 fn settings_come_from_toml_and_from_the_environment() {
-    let text = "\u{feff}directory = 'data'\r\ncluster = ['a:1', 'b:1']\r\nelection_timeout = '1m 30s'\r\njoin = true\r\non_divergence = 'report'\r\nmax_log_bytes = ' 256 MiB'\r\nmax_key_bytes = 1000\r\nmin_free_bytes = '1.5GB'";
+    let text = "\u{feff}directory = 'data'\r\ncluster = ['a:1', 'b:1']\r\nelection_timeout = '1m 30s'\r\njoin = true\r\non_divergence = 'report'\r\nmax_log_bytes = ' 256 MiB'\r\nscrub_bytes_per_second = '2MiB'\r\nmax_key_bytes = 1000\r\nmin_free_bytes = '1.5GB'";
     let config: Config = toml::from_str(text).unwrap();
     assert_eq!(config.election_timeout, Some(Duration::from_secs(90)));
     let variables = [
@@ -473,6 +473,7 @@ fn settings_come_from_toml_and_from_the_environment() {
         ("JOIN", "true"),
         ("ON_DIVERGENCE", "REPORT"),
         ("MAX_LOG_BYTES", "256mib"),
+        ("SCRUB_BYTES_PER_SECOND", "2097152"),
         ("MAX_KEY_BYTES", "1000"),
         ("MIN_FREE_BYTES", "1500000000\r"),
     ];
