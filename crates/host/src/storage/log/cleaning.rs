@@ -120,7 +120,7 @@ impl<F: Files> Log<F> {
             }
             let users = self.users_of(oldest);
             if users.is_empty() {
-                self.remove_segment(oldest)?;
+                self.remove_segment(oldest, cleaning.damaged.contains(&FileId(oldest)))?;
                 continue;
             }
             if may_stay {
@@ -186,7 +186,7 @@ impl<F: Files> Log<F> {
 
     /// Removes the oldest log file. The files are removed one after another, so that a crash never leaves an older file without a
     /// later one. After an error, the next call begins with the same file.
-    fn remove_segment(&mut self, number: u64) -> Result<(), LogError> {
+    fn remove_segment(&mut self, number: u64, is_damaged: bool) -> Result<(), LogError> {
         self.tidy_kept()?;
         if !self.kept.contains_key(&number) && self.files.open(&name_of(KEPT | number)).is_ok() {
             // An attempt to keep entries has failed after the file had its name.
@@ -196,7 +196,10 @@ impl<F: Files> Log<F> {
         if self.record_end().is_err() {
             self.end.remove(&self.files).map_err(io_error(number))?;
         }
-        self.set_aside(number);
+        // It may have a bad sector, or its name may belong to another file than the open one.
+        if !is_damaged {
+            self.set_aside(number);
+        }
         self.remove_file(number)?;
         self.shared.segments.write().remove(&number);
         self.sizes.remove(&number);
