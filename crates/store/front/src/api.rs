@@ -268,13 +268,16 @@ impl<D: Database> Api<D> {
         let params = call.params.map_or("{}", RawValue::get);
         let node = self.database.node();
         let span = tracing::debug_span!(
-            target: TRACED, "request", node, method = &*call.method, region = Empty, error = Empty
+            target: TRACED, "request", node, method = &*call.method, region = Empty, error = Empty,
+            otel.kind = "server", otel.status_description = Empty
         );
         let start = Instant::now();
         let calling = methods::call(self, &call.method, params);
         let result = calling.instrument(span.clone()).await;
         if let Err(error) = &result {
             span.record("error", &error.message);
+            // This also sets the status of the span to "error".
+            span.record("otel.status_description", error.message.as_str());
         }
         let ended = result
             .as_ref()

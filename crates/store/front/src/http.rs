@@ -25,10 +25,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_io_timeout::TimeoutStream;
 
+use self::refusal::Refusals;
 use crate::Database;
 use crate::api::Api;
+use crate::telemetry::continue_trace;
 use crate::tls::{Socket, TlsAcceptor};
 
+mod refusal;
 #[cfg(test)]
 mod tests;
 
@@ -43,16 +46,12 @@ const BODY: Duration = Duration::from_secs(60);
 /// After its last answer, a connection stays open until the client has sent nothing for this time.
 const LINGER: Duration = Duration::from_secs(2);
 /// The maximum number of refused connections that stay open until their clients have read the answer.
-const MAX_REFUSALS: usize = 64;
+const MAX_REFUSALS: u64 = 64;
 /// The number of open files that a node needs for other purposes than connections of clients. These are the files of the log,
 /// and the connections to other nodes.
 const OTHER_FILES: u64 = 256;
 /// The maximum number of connections, even if the system allows more open files.
 const MAX_CONNECTIONS: u64 = 60_000;
-
-const TOO_MANY: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 50\r\n\r\n\
-                          too many connections; close the unused connections";
 
 type Served = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
@@ -84,20 +83,25 @@ pub fn raise_file_limit() -> u64 {
     limit.unwrap_or(1024)
 }
 
-fn max_connections() -> usize {
-    let files = raise_file_limit();
-    let connections = files.saturating_sub(OTHER_FILES).max(files / 4);
-    usize::try_from(connections.min(MAX_CONNECTIONS)).unwrap_or(usize::MAX)
-}
-
 /// Accepts the connections of clients and answers their requests, as long as the node runs.
 pub async fn serve<D: Database>(
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
     api: Arc<Api<D>>,
 ) -> Infallible {
-    let free = Arc::new(Semaphore::new(max_connections()));
-    let refusals = Arc::new(Semaphore::new(MAX_REFUSALS));
+    serve_with_files(listener, tls, api, raise_file_limit()).await
+}
+
+/// `files` is the number of files that the process may open.
+async fn serve_with_files<D: Database>(
+    listener: TcpListener,
+    tls: Option<TlsAcceptor>,
+    api: Arc<Api<D>>,
+    files: u64,
+) -> Infallible {
+    let connections = files.saturating_sub(OTHER_FILES).max(files / 4);
+    let free = Arc::new(Semaphore::new(connections.min(MAX_CONNECTIONS) as usize));
+    let refusals = Arc::new(Refusals::new((files / 8).clamp(1, MAX_REFUSALS) as usize));
     loop {
         let mut stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -107,23 +111,24 @@ pub async fn serve<D: Database>(
                 continue;
             }
         };
-        let permit = Arc::clone(&free).try_acquire_owned();
-        let api = permit.is_ok().then(|| Arc::clone(&api));
-        let Ok(permit) = permit.or_else(|_| Arc::clone(&refusals).try_acquire_owned()) else {
-            // A plain client still finds the answer, unless it has sent its request already.
-            drop(
-                stream
-                    .into_std()
-                    .and_then(|mut it| io::Write::write(&mut it, TOO_MANY)),
-            );
-            continue;
+        // Further clients wait in the queue of the listener meanwhile.
+        let (permit, is_refused) = tokio::select! {
+            biased;
+            Ok(permit) = Arc::clone(&free).acquire_owned() => (permit, false),
+            permit = refusals.room() => (permit, true),
         };
-        let tls = tls.clone();
+        let (tls, api, refusals) = (tls.clone(), Arc::clone(&api), Arc::clone(&refusals));
         tokio::spawn(async move {
-            if let Err(error) = serve_one(&mut stream, tls.as_ref(), api.as_deref()).await {
+            let served = if is_refused {
+                refusals.refuse(stream, tls.as_ref()).await
+            } else {
+                let served = serve_one(&mut stream, tls.as_ref(), &api).await;
+                drop(timeout(BODY, linger(stream)).await);
+                served
+            };
+            if let Err(error) = served {
                 tracing::debug!(%error, "a connection from a client has failed");
             }
-            drop(timeout(BODY, linger(stream)).await);
             drop(permit);
         });
     }
@@ -137,11 +142,10 @@ async fn linger(mut stream: TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Serves a connection. Without `api`, answers that there are too many connections.
 async fn serve_one<D: Database>(
     stream: &mut TcpStream,
     tls: Option<&TlsAcceptor>,
-    api: Option<&Api<D>>,
+    api: &Api<D>,
 ) -> Served {
     stream.set_nodelay(true)?;
     match tls {
@@ -160,14 +164,8 @@ async fn serve_one<D: Database>(
 async fn serve_requests<D: Database>(
     mut stream: impl Socket,
     tls: Option<&TlsAcceptor>,
-    api: Option<&Api<D>>,
+    api: &Api<D>,
 ) -> Served {
-    let Some(api) = api else {
-        // Some clients reject an answer that arrives before their request.
-        drop(timeout(LINGER / 4, stream.read_u8()).await);
-        timeout(HANDSHAKE, stream.write_all(TOO_MANY)).await??;
-        return Ok(timeout(HANDSHAKE, stream.shutdown()).await??);
-    };
     // A client that stops reading must not keep the answer in memory.
     let mut stream = pin!(TimeoutStream::new(stream));
     stream.as_mut().set_write_timeout_pinned(Some(IDLE));
@@ -197,9 +195,10 @@ async fn answer<D: Database>(
             api.refuse_too_large()
         }
         ("/rpc", &Method::POST) => {
-            let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect();
+            let (head, body) = request.into_parts();
+            let body = Limited::new(body, MAX_BODY_BYTES).collect();
             match timeout(BODY, body).await {
-                Ok(Ok(body)) => api.call(&body.to_bytes()).await,
+                Ok(Ok(body)) => continue_trace(&head.headers, api.call(&body.to_bytes())).await,
                 Ok(Err(error)) if error.is::<LengthLimitError>() => api.refuse_too_large(),
                 Ok(Err(error)) => respond(StatusCode::BAD_REQUEST, &[], error.to_string()),
                 Err(_) => respond(

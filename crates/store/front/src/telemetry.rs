@@ -4,6 +4,7 @@
 
 use std::io::IsTerminal as _;
 
+use hyper::HeaderMap;
 use tracing_subscriber::filter::{Directive, LevelFilter};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -107,6 +108,28 @@ impl Telemetry {
             Ok(Running {})
         }
     }
+}
+
+/// Makes the spans of `work` a part of the trace that the header `traceparent` names.
+#[cfg(feature = "otlp")]
+pub(crate) fn continue_trace<F: Future>(
+    headers: &HeaderMap,
+    work: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    use opentelemetry::context::FutureExt as _;
+    use opentelemetry::propagation::TextMapPropagator as _;
+    let propagator = opentelemetry_sdk::propagation::TraceContextPropagator::new();
+    let header = |name: &str| {
+        let value = headers.get(name)?.to_str().ok()?;
+        Some((name.to_owned(), value.to_owned()))
+    };
+    let fields: std::collections::HashMap<_, _> = propagator.fields().filter_map(header).collect();
+    work.with_context(propagator.extract(&fields))
+}
+
+#[cfg(not(feature = "otlp"))]
+pub(crate) const fn continue_trace<F: Future>(_: &HeaderMap, work: F) -> F {
+    work
 }
 
 #[cfg(feature = "otlp")]
