@@ -65,10 +65,14 @@ pub(crate) struct Options {
     /// The private key of the certificate (PEM).
     #[arg(long, value_name = "FILE", requires_all = ["tls_cert", "tls_ca"])]
     tls_key: Option<PathBuf>,
-    /// The authority that has signed the certificates of nodes and clients (PEM).
+    /// The authority that has signed the certificates of the nodes (PEM).
     #[arg(long, value_name = "FILE", requires_all = ["tls_cert", "tls_key"])]
     tls_ca: Option<PathBuf>,
-    /// Accept only clients that have a certificate from the authority in `--tls-ca`.
+    /// Accept only clients that have a certificate from this authority (PEM). Use another authority than for the nodes.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_client_ca: Option<PathBuf>,
+    /// Accept only clients that have a certificate. Without `--tls-client-ca`, it comes from the authority in `--tls-ca`, so it also
+    /// passes the check between nodes.
     #[arg(long, requires = "tls_cert")]
     tls_client_auth: bool,
     /// Allow connections from other machines without encryption.
@@ -139,11 +143,12 @@ impl Options {
 
     /// Returns the TLS files, or `None` if connections are not encrypted.
     pub(crate) fn tls(&self) -> Option<Files> {
+        let shared = self.tls_ca.clone().filter(|_| self.tls_client_auth);
         Some(Files {
             cert: self.tls_cert.clone()?,
             key: self.tls_key.clone()?,
             ca: self.tls_ca.clone()?,
-            client_auth: self.tls_client_auth,
+            client_ca: self.tls_client_ca.clone().or(shared),
         })
     }
 

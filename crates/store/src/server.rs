@@ -225,6 +225,15 @@ impl Listeners {
         if tls.is_none() {
             tracing::warn!("connections are not encrypted, because there is no certificate");
         }
+        if let Some(files) = options.tls()
+            && files
+                .shares_authority()
+                .map_err(|error| format!("TLS: {error}"))?
+        {
+            tracing::warn!(
+                "one authority signs nodes and clients, so a client's certificate passes the check between nodes; name another one in `--tls-client-ca`"
+            );
+        }
         Ok(Self {
             tls,
             clients,

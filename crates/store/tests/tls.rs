@@ -8,7 +8,8 @@ use almadia_store::client::{CallError, Client};
 use almadia_store::processes::{Node, Processes, free_address};
 use almadia_store::tls::ClientTls;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair,
 };
 use serde_json::json;
 use tempfile::TempDir;
@@ -31,6 +32,7 @@ impl Pem {
     fn write(dir: &Path, name: &str, host: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, name);
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         let files = Self {
             ca: dir.join(format!("{name}-ca.pem")),
@@ -160,10 +162,33 @@ async fn clients_without_a_certificate_are_refused_if_one_is_asked_for() {
     let address = cluster.nodes[0].client.clone();
     let own = pem.client_with_certificate();
     call_with(&address, Some(own)).await.unwrap();
+    assert!(log_of(&dir, 1).contains("--tls-client-ca"));
     for _ in 0..20 {
         let error = call_with(&address, Some(pem.client())).await.unwrap_err();
         assert!(error.to_string().contains("`--tls-cert`"), "{error}");
     }
+}
+
+/// Returns whether the node ends a connection with this certificate for the reason that its authority is unknown.
+async fn is_unknown_at(address: &str, nodes: &Pem, own: &Pem) -> bool {
+    let tls = ClientTls::open(&nodes.ca, Some((&own.cert, &own.key))).unwrap();
+    let called = call_with(address, Some(tls)).await;
+    called.is_err_and(|it| it.to_string().contains("UnknownCA"))
+}
+
+#[tokio::test]
+async fn clients_and_nodes_can_have_separate_authorities() {
+    let dir = TempDir::new().unwrap();
+    let [nodes, clients] = ["nodes", "clients"].map(|it| Pem::write(dir.path(), it, "127.0.0.1"));
+    let option = ["--tls-client-ca", clients.ca.to_str().unwrap()];
+    let tls = ClientTls::open(&nodes.ca, Some((&clients.cert, &clients.key))).unwrap();
+    let mut cluster = cluster(&dir, 2, &nodes, &option).secured(Some(tls));
+    cluster.start_all().await.unwrap();
+    let Node { client, peer, .. } = &cluster.nodes[0];
+    assert!(is_unknown_at(peer, &nodes, &clients).await);
+    assert!(is_unknown_at(client, &nodes, &nodes).await);
+    assert!(call_with(client, Some(nodes.client())).await.is_err());
+    assert!(!log_of(&dir, 1).contains("--tls-client-ca"));
 }
 
 #[tokio::test]

@@ -35,10 +35,25 @@ pub struct Files {
     pub cert: PathBuf,
     /// The private key of the certificate.
     pub key: PathBuf,
-    /// The authorities that have signed the certificates of the other nodes and of the clients.
+    /// The authorities that have signed the certificates of the other nodes.
     pub ca: PathBuf,
-    /// Whether the node accepts only clients that have a certificate.
-    pub client_auth: bool,
+    /// The authorities from which clients need a certificate. `None` if they need none.
+    pub client_ca: Option<PathBuf>,
+}
+
+impl Files {
+    /// Returns whether an authority of the clients is also one of the nodes. A client can then pass the check between nodes.
+    ///
+    /// # Errors
+    ///
+    /// If a file cannot be used.
+    pub fn shares_authority(&self) -> Result<bool, TlsError> {
+        let Some(client_ca) = &self.client_ca else {
+            return Ok(false);
+        };
+        let (clients, nodes) = (read_authorities(client_ca)?, read_authorities(&self.ca)?);
+        Ok(clients.roots.iter().any(|it| nodes.roots.contains(it)))
+    }
 }
 
 /// Why a certificate or a key cannot be used.
@@ -153,8 +168,8 @@ impl TlsAcceptor {
 pub fn acceptor(files: &Files) -> Result<TlsAcceptor, TlsError> {
     let config =
         ServerConfig::builder_with_provider(provider()).with_protocol_versions(DEFAULT_VERSIONS)?;
-    let config = if files.client_auth {
-        let authorities = read_authorities(&files.ca)?;
+    let config = if let Some(client_ca) = &files.client_ca {
+        let authorities = read_authorities(client_ca)?;
         let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider());
         config.with_client_cert_verifier(verifier.build()?)
     } else {
