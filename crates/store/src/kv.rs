@@ -5,8 +5,10 @@
 //! the commands. After a crash, the map is in the state of the last checkpoint. Does not know the meaning of the keys and values.
 
 mod checked;
+mod compacting;
 mod layers;
 mod rewriting;
+mod scrubbing;
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -26,6 +28,7 @@ use redb::{
 
 pub(crate) use self::checked::Damaged;
 use self::checked::{CheckedFile, Health};
+use self::compacting::Waste;
 use self::layers::Layer;
 pub(crate) use self::layers::{Key, Layers};
 pub(crate) use self::rewriting::remove_files;
@@ -45,9 +48,15 @@ const SPARE_BYTES: u64 = 16 << 20;
 /// A large change checks the free disk space each time it needs this much more of it, in bytes.
 pub(crate) const CHECKED_BYTES: usize = 16 << 20;
 
-/// The error message for reads and changes while the map is closed after an error of the disk.
-pub(crate) const CLOSED: &str =
-    "the disk of this node has failed, and the node is opening its database again";
+/// The space that the database needs for a record in addition to its key and its value, in bytes.
+const RECORD_BYTES: u64 = 8;
+/// A key that comes after all keys of records.
+pub(crate) const END: &[u8] = &[u8::MAX];
+
+/// The error message for reads and changes while the map is closed.
+pub(crate) const CLOSED: &str = "this node is opening its database again after an error of the disk, or is compacting it on a full disk";
+/// The damage of a file at which redb panics.
+const UNREADABLE: &str = "the database cannot read it";
 
 /// The advice for a damaged file.
 pub(crate) const REPAIR: &str = "the node gets a new copy as soon as a majority of other nodes runs; without one, use `recover` on an undamaged node, or restore a backup";
@@ -58,6 +67,11 @@ type Base = Arc<ReadOnlyTable<&'static [u8], &'static [u8]>>;
 /// The table of the database in a transaction that can change it.
 pub(crate) type Records<'txn> = Table<'txn, &'static [u8], &'static [u8]>;
 
+struct OpenFile {
+    database: Database,
+    file: CheckedFile,
+}
+
 /// An ordered map, which consists of a database on the disk and of newer changes in memory.
 pub(crate) struct Kv {
     path: PathBuf,
@@ -66,11 +80,12 @@ pub(crate) struct Kv {
     /// Whether the map was [closed](Self::close) for good.
     has_ended: AtomicBool,
     /// The database. Only one thread at a time writes to it. `None` after an error, until the database is open again.
-    database: Mutex<Option<Database>>,
+    database: Mutex<Option<OpenFile>>,
     layers: RwLock<Layers>,
     /// The space that the database takes on the disk, in bytes. It is measured when the map is opened, and after each checkpoint.
     /// [`space_needed`](Self::space_needed) uses this value instead of the disk, because it must not wait for a disk that hangs.
     stored: AtomicU64,
+    waste: Waste,
 }
 
 fn failed(error: impl Into<redb::Error>) -> io::Error {
@@ -86,7 +101,7 @@ fn open_file(
     path: &Path,
     health: &Health,
     cache_bytes: usize,
-) -> io::Result<Result<Database, DatabaseError>> {
+) -> io::Result<Result<OpenFile, DatabaseError>> {
     let file = CheckedFile::open(health)?;
     let needs_check = file.needs_check();
     if needs_check && stored_bytes(path)? > 0 {
@@ -108,20 +123,20 @@ fn open_file(
                 // This stores which pages are free. Otherwise redb would read the whole file again after a crash.
                 begin_write(&database)?.commit().map_err(failed)?;
             }
-            file.trust().map(|()| Ok(database))
+            file.trust().map(|()| Ok(OpenFile { database, file }))
         }
-        opened => Ok(opened),
+        opened => Ok(opened.map(|database| OpenFile { database, file })),
     }
 }
 
-fn open(path: &Path, health: &Health, cache_bytes: usize) -> io::Result<(Database, Base)> {
+fn open(path: &Path, health: &Health, cache_bytes: usize) -> io::Result<(OpenFile, Base)> {
     // redb panics at some damage of its header.
     let opened = catch_unwind(AssertUnwindSafe(|| open_table(path, health, cache_bytes)));
-    opened.unwrap_or_else(|_| Err(health.report("the database cannot read it".to_owned())))
+    opened.unwrap_or_else(|_| Err(health.report(UNREADABLE.to_owned())))
 }
 
-fn open_table(path: &Path, health: &Health, cache_bytes: usize) -> io::Result<(Database, Base)> {
-    let database = match open_file(path, health, cache_bytes)? {
+fn open_table(path: &Path, health: &Health, cache_bytes: usize) -> io::Result<(OpenFile, Base)> {
+    let OpenFile { database, file } = match open_file(path, health, cache_bytes)? {
         Err(DatabaseError::UpgradeRequired(_)) => {
             crate::upgrade::convert_file(path)?;
             open_file(path, health, cache_bytes)?
@@ -139,7 +154,7 @@ fn open_table(path: &Path, health: &Health, cache_bytes: usize) -> io::Result<(D
         }
         table => Arc::new(table.map_err(failed)?),
     };
-    Ok((database, base))
+    Ok((OpenFile { database, file }, base))
 }
 
 fn begin_write(database: &Database) -> io::Result<WriteTransaction> {
@@ -162,6 +177,8 @@ impl Kv {
 
     pub(crate) fn open_with_cache(path: &Path, cache_bytes: usize) -> io::Result<Self> {
         Self::create_if_missing(path)?;
+        // A crash can leave an incomplete copy.
+        drop(rewriting::remove_successor(path));
         Self::open_in_place(path, cache_bytes)
     }
 
@@ -184,7 +201,12 @@ impl Kv {
             database: Mutex::new(Some(database)),
             layers: RwLock::new(layers),
             stored: AtomicU64::new(stored_bytes(path)?),
+            waste: Waste::default(),
         })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Returns the first damage that a read of the file has found. Such reads fail.
@@ -265,7 +287,7 @@ impl Kv {
 
     fn change_locked(
         &self,
-        database: &mut Option<Database>,
+        database: &mut Option<OpenFile>,
         change: impl FnOnce(&mut Records<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
         if database.is_none() {
@@ -275,13 +297,13 @@ impl Kv {
         }
         self.read().has_failed.store(false, Ordering::Relaxed);
         let written = match database.as_ref() {
-            Some(open) => self.write_back(open, change),
+            Some(open) => self.write_back(&open.database, change),
             None => Ok(()),
         };
         if written.is_err()
             && database
                 .as_ref()
-                .is_some_and(|it| it.begin_write().is_err())
+                .is_some_and(|it| it.database.begin_write().is_err())
         {
             // After an error of the disk, the database works only when it is opened again.
             self.layers.write().base = None;
@@ -290,7 +312,7 @@ impl Kv {
         written
     }
 
-    fn reopen(&self) -> io::Result<(Database, Base)> {
+    fn reopen(&self) -> io::Result<(OpenFile, Base)> {
         self.check_end()?;
         sync_name(&self.path)?;
         open(&self.path, &self.health, self.cache_bytes)
@@ -305,18 +327,28 @@ impl Kv {
         layers.freeze();
         let frozen = layers.frozen.clone();
         drop(layers);
-        self.check_space(database, &frozen)?;
+        let changes = || frozen.iter().flat_map(|layer| &layer.changes);
+        self.check_space(database, &frozen).inspect_err(|_| {
+            if changes().any(|(_, value)| value.is_none()) {
+                self.waste.note_blocked_removal();
+            }
+        })?;
         let transaction = begin_write(database)?;
         let mut records = transaction.open_table(TABLE).map_err(failed)?;
-        for (key, value) in frozen.iter().flat_map(|layer| &layer.changes) {
-            match value {
+        let (mut removed, mut added) = (0, 0);
+        for (key, value) in changes() {
+            let old = match value {
                 Some(value) => records.insert(&**key, &**value).map_err(failed)?,
                 None => records.remove(&**key).map_err(failed)?,
             };
+            let size = |value: &[u8]| RECORD_BYTES + (key.len() + value.len()) as u64;
+            removed += old.map_or(0, |it| size(it.value()));
+            added += value.as_deref().map_or(0, size);
         }
         change(&mut records)?;
         drop(records);
         transaction.commit().map_err(failed)?;
+        self.waste.count(removed, added);
         let base = latest(database)?;
         self.stored
             .store(stored_bytes(&self.path)?, Ordering::Relaxed);

@@ -162,7 +162,7 @@ async fn serve_one<D: Database>(
 }
 
 async fn serve_requests<D: Database>(
-    mut stream: impl Socket,
+    stream: impl Socket,
     tls: Option<&TlsAcceptor>,
     api: &Api<D>,
 ) -> Served {

@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -94,9 +94,19 @@ struct Files {
     /// The file with the checksums. `None` while it is invalid, for example because the disk was full.
     stored: Mutex<Option<File>>,
     sums: Mutex<Sums>,
+    /// The header that redb has written last.
+    header: Mutex<Vec<u8>>,
     /// False until redb has checked a database without valid checksums.
     is_trusted: AtomicBool,
     health: Health,
+}
+
+/// What the path of an open file names now.
+pub(super) enum Place {
+    Kept,
+    Empty,
+    /// Another file.
+    Taken,
 }
 
 fn sum_of(page: &[u8]) -> u32 {
@@ -162,6 +172,7 @@ impl CheckedFile {
                 pages: pages.unwrap_or_default(),
                 changed: BTreeSet::new(),
             }),
+            header: Mutex::default(),
             health: health.clone(),
         })))
     }
@@ -169,6 +180,33 @@ impl CheckedFile {
     /// Returns whether the checksums are missing, so that redb has to check the whole database.
     pub(super) fn needs_check(&self) -> bool {
         !self.0.is_trusted.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn place(&self) -> io::Result<Place> {
+        let own = self.0.data.metadata()?;
+        match std::fs::metadata(&self.0.health.path) {
+            Ok(it) if (it.dev(), it.ino()) == (own.dev(), own.ino()) => Ok(Place::Kept),
+            Ok(_) => Ok(Place::Taken),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Place::Empty),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// With a damaged header, redb could return to its previous transaction without an error.
+    pub(super) fn check_header(&self) -> io::Result<()> {
+        match first_page(&self.0.data)?.starts_with(&self.0.header.lock()) {
+            true => Ok(()),
+            false => Err(self.0.health.report("its header has changed".to_owned())),
+        }
+    }
+
+    /// This is only a hint to the system, and only Linux gets it.
+    pub(super) fn drop_system_cache(&self) {
+        #[cfg(target_os = "linux")]
+        {
+            use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+            _ = posix_fadvise(&self.0.data, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        }
     }
 
     /// Stores the checksums that the check of the whole database has shown.
@@ -280,6 +318,9 @@ impl StorageBackend for CheckedFile {
             self.0.store(data)?;
         }
         self.0.data.write_all_at(data, offset)?;
+        if offset == 0 {
+            *self.0.header.lock() = data[..data.len().min(PAGE_BYTES)].to_vec();
+        }
         let (written, mut sums) = (pages(offset, data), self.0.sums.lock());
         written
             .into_iter()

@@ -1,4 +1,4 @@
-//! How the file of a map is created, replaced by a smaller one, and removed. redb itself never gives disk space back.
+//! How the file of a map is created, replaced, and removed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::{fs, io};
 
 use super::checked::sums_path;
-use super::{Filling, Kv, Layers, stored_bytes};
+use super::{END, Filling, Kv, Layers, stored_bytes};
 
 fn successor(path: &Path) -> PathBuf {
     path.with_extension("new.part")
@@ -22,9 +22,13 @@ fn remove_pair(path: &Path) -> io::Result<()> {
         })
 }
 
+pub(super) fn remove_successor(path: &Path) -> io::Result<()> {
+    remove_pair(&successor(path))
+}
+
 /// Removes all files of a closed map.
 pub(crate) fn remove_files(path: &Path) -> io::Result<()> {
-    remove_pair(&successor(path))?;
+    remove_successor(path)?;
     remove_pair(path)
 }
 
@@ -65,12 +69,20 @@ impl Kv {
         let (opened, mut layers) = (self.reopen(), self.layers.write());
         layers.frozen.drain(..view.frozen.len());
         layers.base = opened.as_ref().ok().map(|it| Arc::clone(&it.1));
-        std::mem::take(&mut layers.replaced).get_or_init(|| database.take());
+        std::mem::take(&mut layers.replaced).get_or_init(|| database.take().map(|it| it.database));
         drop((layers, view));
+        self.waste.clear();
         *database = Some(opened?.0);
         self.stored
             .store(stored_bytes(&self.path)?, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Replaces the file by one with the same records.
+    pub(super) fn copy_to_new_file(&self) -> io::Result<()> {
+        self.rewrite(|old, new| {
+            old.scan(&[], END, |key, value| new.insert(key, value).map(|()| true))
+        })
     }
 
     /// Closes the file for good, even if other threads still have this map. Another map can then use its name.

@@ -6,7 +6,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{
-    CACHE_BYTES, CheckedFile, Filling, Health, Kv, Layers, Records, SPARE_BYTES, stored_bytes,
+    CACHE_BYTES, CheckedFile, END, Filling, Health, Kv, Layers, Records, SPARE_BYTES, stored_bytes,
 };
 
 fn all(layers: &Layers, from: &str, to: &str) -> BTreeMap<String, String> {
@@ -348,4 +348,164 @@ fn a_failed_creation_leaves_no_damaged_file() {
     std::fs::write(&new, vec![0; 1 << 20]).unwrap();
     assert!(Kv::open(&path).unwrap().damage().is_none());
     assert_eq!(directory.path().read_dir().unwrap().count(), 2);
+}
+
+fn flip(path: &std::path::Path, at: u64) {
+    use std::os::unix::fs::FileExt as _;
+    let (file, mut byte) = (
+        std::fs::File::options()
+            .read(true)
+            .write(true)
+            .open(path)
+            .unwrap(),
+        [0],
+    );
+    file.read_exact_at(&mut byte, at).unwrap();
+    file.write_all_at(&[byte[0] ^ 4], at).unwrap();
+}
+
+/// Changes one byte in each written page in turn, while the map has all its pages in its cache.
+#[test]
+fn a_check_finds_all_damage_that_a_restart_would_find() {
+    let directory = tempfile::tempdir().unwrap();
+    let [path, copy] = ["kv", "copy"].map(|it| directory.path().join(it));
+    let content = filled(&path);
+    let files =
+        [path.clone(), path.with_extension("sums")].map(|it| (std::fs::read(&it).unwrap(), it));
+    let pages = files[0]
+        .0
+        .chunks(4096)
+        .enumerate()
+        .filter(|it| it.1.iter().any(|&it| it != 0));
+    let mut outcomes = [0, 0];
+    for (page, _) in pages {
+        files
+            .iter()
+            .for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
+        let kv = Kv::open(&path).unwrap();
+        assert_eq!(all(&kv.read(), "", "9"), content);
+        flip(&path, page as u64 * 4096 + 70);
+        let is_found = kv.check(&[], END).is_err();
+        assert_eq!(kv.damage().is_some(), is_found, "page {page}");
+        for extension in ["", "sums"] {
+            std::fs::copy(
+                path.with_extension(extension),
+                copy.with_extension(extension),
+            )
+            .unwrap();
+        }
+        let restart = Kv::open(&copy).and_then(|kv| {
+            kv.read().scan(&[], END, |_, _| Ok(true))?;
+            kv.checkpoint()
+        });
+        assert!(is_found || restart.is_ok(), "page {page}: {restart:?}");
+        outcomes[usize::from(is_found)] += 1;
+    }
+    // Damage in an unused page does not count.
+    assert!(outcomes.iter().all(|&count| count > 2), "{outcomes:?}");
+}
+
+#[test]
+fn a_removed_file_is_written_again_and_a_foreign_one_is_kept() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("kv");
+    let content = filled(&path);
+    let kv = Kv::open(&path).unwrap();
+    std::fs::remove_file(&path).unwrap();
+    kv.keep_file().unwrap();
+    drop(kv);
+    let kv = Kv::open(&path).unwrap();
+    assert_eq!(all(&kv.read(), "", "9"), content);
+    std::fs::remove_file(&path).unwrap();
+    std::fs::write(&path, "foreign").unwrap();
+    assert!(kv.keep_file().is_err() && kv.damage().is_some());
+    assert_eq!(std::fs::read(&path).unwrap(), b"foreign");
+}
+
+/// Returns a map from which 99 of 100 records were removed, with its earlier size.
+fn mostly_removed(path: &std::path::Path) -> (Kv, u64) {
+    let kv = Kv::open(path).unwrap();
+    let set_all = |value: &dyn Fn(u32) -> Option<Vec<u8>>| {
+        let mut layers = kv.write();
+        (0..1000).for_each(|key| layers.set(format!("{key:03}").as_bytes(), value(key)));
+        layers.commit();
+        drop(layers);
+        kv.checkpoint().unwrap();
+    };
+    set_all(&|_| Some(vec![b'a'; 3000]));
+    let before = stored_bytes(path).unwrap();
+    kv.compact(false).unwrap();
+    assert_eq!(stored_bytes(path).unwrap(), before);
+    set_all(&|key| (key % 100 == 99).then(|| vec![b'a'; 3000]));
+    (kv, before)
+}
+
+#[test]
+fn removed_records_free_their_space() {
+    let ways: [fn(Kv) -> Kv; 3] = [
+        |kv| {
+            let view = kv.view();
+            kv.compact(false).unwrap();
+            assert_eq!(all(&view, "", "a").len(), 10);
+            kv
+        },
+        |kv| {
+            let view = kv.view();
+            assert!(kv.compact_in_place().is_err());
+            assert_eq!(all(&kv.read(), "", "a"), all(&view, "", "a"));
+            drop(view);
+            kv.compact_in_place().unwrap();
+            kv
+        },
+        |kv| {
+            // This is what a restart does.
+            kv.waste.clear();
+            kv.note_content(30_000);
+            kv.compact(false).unwrap();
+            kv
+        },
+    ];
+    for (at, way) in ways.into_iter().enumerate() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("kv");
+        let (kv, before) = mostly_removed(&path);
+        let kv = way(kv);
+        let after = stored_bytes(&path).unwrap();
+        assert!(after < before / 10, "{at}: {after} of {before}");
+        assert!(
+            kv.check_part(&[], END).unwrap().next.is_some(),
+            "{at}: it needs a repair"
+        );
+        kv.check(&[], END).unwrap();
+        drop(kv);
+        assert_eq!(all(&Kv::open(&path).unwrap().read(), "", "a").len(), 10);
+    }
+}
+
+#[test]
+fn a_check_finds_no_damage_while_the_map_changes() {
+    let directory = tempfile::tempdir().unwrap();
+    let kv = Kv::open(&directory.path().join("kv")).unwrap();
+    let mut dice = SmallRng::seed_from_u64(1);
+    for step in 0..30 {
+        let mut layers = kv.write();
+        for _ in 0..30 {
+            let value = dice
+                .random_bool(0.5)
+                .then(|| vec![1; dice.random_range(0..20_000)]);
+            layers.set(vec![dice.random_range(0..40)], value);
+        }
+        layers.commit();
+        drop(layers);
+        match step % 6 {
+            0 => kv.copy_to_new_file().unwrap(),
+            1 => kv.compact_in_place().unwrap(),
+            2 => assert!(
+                kv.change_database(|_| Err(std::io::Error::other("no")))
+                    .is_err()
+            ),
+            _ => kv.checkpoint().unwrap(),
+        }
+        kv.check(&[], END).unwrap();
+    }
 }
