@@ -97,7 +97,7 @@ fn node(id: u64) -> Result<u64, RpcError> {
 pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Result<Value, RpcError> {
     match method {
         "cluster.status" => Ok(status::status(database).await),
-        "cluster.health" => Ok(json!(database.health())),
+        "cluster.health" => Ok(json!(database.health().await)),
         "cluster.members" => Ok(json!({ "members": status::nodes(database) })),
         "cluster.add_node" => {
             let add: AddNode = params(text)?;

@@ -36,8 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(7);
 const LONG: Duration = Duration::from_secs(130);
 /// The time limit for a status. It is short, because a node can return its status immediately.
 const STATUS_PATIENCE: Duration = Duration::from_secs(2);
-/// The JSON-RPC error codes after which another node may succeed: "unavailable" and "outcome unknown".
-const ANOTHER_MAY: [i64; 2] = [-32000, -32001];
+/// The JSON-RPC error codes after which another node may succeed: "unavailable", "outcome unknown" and "disk full".
+const ANOTHER_MAY: [i64; 3] = [-32000, -32001, -32004];
 
 /// No node has carried out the command. The list contains the reason of each node.
 #[derive(Debug, Error)]
@@ -119,12 +119,12 @@ enum Command {
     Status,
     /// Print the status every second, until ctrl-c.
     Watch,
-    /// Check whether a node works. If it does not, print its problems and fail.
+    /// Check whether the cluster has its configured redundancy, as one node sees it. If not, print the problems and fail.
     Health,
     /// Show or change the members of the cluster.
     #[command(subcommand)]
     Member(Member),
-    /// Compare the replicas of all regions, while the cluster works. Fails unless all of them answer and are equal.
+    /// Check the files and compare the replicas of all regions, while the cluster works. Fails unless all replicas answer, and are intact and equal.
     Verify,
     /// With placement: stop repairing and balancing regions, for example during maintenance.
     Pause,

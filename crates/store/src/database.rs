@@ -5,6 +5,7 @@
 
 mod backup;
 mod checkpoints;
+mod health;
 mod holds;
 mod members;
 mod migration;
@@ -13,6 +14,7 @@ mod recovery;
 mod requests;
 mod routes;
 mod splits;
+mod upkeep;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +36,7 @@ use self::placed::Placing;
 pub(crate) use self::placed::{explain, group_in, with_regions};
 use self::routes::{Group, SharedGroup, Sources};
 pub(crate) use self::routes::{Route, Routes};
+use self::upkeep::FileErrors;
 use self::verify::Comparisons;
 use crate::command::Command;
 use crate::options::Options;
@@ -68,6 +71,7 @@ pub(crate) struct Database {
     sources: Mutex<Sources>,
     pub(crate) placing: Placing,
     comparisons: Comparisons,
+    file_errors: FileErrors,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -86,6 +90,7 @@ impl Database {
             placing: Placing::new(options, first.placement(), files),
             sources: Mutex::default(),
             comparisons: Comparisons::default(),
+            file_errors: FileErrors::default(),
             node: options.id,
             client: options.listen.clone(),
             state,

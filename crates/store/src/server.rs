@@ -11,7 +11,6 @@ use almadia_host::{OnDisk, OpenError, State, Status};
 use almadia_store_front::api::Api;
 use almadia_store_front::disk::Disk;
 use almadia_store_front::http;
-use almadia_store_front::metrics::Metrics;
 use almadia_store_front::tls::{self, TlsAcceptor};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::sync::mpsc;
@@ -156,8 +155,7 @@ async fn run(
     listeners: Listeners,
     stop: impl Future<Output = ()>,
 ) -> Result<Option<String>, Failure> {
-    let metrics = Arc::new(Metrics::new());
-    metrics::receive(&metrics);
+    let metrics = Arc::new(metrics::install());
     let state = Data::open(&directory.path("state.redb"))?;
     let disk = Disk::open(options.id, &options.data, options.reserve_bytes)?;
     let first = RegionMachine::new(Arc::clone(&state), RegionId::FIRST);
@@ -188,6 +186,7 @@ async fn run(
         tokio::spawn(Arc::clone(&database).follow(notices)),
         tokio::spawn(Arc::clone(&database).maintain()),
         tokio::spawn(Arc::clone(&database).write_checkpoints()),
+        tokio::spawn(Arc::clone(&database).keep_up()),
         tokio::spawn(async move {
             http::serve(listeners.clients, listeners.tls, Arc::new(api)).await;
         }),
@@ -204,6 +203,10 @@ async fn run(
     drop(timeout(if reason.is_some() { LEAVE } else { STOP }, database.stop()).await);
     for task in running {
         task.abort();
+    }
+    if reason.is_some() {
+        // Otherwise a copy that is still running could put its file into the emptied directory.
+        drop(tokio::task::spawn_blocking(move || database.state.kv.close()).await);
     }
     Ok(reason)
 }

@@ -14,7 +14,7 @@ mod unpacking;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use almadia_host::{Bytes, Command, DiskStateMachine};
@@ -29,7 +29,7 @@ pub(crate) use self::placed::content_bounds;
 pub(crate) use self::reading::{Answer, Question};
 pub(crate) use self::unpacking::{UNPACKING, Unpacked};
 use crate::command::{Message, Reply};
-use crate::kv::{Filling, Key, Kv, Layers};
+use crate::kv::{END, Filling, Key, Kv, Layers};
 use crate::region::{KeyRange, Region, RegionId, gaps};
 
 // The first byte of a key tells the kind of the record.
@@ -114,8 +114,8 @@ fn region_of(key: &[u8]) -> RegionId {
 
 /// Work that a command leaves to the node.
 pub(crate) enum Notice {
-    /// The id of a comparison, and the data at its position in the log.
-    Compare(u64, Box<Export>),
+    /// The id of a comparison, its region, and the data at its position in the log.
+    Compare(u64, RegionId, Box<Export>),
     Told(Message),
 }
 
@@ -127,8 +127,6 @@ pub(crate) struct State {
     pub(crate) kv: Kv,
     /// Signals to its receivers that regions were added or changed.
     pub(crate) changed: watch::Sender<()>,
-    /// The number of commands that the metrics do not contain yet.
-    pub(crate) applied: AtomicU64,
 }
 
 impl State {
@@ -138,7 +136,6 @@ impl State {
             may_shrink: AtomicBool::new(true),
             kv,
             changed: watch::Sender::default(),
-            applied: AtomicU64::new(0),
         }
     }
 
@@ -216,6 +213,18 @@ impl State {
     /// Fails if the disk fails or is full. In this case, nothing is lost, because the log still contains the changes.
     pub(crate) fn checkpoint(&self) -> io::Result<()> {
         self.kv.checkpoint()
+    }
+
+    /// Reads the keys of a region from the file, and fails if they are damaged there.
+    pub(crate) fn check_data(&self, id: RegionId) -> io::Result<()> {
+        let bounds = self.region(id)?.map(|it| data_bounds(&it.range));
+        bounds.map_or(Ok(()), |(from, to)| self.kv.check(&from, &to))
+    }
+
+    /// Like [`check_data`](Self::check_data), for all records that are not keys of clients.
+    pub(crate) fn check_other_records(&self) -> io::Result<()> {
+        self.kv.check(&[], &[DATA])?;
+        self.kv.check(&[DATA + 1], END)
     }
 
     /// Returns whether the database is closed after an error of the disk. The state can then be neither read nor changed.
@@ -402,8 +411,7 @@ impl DiskStateMachine for RegionMachine {
         layers.set(key_of(POSITION, self.id), Some(position.to_vec()));
         layers.commit();
         drop(layers);
-        let applied = commands.len() as u64;
-        self.state.applied.fetch_add(applied, Ordering::Relaxed);
+        ::metrics::counter!(crate::metrics::APPLIED).increment(commands.len() as u64);
         if let Some(node) = self.state.notices.get() {
             notices.into_iter().for_each(|it| drop(node.send(it)));
         }

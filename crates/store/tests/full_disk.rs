@@ -57,6 +57,37 @@ async fn writes_are_refused_below_the_reserve_and_reads_are_not() {
     client.call("get", json!({ "key": "a" })).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_full_node_deletes_keys_and_the_cli_writes_through_the_next_one() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Processes::local(dir.path(), 2, None, Vec::new()).unwrap();
+    let mut cluster = cluster.with_program(Path::new(PROGRAM));
+    cluster.set_arguments(0, &["--reserve-bytes", &u64::MAX.to_string()]);
+    cluster.start_all().await.unwrap();
+    let both = format!("{},{}", cluster.nodes[0].client, cluster.nodes[1].client);
+    let mut command = Command::new(PROGRAM);
+    let output = command
+        .args(["cli", "--node", &both, "put", "a", "1"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let mut full = cluster.client(0, PATIENCE);
+    let mixed = json!([{ "delete": { "key": "a" } }, { "put": { "key": "b", "value": "1" } }]);
+    assert_full(
+        full.call("batch", json!({ "writes": mixed }))
+            .await
+            .map(drop),
+    );
+    for (method, params) in [
+        ("cas", json!({ "key": "a", "expected": "1" })),
+        ("delete", json!({ "key": "a" })),
+    ] {
+        assert_eq!(full.call(method, params).await.unwrap()["done"], true);
+    }
+    let health = full.call("cluster.health", json!({})).await.unwrap();
+    assert_eq!(health["ready"], false);
+}
+
 /// A small disk of its own, as long as it is mounted.
 struct SmallDisk(PathBuf);
 

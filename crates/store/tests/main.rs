@@ -13,6 +13,7 @@ mod connections;
 mod damage;
 mod dashboard;
 mod full_disk;
+mod health;
 mod limits;
 mod local;
 mod operators;

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
 const PATIENCE: Duration = Duration::from_secs(90);
 
-fn nodes(directory: &Path, count: u64, options: &[&str]) -> Processes {
+pub(crate) fn nodes(directory: &Path, count: u64, options: &[&str]) -> Processes {
     let options = options
         .iter()
         .chain(&["--region-bytes=8000"])
@@ -41,7 +41,7 @@ async fn until(
     }
 }
 
-async fn call(cluster: &Processes, at: usize, method: &str, params: Value) -> Value {
+pub(crate) async fn call(cluster: &Processes, at: usize, method: &str, params: Value) -> Value {
     until(&mut cluster.client(at, PATIENCE), method, params, |_| true).await
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn cli(cluster: &Processes, arguments: &[&str]) -> (bool, String) {
 }
 
 /// Waits until nothing moves or splits, and returns the regions.
-async fn at_rest(cluster: &Processes, replicas: usize) -> Vec<Value> {
+pub(crate) async fn at_rest(cluster: &Processes, replicas: usize) -> Vec<Value> {
     let is_done = |it: &Value| {
         it["bytes"]
             .as_u64()
@@ -81,7 +81,7 @@ async fn at_rest(cluster: &Processes, replicas: usize) -> Vec<Value> {
         .clone()
 }
 
-async fn fill(cluster: &Processes, prefix: &str) {
+pub(crate) async fn fill(cluster: &Processes, prefix: &str) {
     for number in 0..20 {
         call(
             cluster,
@@ -331,15 +331,17 @@ async fn refuses_as_removed(cluster: &Processes, at: usize) {
     }
 }
 
-/// Changes each value of a stopped node that consists of this letter.
-fn damage(cluster: &Processes, at: usize, letter: u8) {
+/// Changes each value of a node that consists of this letter.
+pub(crate) fn damage(cluster: &Processes, at: usize, letter: u8) {
     for file in std::fs::read_dir(cluster.dir(at).join("regions")).unwrap() {
         let path = file.unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
         for part in bytes.chunks_mut(100).filter(|it| **it == [letter; 100]) {
             part[0] = b'?';
         }
-        std::fs::write(path, bytes).unwrap();
+        // A running node must never see a shorter file.
+        let mut file = std::fs::File::options().write(true).open(path).unwrap();
+        std::io::Write::write_all(&mut file, &bytes).unwrap();
     }
 }
 

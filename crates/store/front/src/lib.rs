@@ -62,8 +62,13 @@ pub trait Database: Send + Sync + 'static {
         params: &str,
     ) -> impl Future<Output = Result<Value, RpcError>> + Send;
 
-    /// Returns the problems that an operator has to solve. The list is empty if this node works.
+    /// Returns the problems that an operator has to solve. The list is empty if the cluster has its configured redundancy.
     fn problems(&self) -> Vec<String>;
+
+    /// Returns why clients should ask another node. The list is empty if this node can serve.
+    fn why_not_ready(&self) -> impl Future<Output = Vec<String>> + Send {
+        async { self.problems() }
+    }
 
     /// Returns the regions on this node, for the metrics.
     fn regions(&self) -> Vec<Region>;

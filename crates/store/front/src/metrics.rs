@@ -11,7 +11,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetri
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
@@ -78,16 +78,22 @@ pub struct Region {
 pub struct Metrics {
     started: Instant,
     registry: Registry,
+    /// The metrics whose names have no prefix.
+    included: Registry,
     /// The durations of the writes to the log, in seconds.
     pub log: Histogram,
     /// The number of bytes that were written to the log.
     pub log_bytes: Counter,
     /// The number of commands that this node has applied.
     pub applied: Counter,
+    /// The number of problems at the last request for the metrics.
+    pub(crate) problems: Gauge,
     requests: Family<RequestLabels, Histogram, fn() -> Histogram>,
 }
 
-fn times() -> Histogram {
+/// Returns an empty histogram for durations in seconds.
+#[must_use]
+pub fn times() -> Histogram {
     Histogram::new(BUCKETS)
 }
 
@@ -121,14 +127,27 @@ impl Metrics {
             Unit::Seconds,
             requests.clone(),
         );
+        let problems = Gauge::default();
+        registry.register(
+            "problems",
+            "The problems that /health lists",
+            problems.clone(),
+        );
         Self {
             started: Instant::now(),
             registry,
+            included: Registry::default(),
             log,
             log_bytes,
             applied,
+            problems,
             requests,
         }
+    }
+
+    /// Adds the metrics of another library.
+    pub fn include(&mut self, metrics: impl Collector) {
+        self.included.register_collector(Box::new(metrics));
     }
 
     /// Returns the time since the node was started.
@@ -157,6 +176,7 @@ impl Metrics {
         let mut registry = Registry::with_prefix(PREFIX);
         registry.register_collector(Box::new(Regions(regions)));
         encode_registry(&mut text, &registry)?;
+        encode_registry(&mut text, &self.included)?;
         encode_eof(&mut text)?;
         Ok(text)
     }

@@ -56,13 +56,14 @@ pub(super) async fn verify(mut nodes: Nodes) -> Result<(), Failure> {
             list(&status, "regions")?,
             list(&status["placement"], "unknown_regions").unwrap_or_default(),
         );
-        faulty.clear();
+        // A damaged replica stops, so it would not name its file again.
+        faulty.retain(|_, fault: &mut String| fault.contains(" is damaged: "));
         for id in regions
             .iter()
             .chain(unknown)
             .filter_map(|it| it["region"].as_u64())
         {
-            if !equal.contains(&id) {
+            if !equal.contains(&id) && !faulty.contains_key(&format!("region {id}")) {
                 let faults = faults_of(&mut nodes, id)
                     .await
                     .unwrap_or_else(|it| vec![it.to_string()]);

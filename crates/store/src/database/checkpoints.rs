@@ -7,6 +7,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::Database;
+use super::upkeep::{Chore, on_each};
+use crate::kv::Kv;
 use crate::state::State;
 
 /// After this time, changes that are only in memory and in the log are written into the database file.
@@ -40,17 +42,22 @@ impl Database {
             // Later, a small disk could have no room for a checkpoint, which also makes the log smaller.
             let is_tight = space_needed() > self.disk.free_bytes() / DISK_PART;
             let is_early = bytes > MAX_UNWRITTEN_BYTES || is_tight && !is_full;
-            if bytes == 0 || last.elapsed() < CHECKPOINT && !is_early {
+            if bytes > 0 && last.elapsed() < CHECKPOINT && !is_early {
                 continue;
             }
-            let written = self.checkpoint().await;
-            if let Err(error) = &written {
-                tracing::warn!(%error, "cannot write the state; the changes remain in the log, and the node tries again");
-            }
+            // Other work can also write the changes after a failure, or the node can lose their region.
+            let written = if bytes > 0 {
+                self.checkpoint().await
+            } else {
+                Ok(())
+            };
+            self.file_errors.set(Chore::Write, written.as_ref().err());
             is_full = written.is_err_and(|error| error.kind() == io::ErrorKind::StorageFull);
             self.disk
                 .set_needed(if is_full { space_needed().max(1) } else { 0 });
-            last = Instant::now();
+            if bytes > 0 {
+                last = Instant::now();
+            }
         }
     }
 
@@ -70,15 +77,11 @@ impl Database {
     }
 
     async fn checkpoint(&self) -> io::Result<()> {
-        let states = self.states();
-        let written = tokio::task::spawn_blocking(move || {
-            let changed = states.iter().filter(|it| it.kv.unwritten_bytes() > 0);
-            let errors: Vec<_> = changed
-                .filter_map(|it| it.checkpoint().err().filter(|_| !it.kv.has_ended()))
-                .collect();
-            errors.into_iter().next().map_or(Ok(()), Err)
-        });
-        written.await.map_err(io::Error::other)?
+        let write = |kv: &Kv| match kv.unwritten_bytes() {
+            0 => Ok(()),
+            _ => kv.checkpoint(),
+        };
+        on_each(self.states(), write).await
     }
 
     /// Transfers leadership to other nodes, and makes all data durable. Call this before the node stops.

@@ -1,19 +1,17 @@
-//! The requests of operators: to change members, leaders and regions, and to check whether the node works.
+//! The requests of operators: to change members and leaders.
 
 use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
-use almadia_host::{Problem, State, Status, WriteError};
+use almadia_host::{State, WriteError};
 use almadia_store_front::keys::ServiceError;
-use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::requests::{PATIENCE, no_leader};
+use super::requests::PATIENCE;
 use super::{Database, explain, group_in};
 use crate::Failure;
-use crate::kv::{CLOSED, REPAIR};
 use crate::region::RegionId;
 
 /// The maximum time for which a request to add a node waits until this node has all data. After this time, the request fails with
@@ -21,24 +19,6 @@ use crate::region::RegionId;
 const CATCH_UP: Duration = Duration::from_secs(120);
 /// The time between two attempts to connect to a new node that does not know the other nodes.
 const CALL: Duration = Duration::from_secs(1);
-/// If `almadia-host` has not updated its status for longer than this, this node reports that its disk does not finish a write.
-/// Normally, the status is updated several times within this period.
-const MAX_AGE: Duration = Duration::from_secs(2);
-
-/// The health of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Health {
-    /// Whether this node answers reads and writes.
-    pub(crate) ready: bool,
-    /// Whether all regions have a leader. A region can have a leader only while a majority of its nodes can reach each other.
-    pub(crate) has_quorum: bool,
-    /// Whether the disk of this node accepts writes.
-    pub(crate) disk_works: bool,
-    /// The free space on the disk of this node, in bytes.
-    pub(crate) disk_free_bytes: u64,
-    /// The problems that an operator has to solve.
-    pub(crate) problems: Vec<String>,
-}
 
 impl Database {
     /// Adds the node `add`, removes the node `remove`, or replaces `remove` by `add` if both are given. Returns the number of
@@ -195,118 +175,5 @@ impl Database {
             }
         }
         Ok(count)
-    }
-
-    /// Returns the problems of the placed replicas on this node. Requests still work, because they go to the other replicas.
-    fn problems_of_files(&self, status: &Status) -> Vec<String> {
-        let damaged = self
-            .placing
-            .files
-            .all()
-            .into_iter()
-            .filter_map(|it| it.1.kv.damage())
-            .map(|it| it.to_string());
-        let failed = status.problems.iter().filter_map(|it| {
-            if let Problem::ReplicaFailed { error, group, .. } = it {
-                Some(format!("regions/{group}.redb: {error}"))
-            } else {
-                None
-            }
-        });
-        let advice = "the cluster replaces this replica after `--repair-after`, if a majority works; otherwise use `cli recover`";
-        damaged
-            .chain(failed)
-            .map(|it| format!("{it}; {advice}"))
-            .collect()
-    }
-
-    /// Returns why groups cannot work on any node.
-    fn lacking_leaders(&self, status: &Status) -> Vec<String> {
-        let routes = self.routes();
-        let is_leaderless =
-            |status: Status| status.leader.is_none() && !matches!(status.state, State::Failed(_));
-        let shared = routes
-            .values()
-            .filter(|it| it.shared().is_some_and(|it| is_leaderless(it.status())))
-            .map(|it| no_leader(it));
-        let placed = self.placing.leaderless().into_iter().map(|id| {
-            format!(
-                "region {id} has no leader; start its nodes, or use `cli recover` if they or their files are lost"
-            )
-        });
-        let cluster = status
-            .no_leader
-            .as_ref()
-            .filter(|_| self.has_placement())
-            .map(|it| format!("the cluster has no leader: {it}"));
-        shared.chain(placed).chain(cluster).collect()
-    }
-
-    /// Returns whether this node works, and lists the problems that an operator has to solve.
-    pub(crate) fn health(&self) -> Health {
-        let status = self.first.status();
-        let mut problems = Vec::new();
-        if status.state != State::Running {
-            problems.push(format!(
-                "this node is not working as a member: {}",
-                status.state
-            ));
-        }
-        let routes = self.routes();
-        // Groups without writes do not notice a hanging disk.
-        let mut statuses = routes.values().filter_map(|route| self.status_of(route));
-        let is_hanging = status.updated.elapsed() > MAX_AGE
-            || status.is_disk_hanging
-            || statuses.any(|it| it.is_disk_hanging);
-        if is_hanging {
-            problems.push("the disk of this node does not finish a write".to_owned());
-        }
-        problems.extend(self.state.is_closed().then(|| CLOSED.to_owned()));
-        let damage = self.state.kv.damage();
-        problems.extend(damage.iter().map(|it| format!("{it}; {REPAIR}")));
-        let is_closed = self.state.is_closed() || damage.is_some();
-        let full = self.disk.why_full();
-        problems.extend(full.clone());
-        let has_gap = self.has_gap();
-        problems.extend(has_gap.then(|| "this node has not received all regions yet".to_owned()));
-        let unopened = self.unopened.lock();
-        let mut is_complete = unopened.is_empty() && !has_gap;
-        for (id, error) in &*unopened {
-            problems.push(format!("this node cannot open region {id}: {error}"));
-        }
-        let leader = status
-            .leader
-            .and_then(|leader| status.replicas.get(&leader));
-        let cut_off = leader.and_then(|leader| Some((&leader.name, leader.problem.as_ref()?)));
-        problems.extend(cut_off.map(|(name, problem)| {
-            format!("this node cannot connect to node {name}, which is the leader: {problem}")
-        }));
-        let leaderless = self.lacking_leaders(&status);
-        let has_quorum = !routes.is_empty() && leaderless.is_empty();
-        problems.extend([leaderless, self.problems_of_files(&status)].concat());
-        for (route, status) in routes
-            .values()
-            .filter_map(|it| Some((it, it.shared()?.status())))
-        {
-            if let State::Failed(reason) = &status.state {
-                is_complete = false;
-                problems.push(format!(
-                    "region {} has stopped on this node: {reason}; restart the node",
-                    route.id
-                ));
-            }
-        }
-        Health {
-            ready: status.state == State::Running
-                && has_quorum
-                && cut_off.is_none()
-                && is_complete
-                && !is_hanging
-                && !is_closed,
-            has_quorum,
-            disk_works: !is_hanging && !is_closed && full.is_none(),
-            disk_free_bytes: self.disk.free_bytes(),
-            problems,
-        }
     }
 }

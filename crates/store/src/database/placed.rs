@@ -53,7 +53,9 @@ pub(crate) struct Placing {
     pub(super) locals: Mutex<BTreeMap<u64, LocalReplica>>,
     report: Mutex<Option<Arc<PlacementReport>>>,
     /// The regions without a leader in the last two reports. One report can fall into a transfer of the leadership.
-    leaderless: Mutex<Vec<String>>,
+    leaderless: Mutex<BTreeSet<String>>,
+    /// The regions with a leader whose keys this node did not know at the last two reports. `None` before the first report.
+    pub(super) unknown: Mutex<Option<BTreeSet<String>>>,
     /// Why the cluster does not follow the options of placement.
     pub(crate) obstacle: Mutex<Option<String>>,
 }
@@ -71,6 +73,7 @@ impl Placing {
             locals: Mutex::default(),
             report: Mutex::default(),
             leaderless: Mutex::default(),
+            unknown: Mutex::default(),
             obstacle: Mutex::default(),
         }
     }
@@ -87,7 +90,7 @@ impl Placing {
         Ok(Arc::clone(self.report.lock().insert(report)))
     }
 
-    pub(super) fn leaderless(&self) -> Vec<String> {
+    pub(super) fn leaderless(&self) -> BTreeSet<String> {
         self.leaderless.lock().clone()
     }
 }
@@ -209,6 +212,7 @@ impl Database {
 
     async fn survey(&self) {
         let (mut suspects, mut had_gap) = (BTreeSet::new(), true);
+        let mut last_unknown: Option<BTreeSet<String>> = None;
         loop {
             let routes = self.routes();
             if let Ok(report) = self.placing.new_report().await {
@@ -222,6 +226,10 @@ impl Database {
                 *self.placing.leaderless.lock() =
                     leaderless.intersection(&suspects).cloned().collect();
                 suspects = leaderless;
+                let unknown = self.unknown_in(&report);
+                let before = last_unknown.as_ref().unwrap_or(&unknown);
+                *self.placing.unknown.lock() = Some(&unknown & before);
+                last_unknown = Some(unknown);
                 // A recovery deletes the regions without data.
                 for group in routes
                     .values()
@@ -240,6 +248,19 @@ impl Database {
             }
             sleep(SURVEY).await;
         }
+    }
+
+    fn unknown_in(&self, report: &PlacementReport) -> BTreeSet<String> {
+        let sources = self.sources.lock();
+        let working = report
+            .groups
+            .iter()
+            .filter(|it| it.leader.is_some() && !it.is_splitting);
+        let names = working.map(|it| &it.name);
+        names
+            .filter(|it| !sources.placed.contains_key(*it))
+            .cloned()
+            .collect()
     }
 
     pub(super) fn lacks_routes(&self) -> bool {

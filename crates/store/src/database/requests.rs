@@ -61,6 +61,10 @@ impl almadia_store_front::Database for Database {
         {
             return Err(invalid(SPREAD));
         }
+        // Deleting keys is the way out of a full disk.
+        if !writes.iter().all(is_deletion) {
+            self.check_space()?;
+        }
         let is_swap = |write: &&Write| matches!(write, Write::Cas { .. });
         let swaps: Vec<Write> = writes.iter().filter(is_swap).cloned().collect();
         let command = Command::Write { session, writes }.encode();
@@ -109,16 +113,14 @@ impl almadia_store_front::Database for Database {
     }
 
     fn problems(&self) -> Vec<String> {
-        self.health().problems
+        Self::problems(self)
+    }
+
+    async fn why_not_ready(&self) -> Vec<String> {
+        Self::why_not_ready(self).await
     }
 
     fn regions(&self) -> Vec<Region> {
-        self.metrics.applied.inc_by(
-            self.states()
-                .iter()
-                .map(|it| it.applied.swap(0, Ordering::Relaxed))
-                .sum(),
-        );
         let routes = self.routes();
         let regions = routes.values().filter_map(|route| {
             self.status_of(route).map(|status| Region {
@@ -142,9 +144,6 @@ impl Database {
         fits: impl Fn(&KeyRange) -> bool,
         command: Bytes,
     ) -> Result<Outcome, ServiceError> {
-        if let Some(reason) = self.disk.why_full() {
-            return Err(ServiceError::Full(reason));
-        }
         self.check_membership()?;
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -179,6 +178,12 @@ impl Database {
             };
             self.pause(deadline, reason).await?;
         }
+    }
+
+    pub(super) fn check_space(&self) -> Result<(), ServiceError> {
+        self.disk
+            .why_full()
+            .map_or(Ok(()), |it| Err(ServiceError::Full(it)))
     }
 
     fn check_membership(&self) -> Result<(), ServiceError> {
@@ -356,6 +361,10 @@ impl Database {
         drop(timeout(PAUSE, changed.changed()).await);
         Ok(())
     }
+}
+
+const fn is_deletion(write: &Write) -> bool {
+    matches!(write, Write::Delete { .. } | Write::Cas { value: None, .. })
 }
 
 fn silent(id: RegionId) -> String {

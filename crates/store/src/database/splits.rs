@@ -48,6 +48,7 @@ impl Database {
 
     /// Returns false if the region is placed.
     async fn split_shared(&self, at: &[u8], new: RegionId) -> Result<bool, ServiceError> {
+        self.check_space()?;
         let outcome = self
             .send(
                 at,

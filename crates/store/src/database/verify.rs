@@ -1,6 +1,7 @@
 //! The comparison of the replicas of a region, while clients write.
 //!
-//! Each replica computes a checksum of its keys and values at the same position in the log, and tells it through the first group.
+//! Each replica computes a checksum of its keys and values at the same position in the log, and tells it through the first group. It also
+//! checks its files.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -16,11 +17,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::requests::{PATIENCE, no_leader};
 use super::{Database, OWN_REQUEST, group_in};
 use crate::command::{Command, Digest, Message};
+use crate::kv::END;
 use crate::region::RegionId;
 use crate::state::{Export, Notice};
 
 /// The time limit for the fastest replica.
 const READING: Duration = Duration::from_secs(55);
+
+const SILENT: &str = "no answer; `cli health` on that node shows why";
 
 /// The comparisons for which this node waits, by their ids.
 #[derive(Default)]
@@ -41,8 +45,8 @@ impl Database {
     pub(crate) async fn follow(self: Arc<Self>, mut notices: UnboundedReceiver<Notice>) {
         while let Some(notice) = notices.recv().await {
             match notice {
-                Notice::Compare(comparison, data) => drop(tokio::spawn(
-                    Arc::clone(&self).tell_digest(comparison, data),
+                Notice::Compare(comparison, id, data) => drop(tokio::spawn(
+                    Arc::clone(&self).tell_digest(comparison, id, data),
                 )),
                 Notice::Told(Message::Digest {
                     comparison,
@@ -66,10 +70,29 @@ impl Database {
         }
     }
 
-    async fn tell_digest(self: Arc<Self>, comparison: u64, mut data: Box<Export>) {
-        if let Ok(digest) =
-            spawn_blocking(move || checksum(&mut data).map_err(|it| it.to_string())).await
-        {
+    /// Reads the records of a region from the disk. The checksum alone would come from memory, and miss what a restart finds.
+    fn check_files(&self, id: RegionId) -> io::Result<()> {
+        let mut placed = self.placing.files.all();
+        placed.retain(|it| it.0 == id);
+        // The other records of the shared file need only one check, but a node may lack the first region.
+        if id == RegionId::FIRST || !placed.is_empty() {
+            self.state.kv.drop_system_cache();
+            self.state.check_other_records()?;
+        }
+        self.state.check_data(id)?;
+        placed.iter().try_for_each(|(_, file)| {
+            file.kv.drop_system_cache();
+            file.kv.check(&[], END)
+        })
+    }
+
+    async fn tell_digest(self: Arc<Self>, comparison: u64, id: RegionId, mut data: Box<Export>) {
+        let database = Arc::clone(&self);
+        let digest = move || {
+            let digest = database.check_files(id).and_then(|()| checksum(&mut data));
+            digest.map_err(|it| it.to_string())
+        };
+        if let Ok(digest) = spawn_blocking(digest).await {
             self.tell(Message::Digest {
                 comparison,
                 node: self.node,
@@ -111,7 +134,7 @@ impl Database {
         };
         let mut names =
             names.ok_or_else(|| ServiceError::Unavailable("the region is new".to_owned()))?;
-        let silent = |name: &String| (name.parse().unwrap_or(0), Err("no answer".to_owned()));
+        let silent = |name: &String| (name.parse().unwrap_or(0), Err(SILENT.to_owned()));
         let mut digests: BTreeMap<u64, Digest> = names.iter().map(silent).collect();
         names.retain(|name| {
             status

@@ -122,7 +122,8 @@ impl<'a> Changing<'a> {
             Some(Command::Compare(id)) => {
                 let (from, to) = data_bounds(&self.region.range);
                 let data = Export::of(self.layers.excerpt(&from, &to), [(from, to)]);
-                self.notices.push(Notice::Compare(id, Box::new(data)));
+                self.notices
+                    .push(Notice::Compare(id, self.id, Box::new(data)));
                 Ok(Outcome::Done)
             }
             Some(Command::Tell(message)) => {

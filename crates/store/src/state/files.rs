@@ -23,7 +23,7 @@ use super::{
     key_of, read_pair,
 };
 use crate::command::Reply;
-use crate::kv::{Kv, remove_files};
+use crate::kv::{Damaged, Kv, remove_files};
 use crate::region::RegionId;
 
 /// The folder with these files in the directory of a node.
@@ -69,6 +69,12 @@ impl RegionFiles {
         Ok(self.folder.join(format!("{group}.redb")))
     }
 
+    /// Creates the folder again, but not the directory of the node.
+    pub(crate) fn create_folder(&self) -> io::Result<()> {
+        std::fs::create_dir(&self.folder)?;
+        sync_name(&self.folder)
+    }
+
     /// Opens the region with this name, which is its id.
     pub(crate) fn open(self: &Arc<Self>, group: u64, name: &str) -> io::Result<PlacedMachine> {
         let (id, path) = (
@@ -109,6 +115,15 @@ impl RegionFiles {
         let damaged = open.iter().filter(|(_, it)| it.1.kv.damage().is_some());
         stopped.extend(damaged.map(|(group, it)| (*group, it.0)));
         stopped.values().copied().collect()
+    }
+
+    /// Returns the damage of the open files, by the ids of their groups.
+    pub(crate) fn damaged(&self) -> BTreeMap<u64, Damaged> {
+        let open = self.open.lock();
+        let damaged = open
+            .iter()
+            .filter_map(|(group, it)| Some((*group, it.1.kv.damage()?)));
+        damaged.collect()
     }
 
     fn is_stopped(&self, group: u64) -> bool {

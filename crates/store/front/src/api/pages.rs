@@ -1,4 +1,4 @@
-//! The web pages of a node: the dashboard, its health, and the metrics for Prometheus.
+//! The web pages of a node: the dashboard, its health and readiness, and the metrics for Prometheus.
 
 use hyper::StatusCode;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -16,14 +16,15 @@ const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 
 
 impl<D: Database> Api<D> {
     pub(crate) fn has_page(&self, path: &str) -> bool {
-        matches!(path, "/" | "/rpc" | "/health" | "/metrics")
+        matches!(path, "/" | "/rpc" | "/health" | "/ready" | "/metrics")
     }
 
     /// Returns the page at this path, or `None` if there is no such page.
     pub(crate) async fn page(&self, path: &str, query: Option<&str>) -> Option<Response> {
         match path {
             "/" => Some(dashboard()),
-            "/health" => Some(self.health_page()),
+            "/health" => Some(verdict(&self.problems().await)),
+            "/ready" => Some(verdict(&self.database.why_not_ready().await)),
             "/metrics" => Some(self.metrics_page()),
             #[cfg(feature = "pprof")]
             "/debug/pprof" => Some(super::profile::profile(query).await),
@@ -35,18 +36,18 @@ impl<D: Database> Api<D> {
         }
     }
 
-    fn health_page(&self) -> Response {
-        let problems = self.database.problems();
-        match problems.is_empty() {
-            true => respond(StatusCode::OK, &[], "ok\n"),
-            false => {
-                let text = problems.join("\n") + "\n";
-                respond(StatusCode::SERVICE_UNAVAILABLE, &[], text)
-            }
+    /// A node that cannot serve is not healthy either.
+    async fn problems(&self) -> Vec<String> {
+        match self.database.problems() {
+            problems if problems.is_empty() => self.database.why_not_ready().await,
+            problems => problems,
         }
     }
 
     fn metrics_page(&self) -> Response {
+        self.metrics
+            .problems
+            .set(self.database.problems().len() as i64);
         match self.metrics.text(self.database.regions()) {
             Ok(text) => respond(
                 StatusCode::OK,
@@ -55,6 +56,17 @@ impl<D: Database> Api<D> {
             ),
             Err(error) => respond(StatusCode::INTERNAL_SERVER_ERROR, &[], error.to_string()),
         }
+    }
+}
+
+fn verdict(reasons: &[String]) -> Response {
+    match reasons.is_empty() {
+        true => respond(StatusCode::OK, &[], "ok\n"),
+        false => respond(
+            StatusCode::SERVICE_UNAVAILABLE,
+            &[],
+            reasons.join("\n") + "\n",
+        ),
     }
 }
 
