@@ -33,6 +33,7 @@ pub(crate) const METHODS: &[&str] = &[
     "cluster.recover",
     "cluster.pause",
     "cluster.resume",
+    "cluster.can_stop",
 ];
 
 #[derive(Deserialize)]
@@ -84,6 +85,12 @@ struct Recover {
     empty: bool,
     /// The result of `cluster.plan_recovery`. The recovery then fails if it would lose more than this plan says.
     plan: Option<RecoveryPlan>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CanStop {
+    nodes: Vec<u64>,
 }
 
 fn node(id: u64) -> Result<u64, RpcError> {
@@ -155,6 +162,7 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
             let Recover { lost, empty, plan } = params(text)?;
             Ok(json!(database.recover(&lost, plan, empty).await?))
         }
+        "cluster.can_stop" => can_stop(database, params(text)?).await,
         "cluster.pause" | "cluster.resume" => set_paused(database, method == "cluster.pause").await,
         _ => {
             let BackupPart { backup, .. } = params(text)?;
@@ -162,6 +170,11 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
             Ok(json!({}))
         }
     }
+}
+
+async fn can_stop(database: &Database, CanStop { nodes }: CanStop) -> Result<Value, RpcError> {
+    let check = database.can_stop(&nodes).await?;
+    Ok(json!({ "safe": check.is_safe(), "text": check.to_string() }))
 }
 
 async fn set_paused(database: &Database, is_paused: bool) -> Result<Value, RpcError> {

@@ -163,6 +163,12 @@ enum Command {
 enum Member {
     /// List all members.
     List,
+    /// Check whether these nodes can stop now. Fails if a region would lose its working majority.
+    CanStop {
+        /// The ids of the nodes that would be stopped at the same time.
+        #[arg(required = true, value_delimiter = ',')]
+        ids: Vec<u64>,
+    },
     /// Add a node to the cluster. Start this node with `--join` before this command, or while the command waits.
     Add {
         /// The id of the new node.
@@ -384,6 +390,17 @@ async fn change_members(nodes: Nodes, member: Member) -> Result<(), Failure> {
             let members = nodes.call("cluster.members", &json!({})).await?;
             let members = serde_json::from_value(field(&members, "members")?.clone());
             return print(&table::members(&members.map_err(|error| unknown(&error))?));
+        }
+        Member::CanStop { ids } => {
+            let check = nodes
+                .call("cluster.can_stop", &json!({ "nodes": ids }))
+                .await?;
+            let text = field(&check, "text")?.as_str().unwrap_or_default();
+            let lines: Vec<String> = text.lines().map(printable).collect();
+            return match check["safe"] == true {
+                true => print(&lines),
+                false => Err(lines.join("\n").into()),
+            };
         }
         Member::Add { id, peer } => ("cluster.add_node", json!({ "node": id, "peer": peer })),
         Member::Replace { old, new, peer } => {

@@ -323,6 +323,7 @@ async fn one_full_disk_among_three_stops_nobody_and_its_node_catches_up() {
     let here = applied(&mut leader).await;
     let health = full.call("cluster.health", json!({})).await.unwrap();
     assert!(health.to_string().contains("KiB are free"), "{health}");
+    crate::health::shows(&cluster, 0, "/health", &["503", "node 3 stores nothing"]).await;
 
     std::fs::remove_file(&filler).unwrap();
     let deadline = Instant::now() + PATIENCE;

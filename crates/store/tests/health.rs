@@ -26,7 +26,7 @@ async fn page(cluster: &Processes, at: usize, path: &str) -> std::io::Result<Str
 }
 
 /// Waits until a page contains all these texts.
-async fn shows(cluster: &Processes, at: usize, path: &str, texts: &[&str]) -> String {
+pub(crate) async fn shows(cluster: &Processes, at: usize, path: &str, texts: &[&str]) -> String {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let answer = page(cluster, at, path).await.unwrap_or_default();
@@ -82,8 +82,14 @@ async fn nodes_stay_ready_while_single_regions_are_lost() {
 async fn a_node_without_a_majority_is_not_ready() {
     let directory = TempDir::new().unwrap();
     let mut cluster = crate::local::three_nodes(directory.path()).await;
+    let start = Instant::now();
+    while !cli(&cluster, &["member", "can-stop", "3"]).0 {
+        assert!(start.elapsed() < PATIENCE);
+    }
     cluster.kill(2);
     shows(&cluster, 0, "/health", &["503", "node 3 does not answer"]).await;
+    let (is_safe, said) = cli(&cluster, &["member", "can-stop", "2"]);
+    assert!(!is_safe && said.contains("not safe"), "{said}");
     shows(&cluster, 0, "/ready", &["200 OK"]).await;
     cluster.kill(1);
     shows(&cluster, 0, "/ready", &["503", "0 of 1 regions"]).await;

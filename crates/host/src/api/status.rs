@@ -140,6 +140,9 @@ pub struct ReplicaStatus {
     pub is_voter: bool,
     /// Whether this host has recently received something from the replica.
     pub is_reachable: bool,
+    /// Whether another host answers, but reports that its disk is full or does not work, or that it has handed over its groups. Its own
+    /// status names the cause. Always false for the replica of this host.
+    pub is_sick: bool,
     /// The index of the last entry that the replica is known to have stored. `None` if this host is not the leader, because only
     /// the leader knows this.
     pub last_entry: Option<u64>,

@@ -79,6 +79,13 @@ impl Database {
         let of_host = status.problems.iter().filter(is_new);
         problems.extend(of_host.filter_map(|it| self.describe(it)));
         problems.extend(self.stalled_replicas(&status));
+        let sick = status.replicas.values().filter(|it| it.is_sick);
+        problems.extend(sick.map(|it| {
+            format!(
+                "node {} stores nothing, or is stopping; `cli health` on that node shows why",
+                it.name
+            )
+        }));
         problems.extend(status.pending_changes.iter().map(|it| {
             let change = if it.is_addition { "added" } else { "removed" };
             format!(
@@ -101,18 +108,19 @@ impl Database {
                 "this node reaches the leaders of only {led} of {all} regions; see `cli health`"
             ));
         }
-        if reasons.is_empty() && status.leader.is_some() && !self.is_current(&status).await {
+        if reasons.is_empty() && status.leader.is_some() && !self.is_current(led == all).await {
             reasons.push("this node has not caught up with the others yet".to_owned());
         }
         reasons
     }
 
-    /// Placed replicas do not count, because their leaders answer the requests.
-    async fn is_current(&self, status: &Status) -> bool {
-        let mut received = status.transfers.iter().filter(|it| !it.is_sending);
-        let shared = self.first.groups();
-        !received.any(|it| shared.contains(&it.group))
-            && self.first.with_timeout(CATCH_UP).ready().await.is_ok()
+    /// Placed replicas do not count, because their leaders answer the requests. Regions without a leader would never become ready.
+    async fn is_current(&self, are_all_led: bool) -> bool {
+        let host = self.first.with_timeout(CATCH_UP);
+        match are_all_led && !self.has_placement() {
+            true => host.ready_all().await.is_ok(),
+            false => host.ready().await.is_ok(),
+        }
     }
 
     /// Returns the number of regions, and the number of those with a leader.
@@ -233,6 +241,9 @@ impl Database {
             }
             Problem::ReplicaFailed { group, error, .. } => {
                 format!("regions/{group}.redb: {error}; {REPLACEMENT}")
+            }
+            Problem::Isolated => {
+                "this node hears no majority of the nodes; check the network, and use `cli recover` only if they are lost".to_owned()
             }
             Problem::ReplicasMissing { count, names, .. } => lacking_replicas(*count, names),
             Problem::MajorityLost { name, .. } => format!(

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
-use almadia_host::{State, WriteError};
+use almadia_host::{State, StopCheck, WriteError};
 use almadia_store_front::keys::ServiceError;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -68,6 +68,16 @@ impl Database {
                 "the change is still in progress; check that the new node is running, and see the members in `cluster.status`".to_owned(),
             )),
         }
+    }
+
+    /// Returns which groups would lose their working majority if these nodes stopped now.
+    pub(crate) async fn can_stop(&self, nodes: &[u64]) -> Result<StopCheck, ServiceError> {
+        let host = self.first.with_timeout(PATIENCE);
+        let check = host.can_stop(nodes.iter().map(u64::to_string)).await;
+        check.map_err(|error| match error == WriteError::NoSuchMember {
+            true => ServiceError::Invalid("a node is no member; see `cli member list`".to_owned()),
+            false => ServiceError::Unavailable(error.to_string()),
+        })
     }
 
     /// Returns whether all regions of the cluster are open on this node.

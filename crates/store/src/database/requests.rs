@@ -181,9 +181,10 @@ impl Database {
     }
 
     pub(super) fn check_space(&self) -> Result<(), ServiceError> {
-        self.disk
-            .why_full()
-            .map_or(Ok(()), |it| Err(ServiceError::Full(it)))
+        match self.disk.why_full() {
+            Some(reason) => Err(ServiceError::Full(format!("{reason}, or delete keys"))),
+            None => Ok(()),
+        }
     }
 
     fn check_membership(&self) -> Result<(), ServiceError> {

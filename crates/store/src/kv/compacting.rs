@@ -65,7 +65,10 @@ impl Kv {
         };
         let fitting = free_bytes(&self.path)? / MAX_OVERHEAD;
         if self.has_at_most(worthwhile.min(fitting))? {
-            return self.copy_to_new_file();
+            match self.copy_to_new_file() {
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+                copied => return copied,
+            }
         }
         if has_waste {
             if is_full {

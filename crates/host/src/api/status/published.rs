@@ -68,6 +68,7 @@ pub(crate) struct Hosts {
 pub(crate) struct Contact {
     pub(crate) address: String,
     pub(crate) is_reachable: bool,
+    pub(crate) is_sick: bool,
     pub(crate) problem: Option<String>,
 }
 
@@ -108,6 +109,7 @@ impl Hosts {
             address: contact.address,
             is_voter: replica.is_voter,
             is_reachable: contact.is_reachable,
+            is_sick: contact.is_sick,
             last_entry: replica.last_entry,
             problem: contact.problem,
         };
