@@ -45,7 +45,7 @@
 
 // The parts of the simulator. Each begins with an overview.
 //
-// * `plan` draws the properties of a run from its seed, and `known` turns off what fails because of known faults.
+// * `plan` draws the properties of a run from its seed.
 // * `cluster` runs the hosts, with the state machines of `code`. `faults` breaks it.
 // * `operator` and `clients` use the cluster through its public calls, and see nothing else.
 // * `checks` reads everything, and changes nothing. `history` is the order of the commands on which it relies.
@@ -58,7 +58,6 @@ mod cluster;
 mod code;
 mod faults;
 mod history;
-mod known;
 mod operator;
 mod pairs;
 mod plan;
@@ -74,7 +73,6 @@ use std::sync::Arc;
 use almadia_host::{DiskStateMachine, OnDisk, Placeable, Service, StateMachine};
 
 use self::code::{Code, Placeably, PlacedProgram, Sort, Subject, Upgrade};
-pub use self::known::{KNOWN_FAULTS, KnownFault};
 pub use self::pairs::Pairs;
 use self::plan::Plan;
 pub use self::plan::Selection;

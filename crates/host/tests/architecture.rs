@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::Write as _;
 use std::path::Path;
+
+use tokio::task::yield_now;
 
 /// Names that only the runtime and the handles may use.
 const OUTSIDE_WORLD: [&str; 13] = [
@@ -192,4 +195,26 @@ fn no_modules_import_each_other_in_a_circle() {
         }
     }
     assert!(edges.is_empty(), "{edges:#?}");
+}
+
+/// The driver yields twice to serve its connections. Tokio does not promise that this is enough, and a further round would add latency.
+#[test]
+fn two_yields_serve_a_connection_with_data() {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_io().build().unwrap().block_on(async {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let stream = listener.accept().await.unwrap().0.into_std().unwrap();
+        let copy = stream.try_clone().unwrap();
+        let stream = tokio::net::TcpStream::from_std(stream).unwrap();
+        let reader = tokio::spawn(async move { stream.readable().await });
+        yield_now().await;
+        yield_now().await;
+        peer.write_all(&[1]).unwrap();
+        while copy.peek(&mut [0]).is_err() {}
+        assert!(!reader.is_finished());
+        yield_now().await;
+        yield_now().await;
+        assert!(reader.is_finished());
+    });
 }

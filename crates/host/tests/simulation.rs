@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use almadia_harness::service::simulate;
 use almadia_harness::service::{
-    KNOWN_FAULTS, SCENARIOS, Selection, Totals, check_engine, check_large_cluster, check_placement,
+    SCENARIOS, Selection, Totals, check_engine, check_large_cluster, check_placement,
     check_services, check_world, reads_with_full_disks, remembers_change_of_members,
     simulate_placed, simulate_placed_upgrade, simulate_service, ticks_until_leadership_moves,
 };
@@ -104,42 +104,19 @@ fn each_seed_gives_the_same_run_twice() {
     }
 }
 
-/// Each known fault with a seed whose run with placement finds it, and with words from the failure.
-const FINDINGS: [(&str, u64, &str); 1] = [("B4", 2786, "does not get its")];
-
-/// Returns the first line of the failure of a run.
-fn failure(seed: u64, selection: &Selection) -> Option<String> {
-    let panic = catch_unwind(|| check_world(seed, selection)).err()?;
-    let message = panic.downcast::<String>().unwrap();
-    message.lines().next().map(str::to_owned)
-}
-
-/// A change of the host or of the simulator can change the run of a seed. The test then tries the next seeds, and prints the new one.
 #[test]
-fn random_runs_find_the_known_faults() {
-    std::thread::scope(|scope| {
-        for finding in FINDINGS {
-            scope.spawn(move || find(finding));
-        }
-    });
-}
-
-fn find((id, first, words): (&str, u64, &str)) {
-    let fault = KNOWN_FAULTS.iter().find(|it| it.id == id).unwrap();
-    let without = Selection::default().placement(true);
-    let with = without.clone().including(fault);
-    let finds = |&seed: &u64| failure(seed, &with).is_some_and(|it| it.contains(words));
-    let seeds = (first..first + 5000).filter(|&seed| with.differs_from(&without, seed));
-    let seed = seeds.take(2000).find(finds);
-    let seed = seed.unwrap_or_else(|| panic!("no run finds {id}"));
-    println!("seed {seed} finds {id}");
-    assert_eq!(failure(seed, &without), None, "{id}");
+fn clusters_work_around_permanent_faults() {
+    let selection = Selection::default().placement(true).with_permanent_faults();
+    let mut totals = Totals::default();
+    (0..8).for_each(|seed| totals.add(check_world(seed, &selection).0));
+    assert!(totals.replicas_destroyed > 0, "{totals}");
 }
 
 /// In this run, the leaders keep their entries during an upgrade, and the logs of their followers are nearly full.
 #[test]
 fn a_leader_that_keeps_its_entries_does_not_outrun_its_followers() {
-    assert_eq!(failure(4299, &Selection::default().with_upgrade()), None);
+    let (totals, _) = check_world(4299, &Selection::default().with_upgrade());
+    assert!(totals.programs_changed > 0, "{totals}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use almadia_harness::service::{
-    KNOWN_FAULTS, Pairs, SCENARIOS, Selection, Totals, check_large_cluster, check_world,
+    Pairs, SCENARIOS, Selection, Totals, check_large_cluster, check_world,
 };
 use clap::builder::PossibleValuesParser;
 
@@ -51,32 +51,24 @@ pub(crate) struct Arguments {
     /// Let each run upgrade services in placed groups.
     #[arg(long, conflicts_with_all = ["no_services", "no_placement", "large"])]
     upgrade: bool,
-
     /// Let each run end with permanent faults on single hosts, around which the cluster has to work.
     #[arg(long, conflicts_with = "recovery")]
     permanent: bool,
     /// Let each run have 50 hosts and 10,000 groups, and lose a whole zone. It prints its costs.
     #[arg(long, requires = "placement", conflicts_with_all = ["no_placement", "recovery", "scenario"])]
     large: bool,
-    /// Turn on the combinations that fail because of these known faults.
-    #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = or_all(KNOWN_FAULTS.iter().map(|it| it.id)))]
-    known_faults: Vec<String>,
     /// Run this scenario with each seed, in place of a random run. `all` runs each scenario. An unknown name lists them.
     #[arg(
         long,
         value_name = "NAME",
-        value_parser = or_all(SCENARIOS.iter().map(|it| it.name)),
+        value_parser = PossibleValuesParser::new(SCENARIOS.iter().map(|it| it.name).chain(["all"])),
         hide_possible_values = true,
-        conflicts_with_all = ["services", "no_services", "placement", "no_placement", "known_faults", "recovery", "upgrade", "permanent"]
+        conflicts_with_all = ["services", "no_services", "placement", "no_placement", "recovery", "upgrade", "permanent"]
     )]
     scenario: Option<String>,
     /// List each pair of a fault and an operation with the number of runs in which they have overlapped.
     #[arg(long, conflicts_with_all = ["scenario", "large"])]
     pairs: bool,
-}
-
-fn or_all(names: impl Iterator<Item = &'static str>) -> PossibleValuesParser {
-    PossibleValuesParser::new(names.chain(["all"]))
 }
 
 impl Arguments {
@@ -97,12 +89,7 @@ impl Arguments {
         if self.recovery {
             selection = selection.with_recovery();
         }
-        let included = KNOWN_FAULTS.iter().filter(|fault| {
-            self.known_faults
-                .iter()
-                .any(|it| it == "all" || it == fault.id)
-        });
-        included.fold(selection, Selection::including)
+        selection
     }
 
     fn check(&self, seed: u64) -> Summary {
@@ -176,9 +163,6 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
     }
     drop(panic::take_hook());
     if arguments.scenario.is_none() && !arguments.large {
-        for fault in arguments.selection().excluded() {
-            writeln!(out, "turned off for the known fault {fault}")?;
-        }
         match arguments.pairs {
             true => writeln!(out, "{pairs:#}")?,
             false => writeln!(out, "{pairs}")?,

@@ -142,7 +142,7 @@ impl Fault {
     }
 
     /// Returns whether a host with this fault still answers, but cannot do its work.
-    pub(crate) const fn is_sickness(self) -> bool {
+    const fn is_sickness(self) -> bool {
         matches!(
             self,
             Self::FullDisk

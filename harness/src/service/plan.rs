@@ -1,7 +1,6 @@
 //! What a seed draws: the cluster, the groups, the faults and the tasks of the operator.
 //!
 //! The dimensions are independent. A random part of the faults and of the tasks is turned off, so that the remaining ones meet more often.
-//! Afterwards, `known` turns off the combinations that fail because of known faults of the host.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,7 +10,6 @@ use almadia_host::host_engine::Features;
 use super::cluster::{Climate, SECOND};
 use super::code::{Sort, Upgrade};
 use super::faults::Fault;
-use super::known::{KNOWN_FAULTS, KnownFault};
 use super::operator::Task;
 use crate::Dice;
 
@@ -20,8 +18,7 @@ pub(crate) const MAX_MACHINES: usize = 9;
 /// Sets the dice of [`Plan::draw_extras`] apart from the others. Another number gives other runs.
 const EXTRA_DICE: u64 = 7561;
 
-/// The part of the simulated world from which runs are drawn. By default, this is the whole world without the combinations that
-/// [known faults](KNOWN_FAULTS) turn off.
+/// The part of the simulated world from which runs are drawn. By default, this is the whole world.
 #[derive(Clone, Debug, Default)]
 pub struct Selection {
     /// Whether all runs have services, or none. The same for placed groups.
@@ -33,8 +30,6 @@ pub struct Selection {
     has_upgrade: bool,
     /// Whether each run ends with permanent faults.
     has_permanent: bool,
-    /// The ids of the known faults whose combinations are turned on.
-    included: BTreeSet<&'static str>,
 }
 
 impl Selection {
@@ -73,20 +68,6 @@ impl Selection {
         self
     }
 
-    /// Turns the combination of a known fault on again. Some runs then fail.
-    #[must_use]
-    pub fn including(mut self, fault: &KnownFault) -> Self {
-        self.included.insert(fault.id);
-        self
-    }
-
-    /// Returns the known faults whose combinations are turned off.
-    pub fn excluded(&self) -> impl Iterator<Item = &'static KnownFault> {
-        KNOWN_FAULTS
-            .iter()
-            .filter(|it| !self.included.contains(it.id))
-    }
-
     /// Returns the command that repeats a run.
     pub(super) fn command(&self, seed: u64) -> String {
         let mut command = "almadia-harness host".to_owned();
@@ -97,22 +78,7 @@ impl Selection {
         }
         command.extend(self.has_recovery.then_some(" --recovery"));
         command.extend(self.has_permanent.then_some(" --permanent"));
-        if !self.included.is_empty() {
-            let ids = Vec::from_iter(self.included.iter().copied());
-            command += &format!(" --known-faults {}", ids.join(","));
-        }
         format!("{command} --seeds 1 --from {seed}")
-    }
-}
-
-impl Selection {
-    /// Returns whether a seed has other dimensions in the two selections. A search for a known fault can skip the other seeds.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn differs_from(&self, other: &Self, seed: u64) -> bool {
-        let [own, other] =
-            [self, other].map(|it| format!("{:?}", Plan::draw(&mut Dice::new(seed), it)));
-        own != other
     }
 }
 
@@ -217,7 +183,6 @@ impl Plan {
             plan.ends_with_permanent = true;
         }
         plan.climate.is_compared |= dice.chance(250);
-        plan.avoid(selection);
         plan
     }
 
@@ -227,7 +192,6 @@ impl Plan {
         // Only the simulator's own state machines can deviate on request.
         plan.faults
             .retain(|it| !matches!(it, Fault::Divergence | Fault::StuckTimer));
-        plan.avoid(&Selection::default());
         plan
     }
 
@@ -322,16 +286,8 @@ impl Plan {
         self.permanent.extend(dice.chance(250).then_some(lasting));
     }
 
-    fn avoid(&mut self, selection: &Selection) {
-        selection.excluded().for_each(|it| (it.turn_off)(self));
-    }
-
     pub(crate) const fn is_placed(&self) -> bool {
         self.replicas.is_some()
-    }
-
-    pub(super) fn drop_permanent(&mut self, is_fault: impl Fn(Fault) -> bool) {
-        self.permanent.retain(|&it| !is_fault(it));
     }
 }
 

@@ -136,7 +136,10 @@ mod tests {
                         queue.extend(next.map(|it| (me, it)));
                     }
                     Message::Cuts(it) => detector.note_announcement(id(from), it, now),
-                    Message::Zone(_) | Message::Vacancies(..) | Message::Call(_) | Message::Answer(..) => unreachable!(),
+                    Message::Zone(_)
+                    | Message::Vacancies(..)
+                    | Message::Call(_)
+                    | Message::Answer(..) => unreachable!(),
                 }
             }
         }

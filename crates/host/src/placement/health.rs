@@ -27,6 +27,8 @@ pub(crate) struct Health {
     pub(super) avoided: BTreeSet<u64>,
     /// The groups that have failed repeatedly on one of these hosts, each with that host.
     pub(super) barred: BTreeSet<(u64, u64)>,
+    /// The groups in which a replica was just reported. If the program is at fault, the reports of the others follow.
+    pub(super) suspect: BTreeSet<u64>,
 }
 
 impl Health {
@@ -128,6 +130,9 @@ impl Observations {
         health.overdue = lasting(&self.moving_since, repair_ticks);
         self.setbacks.retain(|&(group, host), it| {
             let pause = repair_ticks.saturating_mul(1 << it.count);
+            health
+                .suspect
+                .extend((now - it.tick < ELECTION_TICKS).then_some(group));
             if now - it.tick < pause {
                 health.avoided.insert(host);
                 // A new replica on the same host often helps, for example against a damaged file.

@@ -33,7 +33,9 @@ pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -
     let is_paused = view.catalog.head.is_paused;
     let kinds: BTreeSet<&String> = records.iter().map(|it| &it.1.about.kind).collect();
     let candidates = |kind: &String| {
-        let hosts = view.usable(kind).filter(|&it| !is_paused && view.is_well(it));
+        let hosts = view
+            .usable(kind)
+            .filter(|&it| !is_paused && view.is_well(it));
         (kind.clone(), hosts.collect())
     };
     let candidates = kinds.into_iter().map(candidates).collect();
@@ -45,7 +47,11 @@ pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -
     };
     if is_paused {
         let endings = records.iter().filter_map(|(id, it)| {
-            Some(Change::Group(*id, Some(it.epoch), planner.end_move(*id, it)?))
+            Some(Change::Group(
+                *id,
+                Some(it.epoch),
+                planner.end_move(*id, it)?,
+            ))
         });
         return endings.collect();
     }
@@ -187,11 +193,16 @@ impl Planner {
     fn end_move(&self, id: u64, record: &Record) -> Option<GroupChange> {
         let is_faulty = |&it: &u64| self.fault(id, record, it) == Some(MoveReason::Repair);
         let moving = record.moving.as_ref()?;
-        let mut awaited = moving.target.voters.iter().filter(|it| !moving.confirmed.contains(it));
+        let mut awaited = moving
+            .target
+            .voters
+            .iter()
+            .filter(|it| !moving.confirmed.contains(it));
         awaited.find(|it| is_faulty(it))?;
         self.complete(id, record).or_else(|| {
             let mut hosts = self.mend(id, record, MoveReason::Repair)?;
-            self.choice(id, record).put_leader_first(&mut hosts, Some(record.leader));
+            self.choice(id, record)
+                .put_leader_first(&mut hosts, Some(record.leader));
             // A paused catalog refuses all other reasons.
             Some(GroupChange::Retarget(hosts, MoveReason::Operator))
         })
@@ -223,7 +234,8 @@ impl Planner {
     /// Replaces the replicas with faults, and corrects their number.
     fn mend(&self, id: u64, record: &Record, reason: MoveReason) -> Option<Vec<u64>> {
         let (view, target) = (&self.view, record.target());
-        if record.moving.is_none() && !view.has_majority(record) {
+        let is_suspect = view.health.suspect.contains(&id);
+        if record.moving.is_none() && (is_suspect || !view.has_majority(record)) {
             return None;
         }
         let is_sound = |&&replica: &&u64| self.fault(id, record, replica).is_none();

@@ -100,8 +100,6 @@ impl ClusterView {
             mut sightings,
             stalled,
         } = findings;
-        // A planner that only pauses is not at rest.
-        (self.health.avoided, self.health.barred) = Default::default();
         sightings.retain(|it| {
             let record = self.catalog.get(it.group);
             record.is_some_and(|record| record.replicas.contains(&it.replica))
@@ -138,6 +136,9 @@ impl ClusterView {
         };
         let is_paused = head.is_paused;
         let is_calm = self.has_profiles() && self.catalog.groups().all(is_calm);
+        // A planner that only pauses, or waits for the end of a cut, is not at rest.
+        let health = &mut self.health;
+        (health.avoided, health.barred, health.suspect, health.cuts) = Default::default();
         let is_at_rest =
             is_calm && (is_paused || self.health.is_settled() && plan(self, 1, true).is_empty());
         PlacementReport {

@@ -20,7 +20,7 @@ const MAX_EVENTS: usize = 4096;
 /// The connections get a turn at the latest after they were passed over this number of times.
 const MAX_OMISSIONS: u8 = 4;
 
-/// In the first turn, Tokio finds the connections that have events. In the second one, it runs their tasks.
+/// Tokio finds the connections with events in the first turn, and runs their tasks in the second. Another order would only add latency.
 async fn serve_connections() {
     yield_now().await;
     yield_now().await;

@@ -70,12 +70,7 @@ impl Database {
         let damaged = self.placing.files.damaged();
         problems.extend(damaged.values().map(|it| format!("{it}; {REPLACEMENT}")));
         problems.extend(self.file_errors.all());
-        let is_new = |problem: &&Problem| match problem {
-            Problem::Machine { group, .. } | Problem::ReplicaFailed { group, .. } => {
-                !damaged.contains_key(group)
-            }
-            _ => true,
-        };
+        let is_new = |problem: &&Problem| !matches!(problem, Problem::Machine { group, .. } | Problem::ReplicaFailed { group, .. } if damaged.contains_key(group));
         let of_host = status.problems.iter().filter(is_new);
         problems.extend(of_host.filter_map(|it| self.describe(it)));
         problems.extend(self.stalled_replicas(&status));

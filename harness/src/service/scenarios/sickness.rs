@@ -3,7 +3,7 @@
 use almadia_host::Problem;
 
 use super::placement::{begin_with_group, cast, create_with_data, restart, set_paused, use_group};
-use crate::service::checks::running_replicas;
+use crate::service::checks::{describe, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, name};
 use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::{Fault, Hit};
@@ -73,7 +73,20 @@ pub(super) fn slow_disks_and_state_machines_cause_no_repair(world: &mut World<'_
     let groups = [(); 4].map(|()| create_with_data(world));
     world.heal();
     let (created, end) = (world.totals().replicas_created, world.now() + 25 * SECOND);
-    let hooks = [Hook::Apply, Hook::Answer, Hook::Snapshot, Hook::Restore, Hook::Flush];
+    let hooks = [
+        Hook::Apply,
+        Hook::Answer,
+        Hook::Snapshot,
+        Hook::Restore,
+        Hook::Flush,
+    ];
+    let check = |world: &World<'_>| {
+        assert!(
+            world.totals().replicas_created == created,
+            "a slow replica was replaced{}",
+            describe(world.view())
+        );
+    };
     let (chance, mut code_until) = ([30, 200, 1000][world.dice.position(3)], [0; 4]);
     while world.now() < end {
         for (at, until) in code_until.iter_mut().enumerate() {
@@ -84,17 +97,22 @@ pub(super) fn slow_disks_and_state_machines_cause_no_repair(world: &mut World<'_
             }
             if *until + SECOND / 10 < now && dice.chance(chance) {
                 *until = now + dice.below(5 * SECOND);
-                machine.add_defect(Defect::new(hooks[dice.position(5)], Mishap::Hangs, *until));
-                machine.slow_until = if dice.chance(300) { *until } else { 0 };
+                if dice.chance(300) {
+                    // The last slow call must end before the next one hangs. Otherwise it would exceed the limit.
+                    (machine.slow_until, *until) = (*until, *until + SECOND);
+                } else {
+                    machine.add_defect(Defect::new(hooks[dice.position(5)], Mishap::Hangs, *until));
+                }
             }
         }
         let (at, group) = (world.dice.position(4), groups[world.dice.position(4)]);
         world.write(at, group, 1 << 10);
         world.read(at, group);
         world.pass(SECOND / 10);
+        check(world);
     }
     world.heal();
-    assert_eq!(world.totals().replicas_created, created, "a slow replica was replaced");
+    check(world);
 }
 
 pub(super) fn an_opening_that_hangs_spares_other_groups(world: &mut World<'_>) {

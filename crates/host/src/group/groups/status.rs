@@ -46,7 +46,8 @@ impl Groups {
             ),
             false => {
                 let advice = self.advice.as_ref();
-                let recent = advice.filter(|it| id == FIRST_GROUP && self.now - it.1 < ADVICE_TICKS);
+                let recent =
+                    advice.filter(|it| id == FIRST_GROUP && self.now - it.1 < ADVICE_TICKS);
                 state_of(group, recent.map(|it| &it.0))
             }
         };

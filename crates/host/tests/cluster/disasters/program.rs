@@ -169,7 +169,10 @@ fn start_load(host: &Replicated<()>, accounts: usize) {
 fn spread_writes(host: &Replicated<()>, accounts: Range<usize>) -> Result<(), Failure> {
     let find = |it: usize| block_on(host.placement().group(&it.to_string()));
     let tenants: Vec<Tenant> = accounts.map(find).collect::<Result<_, _>>()?;
-    for own in tenants.chunks(tenants.len().div_ceil(64)).map(<[_]>::to_vec) {
+    for own in tenants
+        .chunks(tenants.len().div_ceil(64))
+        .map(<[_]>::to_vec)
+    {
         thread::spawn(move || {
             for tenant in own.iter().cycle() {
                 block_on(tenant.call(Change::Add(0))).unwrap();
@@ -207,7 +210,9 @@ fn answer(host: &Replicated<()>, request: Request) -> Result<Value, Failure> {
         Request::Spread(accounts) => json!(spread_writes(host, accounts)?),
         Request::Writes => json!(WRITES.load(Ordering::Relaxed)),
         Request::CanStop(members) => json!(block_on(host.can_stop(members))?),
-        Request::Ready => json!(block_on(host.with_timeout(Duration::from_secs(1)).ready_all())?),
+        Request::Ready => json!(block_on(
+            host.with_timeout(Duration::from_secs(1)).ready_all()
+        )?),
         Request::Verify => {
             let found = block_on(host.verify_all())?;
             let placed = found.compared.iter().filter(|it| it.group_name.is_some());

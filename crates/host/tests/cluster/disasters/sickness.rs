@@ -16,20 +16,31 @@ fn can_stop(host: &Process, members: &[usize]) -> bool {
 #[test]
 fn hosts_are_restarted_one_at_a_time() {
     let mut cluster = Cluster::new(3).start(ACCOUNTS);
-    soon("a safe stop", || can_stop(&cluster.hosts[0], &[1]).then_some(()));
+    soon("a safe stop", || {
+        can_stop(&cluster.hosts[0], &[1]).then_some(())
+    });
     assert!(!can_stop(&cluster.hosts[0], &[1, 2]));
     cluster.hosts[1].kill();
     cluster.hosts[0].ask(&Request::Call(Vec::from_iter(0..ACCOUNTS), Change::Add(0)));
     assert!(!can_stop(&cluster.hosts[0], &[2]));
     cluster.hosts[1].start();
-    soon("readiness", || cluster.hosts[1].try_ask(&Request::Ready).ok());
-    soon("a safe stop", || can_stop(&cluster.hosts[0], &[2]).then_some(()));
+    soon("readiness", || {
+        cluster.hosts[1].try_ask(&Request::Ready).ok()
+    });
+    soon("a safe stop", || {
+        can_stop(&cluster.hosts[0], &[2]).then_some(())
+    });
     soon("a comparison", || {
         (cluster.hosts[1].ask(&Request::Verify) == json!([true, ACCOUNTS])).then_some(())
     });
 
     drop(cluster.hosts[0].send(&Request::Call(vec![7], Change::Hang)));
-    let error = soon("a dead group", || cluster.hosts[1].try_ask(&Request::Ready).err().filter(|it| it.contains("no progress")));
+    let error = soon("a dead group", || {
+        cluster.hosts[1]
+            .try_ask(&Request::Ready)
+            .err()
+            .filter(|it| it.contains("no progress"))
+    });
     assert!(error.contains("group \"7\""), "{error}");
 }
 
@@ -48,13 +59,19 @@ fn twenty_hanging_groups_of_a_thousand_leave_the_others_their_speed() {
     host.ask(&Request::Spread(hanging..1_000));
     writes_per_second(host);
     let before = writes_per_second(host);
-    let _calls = Vec::from_iter((0..hanging).map(|it| host.send(&Request::Call(vec![it], Change::Hang))));
+    let _calls =
+        Vec::from_iter((0..hanging).map(|it| host.send(&Request::Call(vec![it], Change::Hang))));
     // Five election timeouts.
     sleep(Duration::from_secs(5));
     let after = [(); 2].map(|()| writes_per_second(host));
     println!("{before:.0} writes/s before, and {after:.0?} in the next two periods");
     let status = host.ask(&Request::Status);
     let problems = status["problems"].as_array().unwrap().iter();
-    assert_eq!(problems.filter(|it| it["kind"] == "machine_hanging").count(), hanging);
+    assert_eq!(
+        problems
+            .filter(|it| it["kind"] == "machine_hanging")
+            .count(),
+        hanging
+    );
     assert!(after.iter().all(|it| it / before >= 0.8));
 }
