@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::problem::Label;
+
 /// A fact about an upgrade that an operator should know. Unlike a [`Problem`](crate::Problem), it may need no action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -15,6 +17,8 @@ pub enum Notice {
     Drops {
         /// The id of the first group in which the host has found such a value.
         group: u64,
+        /// The name of that group, if it is placed.
+        group_name: Option<String>,
         /// The place of this value in its command or state.
         path: String,
     },
@@ -23,6 +27,8 @@ pub enum Notice {
     Ignores {
         /// The id of the first group in which the host has found such a value.
         group: u64,
+        /// The name of that group, if it is placed.
+        group_name: Option<String>,
         /// The place of this value in its command or state.
         path: String,
     },
@@ -74,21 +80,51 @@ impl fmt::Display for LostValue {
     }
 }
 
+impl Notice {
+    pub(crate) fn named(mut self, of_group: impl Fn(u64) -> Option<String>) -> Self {
+        if let Self::Drops {
+            group, group_name, ..
+        }
+        | Self::Ignores {
+            group, group_name, ..
+        } = &mut self
+        {
+            *group_name = of_group(*group);
+        }
+        self
+    }
+}
+
 impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Drops { group, path } => write!(
+            Self::Drops {
+                group,
+                group_name,
+                path,
+            } => write!(
                 f,
-                "this program drops or converts stored values such as `{path}` in group {group}. If the field was renamed, add its alias"
+                "this program drops or converts stored values such as `{path}` in {}. If the field was renamed, add its alias",
+                Label(*group, group_name)
             ),
-            Self::Ignores { group, path } if path.is_empty() => write!(
+            Self::Ignores {
+                group,
+                group_name,
+                path,
+            } if path.is_empty() => write!(
                 f,
-                "this program ignores a part of the data of group {group}, until it is upgraded"
+                "this program ignores a part of the data of {}, until it is upgraded",
+                Label(*group, group_name)
             ),
-            Self::Ignores { group, path } => {
+            Self::Ignores {
+                group,
+                group_name,
+                path,
+            } => {
                 write!(
                     f,
-                    "this program ignores new values such as `{path}` in group {group}, until it is upgraded"
+                    "this program ignores new values such as `{path}` in {}, until it is upgraded",
+                    Label(*group, group_name)
                 )
             }
             Self::VersionWaits { of_kind, members } => {

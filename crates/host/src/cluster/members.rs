@@ -306,7 +306,10 @@ impl MemberChanges {
             match call.result(groups, life_cycle, placed) {
                 Some(result) => results.push((call.caller, result)),
                 None if call.caller.is_closed() => {}
-                None => self.calls.push(call),
+                None => match call.withdrawal(groups, placed) {
+                    Some(back) => self.request(OwnRequest::Withdraw(back, call.caller)),
+                    None => self.calls.push(call),
+                },
             }
         }
         results

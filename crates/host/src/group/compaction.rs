@@ -45,8 +45,8 @@ pub(crate) enum CompactionDone {
     Save(ReplicaKey, SaveReport),
     /// These snapshots have no files.
     Missing(Vec<(GroupId, LogId)>),
-    /// The replaced snapshots of a placed replica were removed.
-    Tidied(GroupId),
+    /// The replaced snapshots of a placed replica were removed. The flag says whether its saves have waited for this.
+    Tidied(GroupId, bool),
     /// The results of trial encodings, and their time.
     Tried(Vec<Tried>, Duration),
 }
@@ -296,7 +296,10 @@ impl Compaction {
             CompactionDone::Save(key, SaveReport::Saved(saved)) => {
                 self.saved(key, &saved, groups, storage)
             }
-            CompactionDone::Tidied(id) => groups.unpin(id),
+            CompactionDone::Tidied(id, has_held) => {
+                self.saves.held.retain(|&it| it != id || !has_held);
+                groups.unpin(id);
+            }
             CompactionDone::Tried(results, took) => self.tried(results, took, groups),
             CompactionDone::Missing(missing) => {
                 for (id, last) in missing {
@@ -333,7 +336,9 @@ impl Compaction {
                 group.raft.snapshot_sent(to, SnapshotStatus::Failed);
             }
         }
-        if is_placed {
+        // See `Saves::held`.
+        let holds = last.term.0 == 0;
+        if is_placed || holds {
             // A late job would remove the files of the next incarnation.
             groups.pin(id);
         }
@@ -341,7 +346,7 @@ impl Compaction {
         // After an error, the next snapshot removes these files.
         self.jobs.push(TypedJob::background(move || {
             drop(snapshots.remove_replaced(id, last));
-            is_placed.then_some(CompactionDone::Tidied(id))
+            (is_placed || holds).then_some(CompactionDone::Tidied(id, holds))
         }));
     }
 

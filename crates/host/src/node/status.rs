@@ -18,6 +18,13 @@ impl Engine {
         );
     }
 
+    fn group_name(&self, id: u64) -> Option<String> {
+        let record = self.placement.catalog.record(GroupId(id));
+        let mark = self.placement.reconciler.mark_of(GroupId(id));
+        let name = record.map(|it| &it.about.name);
+        name.or(mark.map(|it| &it.name)).cloned()
+    }
+
     fn problems(&self) -> Vec<Problem> {
         let (placement, now) = (&self.placement, self.groups.now());
         let of_groups = (self.life_cycle.problems(now))
@@ -34,14 +41,6 @@ impl Engine {
             .chain(self.neighbors.problems(&self.groups, &self.transport))
             .chain(self.checkup.voters.problem.clone())
             .collect();
-        let group_name = |id| {
-            let record = placement.catalog.record(GroupId(id));
-            let mark = placement.reconciler.mark_of(GroupId(id));
-            record
-                .map(|it| &it.about.name)
-                .or(mark.map(|it| &it.name))
-                .cloned()
-        };
         let hosts = self.reporter.published.hosts.lock();
         let member_name = |host: HostKey<'_>| match host {
             HostKey::Id(id) => hosts.name(id),
@@ -52,7 +51,7 @@ impl Engine {
             }
         };
         all.iter_mut()
-            .for_each(|it| it.add_names(group_name, member_name));
+            .for_each(|it| it.add_names(|id| self.group_name(id), member_name));
         all
     }
 
@@ -74,6 +73,7 @@ impl Engine {
                 .reconciler
                 .notices(catalog)
                 .chain(self.compaction.notices())
+                .map(|it| it.named(|id| self.group_name(id)))
                 .collect(),
             wanted_members: wanted.staying().cloned().collect(),
             learners: wanted.roles().learners.clone(),

@@ -438,6 +438,8 @@ pub(crate) const PROBE_TICKS: u64 = 10;
 /// A cut is forgotten after this number of ticks without a sign of it.
 pub(crate) const CUT_TICKS: u64 = 3 * ELECTION_TICKS;
 
+/// A removal is taken back when a group has needed its member for this number of election timeouts in a row.
+pub(crate) const NEEDED_PERIODS: u8 = 10;
 /// Working voters are exchanged only after the members have been complete for this number of ticks.
 pub(crate) const VOTERS_CALM_TICKS: u64 = 3 * ELECTION_TICKS;
 

@@ -121,7 +121,12 @@ fn of_placed_group(
     homes: &[Option<usize>],
 ) -> Option<String> {
     let works = |at: usize| !is_hit(view, hits, at, group);
-    if homes.iter().flatten().filter(|&&at| works(at)).count() <= homes.len() / 2 {
+    // The two ends of a cut cannot vote together.
+    let is_voter = |at| homes.contains(&Some(at)) && works(at);
+    let divides =
+        |it: &Hit| it.fault == Fault::PartialPartition && is_voter(it.at) && is_voter(it.other);
+    let working = homes.iter().flatten().filter(|&&at| works(at)).count();
+    if working - usize::from(hits.iter().any(divides)) <= homes.len() / 2 {
         return None;
     }
     let spare = view

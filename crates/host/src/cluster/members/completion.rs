@@ -6,14 +6,14 @@ use almadia::LogIndex;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
-use super::PlacedGroups;
+use super::{PlacedGroups, withdrawal};
 use crate::api::error::{ReadError, WriteError};
 use crate::api::problem::Obstacle;
 use crate::group::{Group, Groups, LifeCycle, RunningGroup};
 use crate::machine::Delivery;
 use crate::machine::Waiter;
-use crate::membership::{CATALOG, FIRST_GROUP, NamesChange, Wanted};
-use crate::node::tuning::BLIND_TICKS;
+use crate::membership::{CATALOG, FIRST_GROUP, NamesChange, RoleChange, Wanted};
+use crate::node::tuning::{BLIND_TICKS, ELECTION_TICKS, NEEDED_PERIODS};
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
 
@@ -29,6 +29,8 @@ pub(super) struct MemberCall {
     completed_at: Option<LogIndex>,
     /// The number of ticks for which this host has been removed, and has had no news of an incomplete group.
     blind_ticks: u64,
+    /// The number of election timeouts in a row in which a placed group has needed the removed member.
+    needed_periods: u8,
     pub(super) obstacle: Option<Obstacle>,
 }
 
@@ -41,8 +43,24 @@ impl MemberCall {
             reads: BTreeMap::new(),
             completed_at: None,
             blind_ticks: 0,
+            needed_periods: 0,
             obstacle: None,
         }
+    }
+
+    /// Returns the change that takes back a removal that cannot end, for example because a policy was raised at the same time.
+    pub(super) fn withdrawal(
+        &mut self,
+        groups: &Groups,
+        placed: &dyn PlacedGroups,
+    ) -> Option<RoleChange> {
+        (groups.now() % ELECTION_TICKS == 0).then_some(())?;
+        let is_current = groups
+            .get(FIRST_GROUP)
+            .is_some_and(RunningGroup::is_current);
+        let back = withdrawal(&self.change, groups.wanted(), placed).filter(|_| is_current);
+        self.needed_periods = back.as_ref().map_or(0, |_| self.needed_periods + 1);
+        back.filter(|_| self.needed_periods >= NEEDED_PERIODS)
     }
 
     /// Returns `None` while the call has to wait. Call this once in each tick.

@@ -141,8 +141,16 @@ impl Histories {
     fn note(&mut self, id: GroupId, field: (String, bool), path: String) {
         if self.notices.len() < MAX_GROUP_PROBLEMS && !self.notices.contains_key(&field) {
             let notice = match field.1 {
-                true => Notice::Ignores { group: id.0, path },
-                false => Notice::Drops { group: id.0, path },
+                true => Notice::Ignores {
+                    group: id.0,
+                    group_name: None,
+                    path,
+                },
+                false => Notice::Drops {
+                    group: id.0,
+                    group_name: None,
+                    path,
+                },
             };
             match field.1 {
                 true => tracing::info!("{notice}"),

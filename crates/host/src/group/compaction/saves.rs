@@ -54,6 +54,8 @@ pub(super) struct Saves {
     order: VecDeque<GroupId>,
     wanted: BTreeMap<GroupId, Purpose>,
     running: BTreeMap<GroupId, Save>,
+    /// The groups whose snapshots are about to be removed up to their current position. The next snapshot could get one of these names.
+    pub(super) held: BTreeSet<GroupId>,
 }
 
 impl Saves {
@@ -84,7 +86,10 @@ impl Saves {
     /// Removes and returns the next group that may begin to save.
     fn next(&mut self, now: u64) -> Option<GroupId> {
         let running = &self.running;
-        let position = self.order.iter().position(|id| !running.contains_key(id))?;
+        let position = self
+            .order
+            .iter()
+            .position(|id| !running.contains_key(id) && !self.held.contains(id))?;
         let may_begin = running.len() < MAX_HANGING_SAVES
             && running.len() - self.hanging(now).count() < MAX_SAVES
             && running.values().all(|it| now - it.since >= STUCK_TICKS);
@@ -241,6 +246,7 @@ impl Compaction {
         self.room.probes.remove(&id);
         group.save_succeeded(matches!(saved, Ok(Saved::File(_))));
         if groups.check(id, compacted) == Some(true) {
+            self.saves.held.extend((last.term.0 == 0).then_some(id));
             storage.report(Written::Compaction(id, Some(last)));
         }
     }
