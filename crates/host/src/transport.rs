@@ -78,6 +78,8 @@ pub(crate) enum Report {
     /// Entries and commands reach this replica again.
     Reachable(NodeId),
     SnapshotSent(Transferred),
+    /// The disk has not taken a snapshot of this group.
+    SnapshotRefused(GroupId),
     /// This host has taken over the [fence](Transport::fence) of another one, and must store it.
     Fenced,
     /// Another host waits for a [reply](Transport::reply) to this request.
@@ -352,9 +354,10 @@ impl Transport {
         }
         self.written.clear();
         self.written.extend(self.peers.keys());
+        let is_crowded = std::mem::take(&mut self.connections.has_refused);
         for (&link, role) in &mut self.roles {
             if let Role::Inbound(inbound) = role {
-                inbound.tick(link, &mut self.connections);
+                inbound.tick(link, is_crowded, &mut self.connections);
             } else if let Role::Asking(_, exchange) | Role::Asked(exchange) = role {
                 exchange.tick(link, &mut self.connections);
             }
@@ -413,6 +416,7 @@ impl Transport {
                 Err(error) => {
                     let failure = (error.to_string(), now);
                     self.transfer_errors.insert((group, from), failure);
+                    self.reports.push_back(Report::SnapshotRefused(group));
                 }
             }
         }

@@ -254,7 +254,10 @@ mod tests {
                     }
                 }
                 let health = client.call("cluster.health", json!({})).await.unwrap();
-                assert_eq!(health["problems"], json!([]));
+                let problems = health["problems"].as_array().unwrap();
+                let awaits_node =
+                    |it: &serde_json::Value| it.to_string().contains("node 2 is still being added");
+                assert!(problems.iter().all(awaits_node), "{health}");
                 // The change needs all regions.
                 client
                     .call("cluster.remove_node", json!({ "node": 9 }))

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use almadia::{Config, LogId, NodeId, Term};
+use almadia::{Config, LogId, LogIndex, NodeId, Term};
 use parking_lot::Mutex;
 
 use super::raft::Group;
@@ -14,7 +14,7 @@ use crate::api::settings::Settings;
 use crate::api::status::published::GroupStatus;
 use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, Summary};
 use crate::membership::{FIRST_GROUP, ReplicaKey};
-use crate::node::tuning::ELECTION_TICKS;
+use crate::node::tuning::{BARREN_TERMS, ELECTION_TICKS};
 use crate::service::{Checks, KindVersion};
 use crate::storage::read_hold;
 
@@ -38,7 +38,8 @@ impl Opener {
         }
         let is_derived = matches!(opening.beginning, Beginning::Derived(_));
         let is_catalog = matches!(opening.beginning, Beginning::Catalog);
-        let is_to_lead = campaigns.unwrap_or_else(|| is_to_lead(&opening));
+        let is_to_lead =
+            campaigns.unwrap_or_else(|| is_to_lead(&opening) && !has_only_elections(&opening));
         let (origin, divergence) = (opening.origin, opening.divergence);
         let (snapshots, hold) = (Arc::clone(&opening.snapshots), read_hold(&opening.log));
 
@@ -108,4 +109,12 @@ fn is_to_lead(opening: &Opening) -> bool {
     let voters = &opening.voters.voters;
     let position = opening.log.id().0.wrapping_sub(FIRST_GROUP.0) as usize % voters.len().max(1);
     voters.get(position).map(|it| it.get()) == Some(opening.origin.replica)
+}
+
+/// Returns whether each of the last entries has begun another term. A host that fails right after each start may have caused this, by
+/// winning each election. It then has to let the others go first.
+fn has_only_elections(opening: &Opening) -> bool {
+    let (log, last) = (&opening.log, opening.log.last_index().0);
+    let term = |back| log.term(LogIndex(last.checked_sub(back)?)).ok();
+    (1..=BARREN_TERMS).all(|back| term(back).is_some() && term(back) < term(back - 1))
 }

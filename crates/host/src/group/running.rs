@@ -21,7 +21,7 @@ use crate::api::status::State;
 use crate::api::status::published::GroupStatus;
 use crate::jobs::reply;
 use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer};
-use crate::membership::ReplicaKey;
+use crate::membership::{Cuts, ReplicaKey};
 use crate::node::tuning::{
     APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, HELD_TICKS, LOADING_TICKS, MAX_SAVE_FAILURES,
     REFUSAL_TICKS,
@@ -264,13 +264,13 @@ impl RunningGroup {
     pub(crate) fn transfer(&mut self, to: String, caller: Waiter) {
         if !self.raft.is_removed() {
             self.transfers.push((to, caller, self.raft.now()));
-            self.continue_transfers();
+            self.continue_transfers(&Cuts::default());
         }
     }
 
     /// Requests all unfinished transfers of leadership again, because the leader may have changed or given up. Answers the callers
     /// whose transfer has succeeded or has become impossible.
-    fn continue_transfers(&mut self) {
+    fn continue_transfers(&mut self, cuts: &Cuts) {
         for (name, caller, since) in std::mem::take(&mut self.transfers) {
             let voters: BTreeMap<String, u64> = self.raft.voters().collect();
             match voters.get(&name).copied().and_then(NodeId::new) {
@@ -280,7 +280,10 @@ impl RunningGroup {
                 }
                 Some(_) if caller.is_closed() => {}
                 Some(replica) => {
-                    self.raft.transfer_leader(replica);
+                    // Across a cut, this host would never learn of its success, and the new leader would hand over again and again.
+                    if cuts.misses(self.raft.node().id().get(), [replica.get()]) == 0 {
+                        self.raft.transfer_leader(replica);
+                    }
                     self.transfers.push((name, caller, since));
                 }
             }
@@ -386,7 +389,7 @@ impl RunningGroup {
     /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.
     ///
     /// `may_lead` is false if the engine knows another reason why this replica cannot do the work of a leader.
-    pub(super) fn supervise(&mut self, may_lead: bool) {
+    pub(super) fn supervise(&mut self, may_lead: bool, cuts: &Cuts) {
         let now = self.raft.now();
         if self.readers.is_empty() && !self.raft.has_writes() || self.is_machine_stuck() {
             self.served = now;
@@ -410,7 +413,7 @@ impl RunningGroup {
                 .retain_reads(|read| self.readers.contains_key(&read));
         }
         if !self.transfers.is_empty() {
-            self.continue_transfers();
+            self.continue_transfers(cuts);
         }
         if self.raft.is_asleep() && self.raft.node().commit_index() > self.handed {
             // The Raft node needs ticks to read the committed entries again.

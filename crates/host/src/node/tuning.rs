@@ -440,6 +440,8 @@ pub(crate) const CUT_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// A removal is taken back when a group has needed its member for this number of election timeouts in a row.
 pub(crate) const NEEDED_PERIODS: u8 = 10;
+/// After this number of terms in a row without a write, a starting host does not campaign before its timeout.
+pub(crate) const BARREN_TERMS: u64 = 8;
 /// Working voters are exchanged only after the members have been complete for this number of ticks.
 pub(crate) const VOTERS_CALM_TICKS: u64 = 3 * ELECTION_TICKS;
 

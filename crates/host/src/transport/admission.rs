@@ -15,7 +15,8 @@ use super::wire::{Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_
 use super::{Report, Role, Transport};
 use crate::membership::{ClusterId, Features, Member, ReplicaId, Start, Verdict};
 use crate::node::tuning::{
-    CONFIRM_INTERVAL, INBOUND_SILENCE_TIMEOUT, MAX_CALLERS, UNTESTED_SILENCE_TIMEOUT,
+    CONFIRM_INTERVAL, INBOUND_SILENCE_TIMEOUT, MAX_CALLERS, SILENCE_TIMEOUT,
+    UNTESTED_SILENCE_TIMEOUT,
 };
 
 /// A link on which another host sends frames.
@@ -30,13 +31,15 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    pub(super) fn tick(&mut self, link: Link, connections: &mut Connections) {
+    /// While `is_crowded`, the dead links of hosts that have restarted must make room for their new ones.
+    pub(super) fn tick(&mut self, link: Link, is_crowded: bool, connections: &mut Connections) {
         let now = connections.now;
         if self.confirms && self.has_news && now - self.confirmed >= CONFIRM_INTERVAL {
             (self.confirmed, self.has_news) = (now, false);
             connections.send(link, Bytes::from_static(&[0]));
         }
         let limit = match self.confirms {
+            true if is_crowded => SILENCE_TIMEOUT,
             true => INBOUND_SILENCE_TIMEOUT,
             false => UNTESTED_SILENCE_TIMEOUT,
         };

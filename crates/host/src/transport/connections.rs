@@ -30,6 +30,8 @@ pub(super) enum Notice {
 
 #[derive(Default)]
 pub(super) struct Connections {
+    /// Whether a link was refused since the last tick, because there were too many.
+    pub(super) has_refused: bool,
     pub(super) limits: Limits,
     /// The time for which the host has run. A pause of the process does not count, because the host could not read during it.
     pub(super) now: Duration,
@@ -246,6 +248,7 @@ impl Connections {
             NetEvent::Accepted(id)
                 if self.all.range(Link::Accepted(0)..).count() >= self.limits.accepted =>
             {
+                self.has_refused = true;
                 self.effects.push_back(NetEffect::Close(id));
             }
             NetEvent::Accepted(id) => {

@@ -68,6 +68,13 @@ impl Groups {
         }
     }
 
+    /// A replica that cannot store a snapshot makes no progress, like one without room for entries.
+    pub(crate) fn snapshot_refused(&mut self, id: GroupId) {
+        if let Some(group) = self.touch(id) {
+            group.note_refusal();
+        }
+    }
+
     pub(crate) fn snapshot_sent(&mut self, Transferred { key, to, result }: Transferred) {
         let Some(group) = self.touch_run(key) else {
             return;

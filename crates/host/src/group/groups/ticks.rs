@@ -140,7 +140,7 @@ impl Groups {
             // A group that has never added this replica would not report its removal.
             group.removed();
         }
-        group.supervise(may_lead);
+        group.supervise(may_lead, hosts.cuts());
         self.timetable.check_members(group);
         let may_sleep = self.timetable.may_sleep(id);
         if !may_sleep && group.raft.is_asleep() {
