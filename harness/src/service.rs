@@ -376,14 +376,26 @@ pub fn check_engine(seed: u64) -> Totals {
     check_world(seed, &Selection::default().services(false).placement(false)).0
 }
 
-/// Like [`check_world`], for the runs with services: versions, time, timers, keys, and the comparison of replicas.
+/// Like [`check_world`], for the runs with services: versions, time, timers, keys, and the comparison of replicas. Every tenth seed
+/// also runs a scenario for an event that is rare in random runs.
 ///
 /// # Panics
 ///
 /// Panics if a check fails.
 #[must_use]
 pub fn check_services(seed: u64) -> Totals {
-    check_world(seed, &Selection::default().services(true)).0
+    const RARE: [&str; 5] = [
+        "unknown_command_pauses_state_machine",
+        "stuck_timer_is_reported",
+        "a_replica_with_other_replies_stops",
+        "keys_stay_within_their_memory",
+        "late_clock_does_not_stop_the_time",
+    ];
+    let mut totals = check_world(seed, &Selection::default().services(true)).0;
+    let name = (seed % 10 == 9).then(|| RARE[(seed / 10 % 5) as usize]);
+    let scenarios = SCENARIOS.iter().filter(|it| Some(it.name) == name);
+    scenarios.for_each(|it| totals.add(it.check(seed)));
+    totals
 }
 
 /// Like [`check_world`], for the runs with placed groups. They are created, moved, split, restored, adopted and deleted.

@@ -220,12 +220,9 @@ impl Compaction {
             if group.pace_retentions(kept_bytes, max_bytes, &self.settings) {
                 groups.touch(id);
             }
-            if let Some(demand) = self.demands.get_mut(&id) {
-                // The time for compaction begins when the retention ends.
-                demand.since = now;
-                if is_retaining {
-                    demand.retained_bytes = kept_bytes;
-                }
+            // The time for compaction begins when a retention ends. One that ends at once must not put it off: its transfer is repeated.
+            if let Some(demand) = self.demands.get_mut(&id).filter(|_| is_retaining) {
+                (demand.since, demand.retained_bytes) = (now, kept_bytes);
             }
             is_retaining
         });

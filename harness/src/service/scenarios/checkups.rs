@@ -293,3 +293,31 @@ pub(super) fn a_new_host_names_the_member_that_it_may_replace(world: &mut World<
     });
     world.begin_change(Some(3), Some(2));
 }
+
+/// The caller would never hear the new leader, which would hand over because of the cut.
+pub(super) fn a_transfer_across_a_cut_causes_no_series_of_elections(world: &mut World<'_>) {
+    let leader = world.calm();
+    let (caller, chosen) = ((leader + 1) % 3, (leader + 2) % 3);
+    world.cluster.network.cut_until[chosen][caller] = FOREVER;
+    world.pass(5 * SECOND);
+    let term = world.status(leader, FIRST).term;
+    world.call_on(caller, "transfer", move |it| async move {
+        it.transfer_leader(name(chosen)).await
+    });
+    world.pass(20 * SECOND);
+    assert!(world.status(leader, FIRST).term <= term + 4);
+}
+
+/// Both calls pass their checks, because neither knows the other.
+pub(super) fn a_removal_ends_although_a_policy_rises(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 2..=2);
+    world.begin_placement(3);
+    let id = create_with_data(world);
+    world.heal();
+    let at = hosts_of(world, id)[1];
+    world.change_policy(0, id, Policy::replicas(3));
+    world.begin_change(None, Some(at));
+    world.wait_until("the removal does not end", 60 * SECOND, |it| {
+        it.operator.changes.is_empty()
+    });
+}

@@ -265,3 +265,34 @@ pub(super) fn transfers_to_a_hanging_disk_delay_no_other_host(world: &mut World<
     world.wait_for_roles();
     world.operator.broken = None;
 }
+
+/// Each opening succeeds, and the replica catches up. It panics when its host needs the room in the log.
+pub(super) fn a_replica_that_fails_after_each_opening_is_replaced(world: &mut World<'_>) {
+    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    let id = begin_with_group(world, 4);
+    world.cluster.machines[3].add_defect(Defect {
+        group: Some(id),
+        ..Defect::new(Hook::Flush, Mishap::Panics, FOREVER)
+    });
+    set_paused(world, false);
+    for _ in 0..16 {
+        world.write(0, id, 4 << 10);
+        world.wait_for_calls("write");
+    }
+    world.wait_until("the replica stays", 60 * SECOND, |it| {
+        hosts_of(it, id).contains(&0)
+    });
+}
+
+/// The first leader campaigns at each start, before the others notice its absence.
+pub(super) fn a_host_that_keeps_restarting_stops_leading(world: &mut World<'_>) {
+    let first = world.calm();
+    let terms = [30, 10].map(|restarts| {
+        for _ in 0..restarts {
+            restart(world, first);
+            world.pass(SECOND / 2);
+        }
+        world.status((first + 1) % 3, FIRST).term
+    });
+    assert_eq!(terms[0], terms[1], "each start causes an election");
+}

@@ -116,3 +116,21 @@ fn the_entries_of_a_closed_group_are_moved_only_if_all_members_know_kept_files()
     assert_eq!(compaction.stuck(STUCK_TICKS, true), [IDS[0]].into());
     assert!(parts.storage.is_limited);
 }
+
+/// Otherwise a replica that never takes its snapshot would fill the log of its leader, and stop all groups on that host.
+#[test]
+fn retentions_that_end_at_once_do_not_keep_entries_in_the_log() {
+    let folder = TempDir::new().unwrap();
+    let (mut parts, mut compaction) = start(&folder, &Arc::default());
+    compaction.may_keep = true;
+    clean(&mut parts, &mut compaction, &IDS[..1]);
+    for _ in 0..STUCK_TICKS {
+        parts.tick();
+        let group = parts.groups.get_mut(IDS[0]).unwrap();
+        group.retain_for(almadia::NodeId::new(7).unwrap(), almadia::LogIndex(1));
+        compaction.retaining.insert(IDS[0]);
+        compaction.tick_retentions(&mut parts.groups, 0, &parts.transport);
+    }
+    assert!(compaction.retaining.is_empty());
+    assert_eq!(compaction.stuck(STUCK_TICKS, true), [IDS[0]].into());
+}
