@@ -111,10 +111,11 @@ fn is_to_lead(opening: &Opening) -> bool {
     voters.get(position).map(|it| it.get()) == Some(opening.origin.replica)
 }
 
-/// Returns whether each of the last entries has begun another term. A host that fails right after each start may have caused this, by
-/// winning each election. It then has to let the others go first.
+/// Returns whether the last entries are fewer than the terms since then. A host that fails right after each start may have caused this,
+/// by winning each election. It then has to let the others go first.
 fn has_only_elections(opening: &Opening) -> bool {
-    let (log, last) = (&opening.log, opening.log.last_index().0);
-    let term = |back| log.term(LogIndex(last.checked_sub(back)?)).ok();
-    (1..=BARREN_TERMS).all(|back| term(back).is_some() && term(back) < term(back - 1))
+    let log = &opening.log;
+    let index = LogIndex(log.last_index().0.saturating_sub(BARREN_TERMS));
+    let earlier = log.term(index).unwrap_or_else(|_| log.begins_after().term);
+    log.hard_state().current_term.0 >= earlier.0.saturating_add(BARREN_TERMS)
 }

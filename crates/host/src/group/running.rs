@@ -427,13 +427,16 @@ impl RunningGroup {
         self.read_failure
             .take_if(|it| now - it.1 > 2 * ELECTION_TICKS);
         self.refusals.take_if(|it| now - it.1 > REFUSAL_TICKS);
-        let save_failure = self.save_failure.as_deref();
-        let cannot_save = save_failure.is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES);
-        let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || cannot_save;
+        let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || self.cannot_save();
         self.raft.set_unfit(is_unfit || !may_lead);
         if self.is_machine_stuck() {
             self.raft.follow_without_machine(self.handed);
         }
+    }
+
+    fn cannot_save(&self) -> bool {
+        let failure = self.save_failure.as_deref();
+        failure.is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES)
     }
 
     pub(super) fn read_failed(&mut self, error: String) {
@@ -478,7 +481,13 @@ impl RunningGroup {
             && (!is_restoring || self.raft.now() - self.progressed > LOADING_TICKS);
         let has_failed =
             self.is_sealed() || self.apply_failure.is_some() || self.read_failure.is_some();
-        has_failed || hangs || !self.is_paused() && self.refused_ticks() > LOADING_TICKS
+        // Such a learner gets no vote, so its move would never end.
+        let node = self.raft.node();
+        let stays_learner = self.cannot_save() && !node.membership().is_voter(node.id());
+        has_failed
+            || hangs
+            || stays_learner
+            || !self.is_paused() && self.refused_ticks() > LOADING_TICKS
     }
 
     const fn is_machine_hanging(&self) -> bool {

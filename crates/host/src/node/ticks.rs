@@ -86,10 +86,10 @@ impl Engine {
             // A removed host gets no keepalives, but must still pass its groups to the others.
             self.neighbors.hosts.forget_conditions();
         }
-        // Without the first group, this host learns of no changes of the members. As a leader, it could not carry them out.
+        // Without the first group and the catalog, this host learns of no changes of the members. As a leader, it could not carry them out.
         let catalog = &self.placement.catalog;
         let knows_members = first.is_some_and(|it| !it.raft.is_removed() && !it.is_machine_stuck())
-            && !catalog.is_lost();
+            && !catalog.has_failed(&self.groups);
         let may_lead = knows_members
             && !self.storage.is_disk_full()
             && !self.storage.is_hanging()

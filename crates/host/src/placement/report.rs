@@ -130,7 +130,7 @@ impl ClusterView {
             let is_led = leaders.get(&id).is_some_and(|leader| {
                 host_of(leader.replica) == it.leader
                     || !self.is_well(it.leader)
-                    || self.health.cuts.touches(it.leader)
+                    || head.is_paused && self.health.cuts.touches(it.leader)
             });
             it.is_at_rest() && is_led
         };

@@ -164,6 +164,8 @@ pub(super) fn groups_work_without_the_catalog(world: &mut World<'_>) {
 }
 
 pub(super) fn old_replicas_stay_until_all_voters_know(world: &mut World<'_>) {
+    // Otherwise the planner ends the move, whose new replica cannot be opened at first.
+    world.cluster.climate.repair_after = 10 * SECOND;
     let id = begin_with_group(world, 4);
     let [leader, old, ignorant] = cast(world, id);
     break_kinds(world, 0);

@@ -95,7 +95,8 @@ pub(super) fn slow_disks_and_state_machines_cause_no_repair(world: &mut World<'_
             if machine.hangs_until + SECOND / 10 < now && dice.chance(chance) {
                 machine.hangs_until = now + dice.below(SECOND);
             }
-            if *until + SECOND / 10 < now && dice.chance(chance) {
+            // The simulator notices the end of a defect up to half a second later.
+            if *until + SECOND * 3 / 5 < now && dice.chance(chance) {
                 *until = now + dice.below(5 * SECOND);
                 if dice.chance(300) {
                     // The last slow call must end before the next one hangs. Otherwise it would exceed the limit.
@@ -266,22 +267,29 @@ pub(super) fn transfers_to_a_hanging_disk_delay_no_other_host(world: &mut World<
     world.operator.broken = None;
 }
 
-/// Each opening succeeds, and the replica catches up. It panics when its host needs the room in the log.
-pub(super) fn a_replica_that_fails_after_each_opening_is_replaced(world: &mut World<'_>) {
+/// The replica works until its host needs the room in the log. After a panic, it is opened again, and catches up.
+pub(super) fn a_replica_that_cannot_save_is_replaced(world: &mut World<'_>) {
     world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
     let id = begin_with_group(world, 4);
-    world.cluster.machines[3].add_defect(Defect {
-        group: Some(id),
-        ..Defect::new(Hook::Flush, Mishap::Panics, FOREVER)
-    });
+    let mishap = [Mishap::Panics, Mishap::Fails][world.dice.position(2)];
+    for hook in [Hook::Snapshot, Hook::Flush] {
+        world.cluster.machines[3].add_defect(Defect {
+            group: Some(id),
+            ..Defect::new(hook, mishap, FOREVER)
+        });
+    }
     set_paused(world, false);
-    for _ in 0..16 {
+    let end = world.now() + 90 * SECOND;
+    while !hosts_of(world, id).contains(&0) {
+        assert!(
+            world.now() < end,
+            "the replica stays{}",
+            describe(world.view())
+        );
         world.write(0, id, 4 << 10);
         world.wait_for_calls("write");
+        world.pass(SECOND / 4);
     }
-    world.wait_until("the replica stays", 60 * SECOND, |it| {
-        hosts_of(it, id).contains(&0)
-    });
 }
 
 /// The first leader campaigns at each start, before the others notice its absence.
