@@ -53,6 +53,8 @@ pub struct Group<F: Files = Directory> {
     is_leader_full: bool,
     /// Whether this replica cannot work, for example because its state machine fails.
     is_unfit: bool,
+    /// Whether the last campaign could not begin, possibly because entries had to be read first.
+    awaits_scan: bool,
     /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
     is_leaving: bool,
     /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
@@ -178,6 +180,7 @@ impl<F: Files> Group<F> {
             forwarded: None,
             stamping: Stamping::default(),
             is_unfit: false,
+            awaits_scan: false,
             unfit_until: BTreeMap::new(),
             retained_after: None,
             renamed: None,

@@ -102,10 +102,9 @@ impl CatalogCopy {
         self.is_lost
     }
 
-    /// Returns whether the replica of the catalog has stopped, cannot be opened, or makes no progress.
+    /// Returns whether the replica of the catalog has stopped, cannot be opened, or is broken. A short lack of room in the log is no failure.
     pub(crate) fn has_failed(&self, groups: &Groups) -> bool {
-        let is_stalled =
-            self.is_running && groups.get(CATALOG).is_some_and(|it| !it.makes_progress());
+        let is_stalled = self.is_running && groups.get(CATALOG).is_some_and(|it| it.is_broken());
         self.is_lost || self.error.is_some() || is_stalled
     }
 

@@ -267,8 +267,8 @@ pub(super) fn transfers_to_a_hanging_disk_delay_no_other_host(world: &mut World<
     world.operator.broken = None;
 }
 
-/// The replica works until its host needs the room in the log. After a panic, it is opened again, and catches up.
-pub(super) fn a_replica_that_cannot_save_is_replaced(world: &mut World<'_>) {
+/// The replica works until its host needs the room in the log. Then only a snapshot from its leader would help.
+pub(super) fn a_replica_that_cannot_save_catches_up_or_is_replaced(world: &mut World<'_>) {
     world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
     let id = begin_with_group(world, 4);
     let mishap = [Mishap::Panics, Mishap::Fails][world.dice.position(2)];
@@ -279,17 +279,13 @@ pub(super) fn a_replica_that_cannot_save_is_replaced(world: &mut World<'_>) {
         });
     }
     set_paused(world, false);
-    let end = world.now() + 90 * SECOND;
-    while !hosts_of(world, id).contains(&0) {
-        assert!(
-            world.now() < end,
-            "the replica stays{}",
-            describe(world.view())
-        );
+    for _ in 0..10 + world.dice.below(30) {
         world.write(0, id, 4 << 10);
         world.wait_for_calls("write");
-        world.pass(SECOND / 4);
     }
+    world.wait_until("a replica stays behind", 60 * SECOND, |it| {
+        hosts_of(it, id).contains(&0) || it.view().progress(3, id) == it.view().best_progress(id)
+    });
 }
 
 /// The first leader campaigns at each start, before the others notice its absence.

@@ -18,10 +18,11 @@ impl<F: Files> Group<F> {
         let needed = request.last.min(self.node.commit_index());
         self.node.storage().finish_fetch(request.purpose, entries);
         self.node.on_entries_fetched(request.purpose);
-        // The node had to search these entries for a change of the members before it could campaign.
+        // The node had to search these entries for a change of the members before it could campaign. A status causes searches too.
         let is_searched =
             request.purpose == Purpose::Scan && last.is_none_or(|it| it.index >= needed);
-        if is_searched && self.node.role() == RoleKind::Follower && self.node.leader().is_none() {
+        let is_wanted = is_searched && std::mem::take(&mut self.awaits_scan);
+        if is_wanted && self.node.role() == RoleKind::Follower && self.node.leader().is_none() {
             self.campaign();
         }
     }

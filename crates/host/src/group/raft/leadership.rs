@@ -2,7 +2,7 @@
 //!
 //! Decides when this replica tries to become the leader, and when it transfers leadership to another replica.
 
-use almadia::{LogIndex, NodeId, Progress, RoleKind};
+use almadia::{CampaignError, LogIndex, NodeId, Progress, RoleKind};
 
 use super::Group;
 use crate::membership::Liveness;
@@ -14,7 +14,7 @@ impl<F: Files> Group<F> {
     /// voter.
     pub fn campaign(&mut self) {
         if !self.is_held() {
-            drop(self.node.campaign());
+            self.awaits_scan = matches!(self.node.campaign(), Err(CampaignError::UnappliedChange));
         }
     }
 
