@@ -284,7 +284,8 @@ pub(super) fn a_replica_that_cannot_save_catches_up_or_is_replaced(world: &mut W
         world.wait_for_calls("write");
     }
     world.wait_until("a replica stays behind", 60 * SECOND, |it| {
-        hosts_of(it, id).contains(&0) || it.view().progress(3, id) == it.view().best_progress(id)
+        hosts_of(it, id).contains(&0)
+            || it.view().progress(3, id) == it.view().progress(1, id).max(it.view().progress(2, id))
     });
 }
 
