@@ -434,7 +434,7 @@ impl RunningGroup {
         }
     }
 
-    fn cannot_save(&self) -> bool {
+    pub(crate) fn cannot_save(&self) -> bool {
         let failure = self.save_failure.as_deref();
         failure.is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES)
     }

@@ -104,7 +104,10 @@ impl CatalogCopy {
 
     /// Returns whether the replica of the catalog has stopped, cannot be opened, or is broken. A short lack of room in the log is no failure.
     pub(crate) fn has_failed(&self, groups: &Groups) -> bool {
-        let is_stalled = self.is_running && groups.get(CATALOG).is_some_and(|it| it.is_broken());
+        let is_stalled = self.is_running
+            && groups
+                .get(CATALOG)
+                .is_some_and(|it| it.is_broken() || !it.makes_progress() && it.cannot_save());
         self.is_lost || self.error.is_some() || is_stalled
     }
 

@@ -127,6 +127,8 @@ pub(crate) struct Reconciler {
     versions: Versions,
     incarnations: BTreeMap<GroupId, Incarnation>,
     failures: BTreeMap<GroupId, Failure>,
+    /// The replicas that have just begun to work after a failure: the tick of that failure, and the tick from which it is forgotten.
+    on_probation: BTreeMap<GroupId, (u64, u64)>,
     /// The groups that have to be reviewed in this round, and at the next tick.
     pub(crate) due: BTreeSet<GroupId>,
     waiting: BTreeSet<GroupId>,
@@ -223,7 +225,8 @@ impl Reconciler {
     /// Records that a replica does not work. Without an error, it runs and reports its problem itself.
     pub(crate) fn fail(&mut self, id: GroupId, error: Option<String>, now: u64) {
         if self.incarnations.contains_key(&id) {
-            let since = self.failures.get(&id).map_or(now, |it| it.since);
+            let earlier = self.on_probation.remove(&id).map_or(now, |it| it.0);
+            let since = self.failures.get(&id).map_or(earlier, |it| it.since);
             let retry_at = now + (now - since).clamp(2, MAX_REOPEN_TICKS);
             let failure = Failure {
                 error,
@@ -317,6 +320,7 @@ impl Reconciler {
                 }
                 None => {
                     self.failures.remove(&id);
+                    self.on_probation.remove(&id);
                     self.enter(id, Stage::Condemning);
                     local
                         .catalog
@@ -420,6 +424,7 @@ impl Reconciler {
         }
         tracing::info!(group = %id, "this host has destroyed its replica");
         self.failures.remove(&id);
+        self.on_probation.remove(&id);
         self.enter(id, Stage::Forgetting);
         storage.report(Written::Incarnation(id)).remove(id);
     }

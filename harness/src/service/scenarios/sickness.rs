@@ -67,6 +67,8 @@ pub(super) fn a_replica_without_progress_is_missing_and_then_replaced(world: &mu
 /// Disks and state machines are as slow as the manual allows, at random places and often without a break.
 pub(super) fn slow_disks_and_state_machines_cause_no_repair(world: &mut World<'_>) {
     world.cluster.climate.repair_after = SECOND;
+    // The simulator also charges this time for jobs that find nothing to do. A row of them would exceed the limit for one operation.
+    world.cluster.climate.job_time = SECOND / 1000;
     world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES).filter(|_| world.dice.chance(500));
     world.prepare_placement(4, 4, 3..=3);
     world.begin_placement(3);

@@ -3,7 +3,7 @@
 use super::{Local, Reconciler, Stage};
 use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::membership::RESERVED;
-use crate::node::tuning::{HANGING_TICKS, LOADING_TICKS};
+use crate::node::tuning::{HANGING_TICKS, LOADING_TICKS, STEADY_TICKS};
 use crate::placement::catalog::GroupChange;
 use crate::placement::record::Record;
 use crate::storage::log::GroupId;
@@ -65,9 +65,17 @@ impl Reconciler {
         let (group, now) = (local.groups.get(id), local.groups.now());
         let works =
             group.is_some_and(|it| !it.is_broken() && it.is_current() && it.applied >= it.handed);
-        if works {
-            self.failures.remove(&id);
+        // A replica that fails soon after each opening would otherwise never be replaced.
+        let ended = works.then(|| self.failures.remove(&id)).flatten();
+        if let Some(failure) = ended.filter(|it| it.error.is_some()) {
+            self.on_probation
+                .insert(id, (failure.since, now + STEADY_TICKS));
         }
+        let is_on_probation = self.on_probation.get(&id).is_some_and(|it| now < it.1);
+        if !is_on_probation {
+            self.on_probation.remove(&id);
+        }
+        let works = works && !is_on_probation;
         let since = self.failures.get(&id).map(|it| it.since);
         let is_reported = record.broken.contains(&replica);
         let has_lasted = since.is_some_and(|it| now - it >= local.groups.settings.repair_ticks());
@@ -80,7 +88,7 @@ impl Reconciler {
                 .catalog
                 .propose_for(id, GroupChange::Broken(replica, is_broken));
         }
-        since.is_some() || is_reported
+        since.is_some() || is_reported || is_on_probation
     }
 
     /// Reports a new replica that cannot begin, because the last one on this host does not end. Returns whether it has to be watched.
