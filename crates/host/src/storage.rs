@@ -492,7 +492,13 @@ impl Storage {
             .as_ref()
             .is_some_and(|it| !it.is_disk_full());
         let cannot_write = self.write_failure.is_some() || self.probe_failure.is_some();
-        self.is_hanging() || cannot_write || cannot_clean
+        self.is_hanging() || cannot_write || cannot_clean || self.lacks_space()
+    }
+
+    /// Returns whether the log takes no entries and has no space to shrink, although its reserve is intact.
+    fn lacks_space(&self) -> bool {
+        let failure = self.clean_failure.as_ref();
+        failure.is_some_and(LogError::is_disk_full) && !self.state.is_disk_full && self.room() == 0
     }
 
     /// Returns whether even the groups without writes should get other leaders. A full log accepts none, and a move needs some.
@@ -519,7 +525,7 @@ impl Storage {
         let errors = errors.map(|error| Problem::Log {
             error: error.to_string(),
         });
-        let full = self.state.is_disk_full.then_some(Problem::DiskFull);
+        let full = (self.state.is_disk_full || self.lacks_space()).then_some(Problem::DiskFull);
         let hanging = self.is_hanging().then_some(Problem::DiskHanging);
         errors.chain(full).chain(hanging)
     }

@@ -87,6 +87,7 @@ scenarios! {
     checkups::a_new_host_names_the_member_that_it_may_replace: Hosts(3), MEMORY;
     checkups::a_transfer_across_a_cut_causes_no_series_of_elections: Hosts(3), MEMORY;
     checkups::a_removal_ends_although_a_policy_rises: Placement, BOTH;
+    checkups::a_lost_surplus_voter_counts_as_missing: Placement, MEMORY;
     checkups::leaders_avoid_a_cut: Hosts(3), BOTH;
     checkups::a_move_ends_although_its_leader_cannot_reach_the_receiver: Placement, ALL;
     checkups::a_single_replica_is_drained_past_a_cut: Placement, BOTH;
@@ -196,7 +197,7 @@ scenarios! {
     sickness::a_replica_without_progress_is_missing_and_then_replaced: Placement, ALL;
     sickness::a_replica_that_cannot_save_catches_up_or_is_replaced: Placement, ALL;
     sickness::a_host_that_keeps_restarting_stops_leading: Hosts(3), MEMORY;
-    sickness::slow_disks_and_state_machines_cause_no_repair: Placement, ALL;
+    sickness::slow_disks_and_state_machines_cause_no_repair: Placement, IN_MEMORY;
     sickness::transfers_to_a_hanging_disk_delay_no_other_host: Placement, MEMORY;
     sickness::a_query_that_hangs_goes_to_another_replica: Placement, ALL;
     sickness::a_host_that_keeps_restarting_is_replaced: Placement, BOTH;

@@ -111,8 +111,10 @@ impl ClusterView {
     /// Returns the number of working voters that a group lacks for its policy. The catalog does not know yet that the `stalled` ones fail.
     pub(crate) fn missing(&self, record: &Record, stalled: &[u64]) -> usize {
         let works = |&&it: &&u64| self.works(record, it) && !stalled.contains(&it);
-        let wanted = record.about.policy.replicas;
-        wanted.saturating_sub(record.voters.iter().filter(works).count())
+        let (wanted, voters) = (record.about.policy.replicas, record.voters.len());
+        // Surplus voters raise the majority. The group still has to bear as many failures as its policy promises.
+        let needed = wanted.max(voters / 2 + 1 + wanted.saturating_sub(1) / 2);
+        needed.saturating_sub(record.voters.iter().filter(works).count())
     }
 
     pub(super) fn has_majority(&self, record: &Record) -> bool {

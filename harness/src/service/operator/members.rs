@@ -74,6 +74,8 @@ impl Operator {
                 && it.members == voters
                 && members.values().all(|id| it.replicas.contains_key(id))
                 && are_reachable
+                // The catalog can still lack the successor of a lost directory.
+                && !it.pending_changes.iter().any(|it| it.is_addition && members.contains_key(&it.name))
                 && it.wanted_members.iter().eq(members.keys())
         };
         self.changes.is_empty() && statuses.iter().all(|(_, _, status)| is_complete(status))

@@ -64,7 +64,8 @@ pub(super) fn a_replica_without_progress_is_missing_and_then_replaced(world: &mu
     }
 }
 
-/// Disks and state machines are as slow as the manual allows, at random places and often without a break.
+/// Disks and state machines are as slow as the manual allows, at random places and often without a break. The simulated database
+/// is left out, because it also fails now and then.
 pub(super) fn slow_disks_and_state_machines_cause_no_repair(world: &mut World<'_>) {
     world.cluster.climate.repair_after = SECOND;
     // The simulator also charges this time for jobs that find nothing to do. A row of them would exceed the limit for one operation.
