@@ -68,7 +68,7 @@ pub struct GroupReport {
     /// The member that leads. `None` if no leader has answered.
     pub leader: Option<String>,
     /// The number of working replicas that the group lacks for its policy. A replica works while it is open, and stores and applies
-    /// what its leader sends.
+    /// what its leader sends. A surplus voter that does not work also counts, if the group therefore bears fewer failures.
     pub missing: usize,
     /// The [size](crate::Placeable::size_bytes) of the state on the leader.
     pub size_bytes: Option<u64>,

@@ -324,13 +324,16 @@ pub(super) fn a_removal_ends_although_a_policy_rises(world: &mut World<'_>) {
 
 /// Three of four voters bear no further failure, although the policy asks for only three.
 pub(super) fn a_lost_surplus_voter_counts_as_missing(world: &mut World<'_>) {
-    world.prepare_placement(4, 4, 4..=4);
+    world.prepare_placement(4, 4, 3..=4);
     world.begin_placement(3);
     let id = create_with_data(world);
+    world.heal();
+    world.change_policy(0, id, Policy::replicas(4));
     world.heal();
     set_paused(world, true);
     world.change_policy(0, id, Policy::replicas(3));
     world.wait_for_calls("policy");
+    assert_eq!(world.report(0).groups[0].replicas.len(), 4);
     assert_eq!(world.report(0).groups[0].missing, 0);
     world.stop_for_long(3);
     world.pass(3 * SECOND);
