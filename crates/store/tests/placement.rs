@@ -120,13 +120,10 @@ async fn a_running_cluster_turns_placement_on_and_drains_a_node() {
     let once = json!({ "key": "once", "value": "1", "client": "c", "sequence": 1 });
     call(&cluster, 0, "cas", once.clone()).await;
     call(&cluster, 0, "cluster.split", json!({ "key": "a05" })).await;
-    assert_eq!(
-        cli(&cluster, &["verify"]),
-        (
-            true,
-            "ok: the replicas of all 2 regions are equal\n".to_owned()
-        )
-    );
+    // A comparison that takes long also shows its progress, on the standard error output.
+    let (is_equal, said) = cli(&cluster, &["verify"]);
+    let result = "ok: the replicas of all 2 regions are equal\n";
+    assert!(is_equal && said.starts_with(result), "{said}");
     cluster.stop(2).await;
     cluster.set_arguments(2, &["--replicas=2"]);
     cluster.start(2).unwrap();
