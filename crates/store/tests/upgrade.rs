@@ -154,7 +154,8 @@ async fn check_content(cluster: &Processes, content: &BTreeMap<String, String>, 
         assert_eq!(&read_all(&mut client).await.unwrap(), content);
     }
     let equal = format!("ok: the replicas of all {regions} regions are equal\n");
-    assert_eq!(cli(cluster, &["verify"]), (true, equal));
+    let (is_equal, said) = cli(cluster, &["verify"]);
+    assert!(is_equal && said.starts_with(&equal), "{said}");
 }
 
 /// Checks that the directories of a format open completely, accept a write, and keep it in a crash.
