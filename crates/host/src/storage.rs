@@ -47,19 +47,29 @@ pub(crate) use self::writer::{LogJob, LogReport, Writer};
 use self::writer::{LogOutcome, LogState};
 use crate::api::problem::Problem;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::membership::CATALOG;
 use crate::membership::{FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
 use crate::node::tuning::{
     CLEAN_TICKS, DAMAGED_COPY_TICKS, ELECTION_TICKS, HANGING_TICKS, INLINE_WRITE_BYTES,
     INLINE_WRITE_TIME, LOG_CHECK_TICKS, WRITE_RETRY_TICKS,
 };
 
+/// The snapshots to which the log of a group no longer refers.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Replacement {
+    /// They end before this entry.
+    pub(crate) before: LogId,
+    /// Whether they include one at the current position of the group. The next snapshot could get its name, and has to wait.
+    pub(crate) holds_saves: bool,
+}
+
 /// Something that waits until a batch is durable.
 #[derive(Debug)]
 pub(crate) enum Written {
     /// The `Ready` with this number.
     Ready(ReplicaKey, u64),
-    /// Entries were removed, so files may be unneeded. The log no longer refers to snapshots before the given entry.
-    Compaction(GroupId, Option<LogId>),
+    /// Entries were removed, so files may be unneeded.
+    Compaction(GroupId, Option<Replacement>),
     /// The identity of this host, while the cluster forms.
     Identity,
     /// A higher number of starts, with which this group can be opened again.
@@ -274,12 +284,31 @@ impl Storage {
 
     /// Returns the number of bytes that the log still accepts for users' writes.
     pub(crate) fn room(&self) -> u64 {
+        self.room_with(0)
+    }
+
+    /// Like [`room`](Self::room), for one group. The catalog has a little more, because its commands delete and move the other groups.
+    pub(crate) fn room_of(&self, id: GroupId) -> u64 {
+        match self.is_catalog(id) {
+            // Its group counts what it has used of this.
+            true if self.is_disk_full() => self.catalog_reserve_bytes(),
+            true => self.room_with(2 * self.catalog_reserve_bytes()),
+            false => self.room(),
+        }
+    }
+
+    /// Without placement, a group of the user can have the id of the catalog.
+    pub(crate) fn is_catalog(&self, id: GroupId) -> bool {
+        id == CATALOG && read_acted(&self.log(CATALOG)).is_some()
+    }
+
+    fn room_with(&self, extra_bytes: u64) -> u64 {
         if !self.is_limited {
             return u64::MAX;
         }
         let waiting = self.unwritten_bytes + self.batch.size_bytes() as u64 + self.accepted_bytes;
         let limit = (self.state.max_bytes / 2).saturating_mul(3);
-        let free = limit.saturating_sub(self.state.size_bytes);
+        let free = (limit.saturating_add(extra_bytes)).saturating_sub(self.state.size_bytes);
         // Entries can take up to twice their size, because each new file begins with the values of all groups.
         (free / 2).saturating_sub(waiting)
     }

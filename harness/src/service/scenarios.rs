@@ -202,6 +202,9 @@ scenarios! {
     sickness::a_query_that_hangs_goes_to_another_replica: Placement, ALL;
     sickness::a_host_that_keeps_restarting_is_replaced: Placement, BOTH;
     sickness::a_group_is_deleted_while_all_disks_are_full: Placement, ALL;
+    sickness::a_group_is_deleted_while_all_logs_are_full: Placement, IN_MEMORY;
+    sickness::the_catalog_leaves_a_full_disk: Placement, BOTH;
+    sickness::a_majority_that_is_lost_in_a_move_is_reported: Placement, ALL;
     sickness::only_one_of_two_removals_succeeds: Placement, ALL;
     sickness::an_opening_that_hangs_spares_other_groups: Placement, ALL;
     sickness::a_removal_that_hangs_spares_other_groups: Placement, DISK;
@@ -213,6 +216,7 @@ scenarios! {
     recoveries::a_backup_with_a_late_host_shows_one_moment: Placement, ALL;
     splits::a_lagging_parent_splits: Placement, ALL;
     splits::a_split_without_its_child_is_aborted: Placement, ALL;
+    splits::a_split_whose_copy_hangs_is_aborted: Placement, ALL;
     splits::the_survivor_of_a_split_has_both_halves: Placement, ALL;
     splits::a_split_that_the_catalog_has_lost_keeps_its_data: Placement, ALL;
     splits::a_stopped_host_takes_no_half_of_a_split: Placement, ALL;

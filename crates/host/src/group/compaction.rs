@@ -37,7 +37,7 @@ use crate::machine::{Purpose, SaveReport};
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{SNAPSHOT_CHECK_TICKS, STUCK_TICKS};
 use crate::storage::log::{GroupId, Need};
-use crate::storage::{Storage, Written};
+use crate::storage::{Replacement, Storage, Written};
 use crate::transport::Transport;
 
 /// The result of a job.
@@ -312,11 +312,11 @@ impl Compaction {
         }
     }
 
-    /// Cleans up after a compaction is durable. `snapshot` is the new snapshot of the group, which replaces its older ones.
+    /// Cleans up after a compaction is durable.
     pub(crate) fn compacted(
         &mut self,
         (id, is_placed): (GroupId, bool),
-        snapshot: Option<LogId>,
+        replaced: Option<Replacement>,
         groups: &mut Groups,
         storage: &mut Storage,
         transport: &mut Transport,
@@ -324,17 +324,19 @@ impl Compaction {
         groups.publish(id);
         // Cleaning looks at all groups, so it waits for the saves that follow.
         storage.was_cut(!self.saves.has_waiting());
-        let Some(last) = snapshot else {
+        let Some(Replacement {
+            before,
+            holds_saves: holds,
+        }) = replaced
+        else {
             return;
         };
-        for (key, to) in transport.withdraw_snapshots(id, last) {
+        for (key, to) in transport.withdraw_snapshots(id, before) {
             // The Raft node then offers the new one.
             if let Some(group) = groups.touch_run(key) {
                 group.raft.snapshot_sent(to, SnapshotStatus::Failed);
             }
         }
-        // See `Saves::held`.
-        let holds = last.term.0 == 0;
         if is_placed || holds {
             // A late job would remove the files of the next incarnation.
             groups.pin(id);
@@ -342,7 +344,7 @@ impl Compaction {
         let snapshots = Arc::clone(&storage.snapshots);
         // After an error, the next snapshot removes these files.
         self.jobs.push(TypedJob::background(move || {
-            drop(snapshots.remove_replaced(id, last));
+            drop(snapshots.remove_replaced(id, before));
             (is_placed || holds).then_some(CompactionDone::Tidied(id, holds))
         }));
     }

@@ -38,7 +38,7 @@ use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, Features, ReplicaKey, 
 use crate::service::CheckResult;
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
-use crate::storage::{Storage, Written, read_acted, read_on_disk, write_on_disk};
+use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
 use crate::transport::Transport;
 
 pub(crate) use self::messages::GroupOutput;
@@ -317,8 +317,7 @@ impl Groups {
     }
 
     fn note_disk(&mut self, group: &mut RunningGroup, storage: &Storage) {
-        // Without placement, a group of the user can have this id.
-        let is_catalog = group.id() == CATALOG && read_acted(&storage.log(CATALOG)).is_some();
+        let is_catalog = storage.is_catalog(group.id());
         if is_catalog {
             self.catalog_room = storage
                 .is_disk_full()

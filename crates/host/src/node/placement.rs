@@ -67,6 +67,18 @@ impl Engine {
         surveys::placed_replicas(of, &self.placement.reconciler, &self.groups, &self.storage)
     }
 
+    /// Describes the replica of the catalog, which has no handle.
+    #[must_use]
+    pub fn describe_catalog(&self) -> Option<String> {
+        let group = self.groups.get(CATALOG)?;
+        let (node, applied) = (group.raft.node(), group.applied);
+        let (status, last) = (node.basic_status(), node.last_log().index);
+        let (members, health) = (node.membership(), self.placement.catalog.health());
+        Some(format!(
+            "{status:?}, entries to {last}, applied {applied}, {members:?}, {health:?}"
+        ))
+    }
+
     /// Returns the size of the records in a snapshot of the catalog, in bytes.
     #[must_use]
     pub fn catalog_bytes(&self) -> usize {
@@ -137,7 +149,7 @@ impl Engine {
                 server.serve(to, calls, reconciler, groups, &mut parts.outbox);
             }
             Relay::Survey(ticket) => {
-                let stalled = reconciler.stalled(groups, &self.life_cycle);
+                let stalled = reconciler.stalled(&parts.catalog, groups, &self.life_cycle);
                 if !stalled.is_empty() {
                     parts
                         .outbox

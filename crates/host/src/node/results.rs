@@ -75,10 +75,10 @@ impl Engine {
         let (transport, life_cycle) = (&mut self.transport, &mut self.life_cycle);
         match written {
             Written::Ready(key, number) => groups.written(key, number),
-            Written::Compaction(id, snapshot) => {
+            Written::Compaction(id, replaced) => {
                 let group = (id, life_cycle.belongs_to_catalog(id));
                 self.compaction
-                    .compacted(group, snapshot, groups, storage, transport);
+                    .compacted(group, replaced, groups, storage, transport);
             }
             Written::Identity => {
                 self.bootstrap

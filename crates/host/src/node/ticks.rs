@@ -9,7 +9,7 @@ use crate::api::status::State;
 use crate::cluster::Bootstrap;
 use crate::group::RunningGroup;
 use crate::jobs::reply;
-use crate::membership::FIRST_GROUP;
+use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::recovery::Agent;
 use crate::storage::log::GroupId;
 
@@ -107,9 +107,9 @@ impl Engine {
     fn tick_group(&mut self, id: GroupId, ticks: u32, knows_members: bool) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
-        // A group also notices a hanging disk from its own writes.
-        let may_lead =
-            knows_members && !storage.is_blocked() && !compaction.is_hanging(id, groups.now());
+        // A group notices a hanging or a full disk by itself. Only the catalog goes on writing to a full one.
+        let is_blocked = storage.is_blocked() || id == CATALOG && storage.is_disk_full();
+        let may_lead = knows_members && !is_blocked && !compaction.is_hanging(id, groups.now());
         let hosts = &self.neighbors.hosts;
         let Some(ticked) = groups.tick(id, (ticks, may_lead), hosts, storage, transport) else {
             return;

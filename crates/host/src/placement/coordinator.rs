@@ -11,6 +11,7 @@ use super::copy::{Author, CatalogCopy};
 use super::health::{Health, Observations};
 use super::planner::plan;
 use super::reconciler::Reconciler;
+use super::record::Record;
 use super::view::ClusterView;
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
@@ -152,7 +153,11 @@ impl Coordinator {
             let me = storage.me();
             let is_heard = |id: NodeId| id.get() == me || hosts.is_alive(id);
             let voters = groups.first().map(|it| it.node().membership());
-            self.record_placement(view, voters.is_some_and(|it| !it.has_quorum(is_heard)));
+            self.record_placement(
+                view,
+                groups,
+                voters.is_some_and(|it| !it.has_quorum(is_heard)),
+            );
         }
         if !leads {
             return Vec::new();
@@ -247,11 +252,13 @@ impl Coordinator {
     }
 
     /// A host that hears no majority of the cluster may be the one that is cut off. So it calls no group lost.
-    fn record_placement(&mut self, view: &ClusterView, is_isolated: bool) {
+    fn record_placement(&mut self, view: &ClusterView, groups: &Groups, is_isolated: bool) {
+        let own =
+            |id, record: &Record| record.moving.as_ref().and_then(|_| groups.get(GroupId(id)));
         let stranded = view
             .catalog
             .groups()
-            .filter(|it| !is_isolated && view.is_stranded(it.1));
+            .filter(|it| !is_isolated && view.is_stranded(it.1, own(it.0, it.1)));
         let stranded = stranded.map(|(group, it)| Problem::MajorityLost {
             group,
             name: it.about.name.clone(),
@@ -259,10 +266,10 @@ impl Coordinator {
                 && it.voters.iter().all(|id| it.broken.contains(id)),
         });
         self.problems = stranded.take(MAX_NAMED).collect();
-        let mut lacking = view
-            .catalog
-            .groups()
-            .filter(|it| view.missing(it.1, &[]) > 0);
+        let mut lacking = view.catalog.groups().filter(|&(id, record)| {
+            let stuck = view.stuck_in_move(record, own(id, record));
+            view.missing(record, stuck.as_slice()) > 0
+        });
         let names = lacking.by_ref().take(MAX_NAMED);
         let names = Vec::from_iter(names.map(|it| it.1.about.name.clone()));
         let count = names.len() + lacking.count();

@@ -15,6 +15,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::catalog::{Catalog, Change, GroupChange, Head};
 use super::error::PlacementError;
+use super::health::Health;
 use super::machine::{CatalogMachine, Updates, decode_result, encode};
 use super::orders::Order;
 use super::record::{Description, Record, hosts_of};
@@ -118,6 +119,10 @@ impl CatalogCopy {
 
     pub(crate) const fn catalog(&self) -> &Catalog {
         &self.view.catalog
+    }
+
+    pub(crate) const fn health(&self) -> &Health {
+        &self.view.health
     }
 
     pub(crate) fn roster(&self) -> impl Iterator<Item = u64> {

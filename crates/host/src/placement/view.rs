@@ -8,6 +8,7 @@ use super::catalog::{Catalog, Loads, Profile};
 use super::health::Health;
 use super::record::Record;
 use crate::api::settings::zone_key;
+use crate::group::RunningGroup;
 use crate::membership::host_of;
 use crate::storage::Reach;
 
@@ -123,9 +124,32 @@ impl ClusterView {
     }
 
     /// Returns whether a group needs an operator, because no majority is left that could repair it.
-    pub(super) fn is_stranded(&self, record: &Record) -> bool {
-        let remains = |&&replica: &&u64| !self.is_gone(record, replica);
-        record.voters.iter().filter(remains).count() <= record.voters.len() / 2
+    pub(super) fn is_stranded(&self, record: &Record, group: Option<&RunningGroup>) -> bool {
+        let remains = |replica| !self.is_gone(record, replica);
+        record.voters.iter().filter(|&&it| remains(it)).count() <= record.voters.len() / 2
+            || Self::outvoted(record, group, remains).is_some()
+    }
+
+    /// Returns the replica of a moving group on this host, if it has no leader and too few of its voters pass a test. In the middle of a
+    /// move, only the replicas know their voters.
+    fn outvoted(
+        record: &Record,
+        group: Option<&RunningGroup>,
+        counts: impl Fn(u64) -> bool,
+    ) -> Option<u64> {
+        let node = record.moving.as_ref().and(group)?.raft.node();
+        let (own, members) = (node.id(), node.membership());
+        let is_waiting = node.leader().is_none() && members.is_voter(own);
+        (is_waiting && !members.has_quorum(|it| counts(it.get()))).then_some(own.get())
+    }
+
+    /// Returns the replica on this host, if it waits for voters that a move has added and that do not work.
+    pub(super) fn stuck_in_move(
+        &self,
+        record: &Record,
+        group: Option<&RunningGroup>,
+    ) -> Option<u64> {
+        Self::outvoted(record, group, |it| self.works(record, it))
     }
 
     /// Returns whether a group on the member `name` would lack hosts of its kind among the `remaining` members.

@@ -215,7 +215,7 @@ impl Database {
         shared.chain(placed).chain(cluster).collect()
     }
 
-    /// The report shows a stalled replica of another node at once, and the status only when it is to be replaced.
+    /// Describes the groups that lack replicas according to the report. The status lists them too, but only after `--repair-after`.
     fn stalled_replicas(&self, status: &Status) -> Option<String> {
         let is_known = |it: &Problem| matches!(it, Problem::ReplicasMissing { .. });
         let report = self.placing.report()?;

@@ -1,5 +1,7 @@
 //! The check that a cluster works around permanent faults, without help.
 
+use almadia::NodeId;
+
 use super::{Replicas, View};
 use crate::service::cluster::{FIRST, name};
 use crate::service::faults::{Fault, Hit};
@@ -15,11 +17,18 @@ pub(crate) fn shortfall(view: View<'_, '_>, replicas: &Replicas, hits: &[Hit]) -
         .lasting(view)
         .filter(|it| view.operator.placed.known.contains_key(&it.0));
     let placed = placed.filter_map(|(group, voters)| {
-        let homes: Vec<_> = voters
-            .iter()
-            .map(|&id| replicas.home(view, (group, id)))
-            .collect();
-        of_placed_group(view, hits, group, &homes)
+        let home = |id| replicas.home(view, (group, id));
+        let has_majority = |voters: &[NodeId]| {
+            let homes = Vec::from_iter(voters.iter().map(|it| home(it.get())));
+            has_majority(view, hits, group, &homes)
+        };
+        replicas.quorums(group).all(has_majority).then_some(())?;
+        of_placed_group(
+            view,
+            hits,
+            group,
+            &Vec::from_iter(voters.into_iter().map(home)),
+        )
     });
     on_all
         .chain(placed)
@@ -114,6 +123,16 @@ fn of_group_on_all_hosts(view: View<'_, '_>, hits: &[Hit], group: u64) -> Option
         .or_else(|| waiting_call(view, group, is_excused))
 }
 
+fn has_majority(view: View<'_, '_>, hits: &[Hit], group: u64, homes: &[Option<usize>]) -> bool {
+    let works = |at: usize| !is_hit(view, hits, at, group);
+    // The two ends of a cut cannot vote together.
+    let is_voter = |at| homes.contains(&Some(at)) && works(at);
+    let divides =
+        |it: &Hit| it.fault == Fault::PartialPartition && is_voter(it.at) && is_voter(it.other);
+    let working = homes.iter().flatten().filter(|&&at| works(at)).count();
+    working - usize::from(hits.iter().any(divides)) > homes.len() / 2
+}
+
 fn of_placed_group(
     view: View<'_, '_>,
     hits: &[Hit],
@@ -121,14 +140,6 @@ fn of_placed_group(
     homes: &[Option<usize>],
 ) -> Option<String> {
     let works = |at: usize| !is_hit(view, hits, at, group);
-    // The two ends of a cut cannot vote together.
-    let is_voter = |at| homes.contains(&Some(at)) && works(at);
-    let divides =
-        |it: &Hit| it.fault == Fault::PartialPartition && is_voter(it.at) && is_voter(it.other);
-    let working = homes.iter().flatten().filter(|&&at| works(at)).count();
-    if working - usize::from(hits.iter().any(divides)) <= homes.len() / 2 {
-        return None;
-    }
     let spare = view
         .operator
         .members

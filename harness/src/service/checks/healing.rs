@@ -204,7 +204,9 @@ pub(crate) fn describe(view: View<'_, '_>) -> String {
         Vec::from_iter(view.operator.deleted.clone()),
     ]
     .concat();
-    for (at, _) in view.cluster.running() {
+    for (at, host) in view.cluster.running() {
+        let catalog = host.engine.describe_catalog();
+        lines.extend(catalog.map(|it| format!("{} catalog: {it}", name(at))));
         for (group, it) in groups
             .iter()
             .filter_map(|&group| Some((group, view.handle(at, group)?.status())))

@@ -10,7 +10,7 @@ use almadia_host::log::{GroupId, GroupLog, Log, Options};
 use almadia_host::{PlacementError, RecoveryError};
 
 use super::{Ticket, View};
-use crate::service::cluster::{Machine, SECOND, Time, name};
+use crate::service::cluster::{FIRST, Machine, SECOND, Time, name};
 use crate::service::code::mark_of;
 use crate::service::history::{Floor, Order, Point};
 use crate::service::operator::{CATALOG, has_outside_cause};
@@ -26,7 +26,7 @@ pub(super) struct Recoveries {
     listed: BTreeSet<u64>,
     /// The directories that earlier recoveries have excluded.
     former: BTreeSet<u64>,
-    /// The directories that were still empty when the last recovery began. They can join the recovered cluster.
+    /// The directories that had no entries yet when the last recovery began. They can join the recovered cluster.
     empty: BTreeSet<u64>,
     /// A machine that has remained in the last recovery.
     recovered: Option<usize>,
@@ -55,6 +55,12 @@ fn log_of(machine: &Machine) -> Option<Log<SimDisk>> {
     (options.segment_bytes, options.max_bytes) = (8 << 10, 32 << 10);
     (options.allocation_bytes, options.salt) = (512, 0);
     Log::open(copy, options).ok()
+}
+
+/// Returns whether no cluster has admitted the directory of a machine so far.
+fn has_no_entries(machine: &Machine) -> bool {
+    let is_blank = |log: Log<SimDisk>| log.group(GroupId(FIRST)).last_index() == LogIndex::ZERO;
+    machine.file_names().is_empty() || log_of(machine).is_some_and(is_blank)
 }
 
 /// Returns the number of the commands of a group that a log and its snapshot contain.
@@ -167,7 +173,7 @@ impl Recoveries {
             groups.extend(std::mem::take(&mut self.groups));
         }
         let machines = view.cluster.machines.iter();
-        let empty = machines.filter(|it| it.file_names().is_empty());
+        let empty = machines.filter(|it| has_no_entries(it));
         self.empty = empty.map(|it| it.directory).collect();
         groups.retain(|&it| self.groups.insert(it));
         begin(view, &groups, |at| self.is_former(view, at));

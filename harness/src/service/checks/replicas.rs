@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia::{ConfState, HardState};
+use almadia::{ConfState, HardState, NodeId};
 use almadia_host::host_engine::PlacedReplica;
 
 use super::{View, describe};
@@ -110,6 +110,13 @@ impl Replicas {
             .iter()
             .filter(move |it| self.must_last(view, *it.0));
         lasting.map(|(&group, it)| (group, voters(&it.1).collect()))
+    }
+
+    /// Returns the sets of voters of which a group needs a majority. A joint membership has two.
+    pub(super) fn quorums(&self, group: u64) -> impl Iterator<Item = &[NodeId]> {
+        let members = self.newest.get(&group).into_iter();
+        let sets = members.flat_map(|it| [&it.1.voters[..], &it.1.voters_outgoing[..]]);
+        sets.filter(|it| !it.is_empty())
     }
 
     pub(super) fn visit(&mut self, view: View<'_, '_>, visit: &Visit, totals: &mut Totals) {
@@ -263,9 +270,13 @@ impl Replicas {
                 "a replica votes without any data: {it:?}"
             );
         }
+        // A move that drops a replica cannot end while it has a voter on a lost host.
+        let has_moved = self.homes.range((group, 0)..(group + 1, 0)).count() > before.voters.len();
         let is_sound = |at: usize| {
             let machine = &cluster.machines[at];
+            let was_away = machine.running.as_ref().is_none_or(|it| it.started > 0);
             machine.works_from() == 0
+                && !(has_moved && was_away)
                 && !machine.is_damaged
                 && !cluster.climate.has_old_software()
                 && operator.changes.is_empty()

@@ -1,6 +1,6 @@
 //! The scenarios about hosts that still answer, but cannot do their work.
 
-use almadia_host::Problem;
+use almadia_host::{Policy, Problem};
 
 use super::placement::{begin_with_group, cast, create_with_data, restart, set_paused, use_group};
 use crate::service::checks::{describe, running_replicas};
@@ -208,12 +208,92 @@ pub(super) fn a_group_is_deleted_while_all_disks_are_full(world: &mut World<'_>)
         world.write(0, id, 1 << 10);
         world.pass(SECOND / 10);
     }
+    delete_now(world, id);
+}
+
+fn delete_now(world: &mut World<'_>, id: u64) {
     world.operate(|operator, console| {
         let group = operator.placed.known[&id].name.clone();
         operator.delete_placed(console, 0, id, group);
     });
     world.wait_for_calls("delete");
     assert_eq!(world.totals().groups_deleted, 1);
+}
+
+/// The disks fill when the logs have reached their limit, so these cannot shrink.
+pub(super) fn a_group_is_deleted_while_all_logs_are_full(world: &mut World<'_>) {
+    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    let id = create_with_data(world);
+    world.heal();
+    for machine in &mut world.cluster.machines {
+        machine.add_defect(Defect::new(Hook::Snapshot, Mishap::Fails, FOREVER));
+    }
+    (0..100).for_each(|_| world.write(0, id, 1 << 10));
+    let limit = world.now() + 10 * SECOND;
+    while world.cluster.machines.iter().any(|it| it.full_until == 0) && world.step(limit) {
+        let machines = world.cluster.machines.iter_mut();
+        machines
+            .filter(|it| it.full_until == 0 && it.log_bytes() >= SMALL_LOG_BYTES * 3 / 2)
+            .for_each(|it| it.fill_disk(FOREVER));
+    }
+    world.pass(3 * SECOND);
+    delete_now(world, id);
+}
+
+pub(super) fn the_catalog_leaves_a_full_disk(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    let id = create_with_data(world);
+    world.heal();
+    let leads = |world: &World<'_>, at: usize| {
+        let host = world.cluster.machines[at].running.as_ref();
+        let catalog = host.and_then(|it| it.engine.describe_catalog());
+        catalog.is_some_and(|it| it.contains("role: Leader"))
+    };
+    let leader = (0..3).find(|&at| leads(world, at)).expect("it has one");
+    world.cluster.machines[leader].fill_disk(FOREVER);
+    while !world.has_problem(leader, |it| *it == Problem::DiskFull) {
+        assert!(world.now() < 600 * SECOND, "the disk does not fill");
+        world.write((leader + 1) % 3, id, 1 << 10);
+        world.pass(SECOND / 10);
+    }
+    world.wait_until("the catalog keeps its leader", 5 * SECOND, |it| {
+        !leads(it, leader)
+    });
+}
+
+/// The catalog lists two working voters, but the group has already given one of the two votes to the lost host.
+pub(super) fn a_majority_that_is_lost_in_a_move_is_reported(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    world.operator.placed.replicas = Some((2, 3));
+    world.change_policy(0, id, Policy::replicas(2));
+    set_paused(world, false);
+    world.wait_for_repair();
+    set_paused(world, true);
+    let old = hosts_of(world, id);
+    let new = (1..4).find(|it| !old.contains(it)).expect("one is spare");
+    let leader = running_replicas(&world.cluster, Some(id))
+        .into_iter()
+        .find(|it| it.1.is_leader);
+    let stays = leader.expect("the group is at rest").0;
+    world.move_placed(0, id, old[usize::from(old[0] == stays)], new);
+    let limit = world.now() + 30 * SECOND;
+    while running_replicas(&world.cluster, Some(id))
+        .iter()
+        .all(|it| it.1.members.voters_outgoing.is_empty())
+    {
+        assert!(world.step(limit), "a move does not begin");
+    }
+    world.stop_for_long(new);
+    world.wait_until("no problem names the group", 30 * SECOND, |it| {
+        it.has_problem(stays, |it| matches!(it, Problem::MajorityLost { .. }))
+    });
+    assert!(
+        world.report(0).groups[0].missing > 0,
+        "the report hides a gap"
+    );
 }
 
 /// The groups need three of the four hosts.

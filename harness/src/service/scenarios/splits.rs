@@ -53,6 +53,18 @@ pub(super) fn a_split_without_its_child_is_aborted(world: &mut World<'_>) {
     assert_eq!(world.totals().splits_aborted, 1);
 }
 
+pub(super) fn a_split_whose_copy_hangs_is_aborted(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, ..] = cast(world, id);
+    world.cluster.machines[leader].add_defect(Defect::new(Hook::Open, Mishap::Hangs, FOREVER));
+    world.split_placed(0, id);
+    world.wait_until("a parent stays frozen", 60 * SECOND, |it| {
+        !it.is_calling("split")
+    });
+    assert_eq!(world.totals().splits_aborted, 1);
+    use_group(world, 0, id);
+}
+
 /// Returns a parent, its child, and their hosts. Only the last one remains. It has the whole split in the log of the parent, but no copy.
 fn lose_all_copies_of_a_child(world: &mut World<'_>, hosts: usize) -> ([u64; 2], [usize; 3]) {
     let id = begin_with_group(world, hosts);

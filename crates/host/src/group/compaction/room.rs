@@ -9,6 +9,7 @@ use super::Compaction;
 use crate::group::groups::Groups;
 use crate::group::raft::write_bytes;
 use crate::group::running::RunningGroup;
+use crate::membership::CATALOG;
 use crate::node::tuning::{ELECTION_TICKS, GROUP_BYTES};
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
@@ -63,7 +64,7 @@ impl Compaction {
         let charged = stuck.map_or(0, |it| {
             self.charged_bytes(id) + self.uncommitted_history(id, it.kept_bytes, groups)
         });
-        storage.room().saturating_sub(charged)
+        storage.room_of(id).saturating_sub(charged)
     }
 
     pub(crate) const fn pause_writes(&mut self, is_paused: bool) {
@@ -97,7 +98,7 @@ impl Compaction {
         // A group that has only uncommitted entries needs further ones to commit them. Its leader limits their size.
         let room = match group.raft.node().commit_index().0 > group.raft.log_start() {
             true => self.room_of(id, groups, storage),
-            false => storage.room(),
+            false => storage.room_of(id),
         };
         if room == 0 {
             self.room.note_wait(groups.now());
@@ -123,7 +124,10 @@ impl Compaction {
     ) -> Option<GroupId> {
         self.room.queued.front().filter(|_| !self.room.is_paused)?;
         let has_room = |&id| self.room_of(id, groups, storage) > 0;
-        let position = (storage.room() > 0).then(|| self.room.queued.iter().position(has_room));
+        let is_catalog_next =
+            || groups.get(CATALOG).is_some_and(|it| it.is_queued) && has_room(&CATALOG);
+        let position = (storage.room() > 0 || is_catalog_next())
+            .then(|| self.room.queued.iter().position(has_room));
         let queued = &mut self.room.queued;
         let Some(id) = position.flatten().and_then(|at| queued.remove(at)) else {
             self.room.note_wait(groups.now());

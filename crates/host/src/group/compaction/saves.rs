@@ -24,7 +24,7 @@ use crate::node::tuning::{
     STUCK_TICKS,
 };
 use crate::storage::log::GroupId;
-use crate::storage::{Storage, Written};
+use crate::storage::{Replacement, Storage, Written};
 
 struct Save {
     applier: Arc<Applier>,
@@ -54,7 +54,7 @@ pub(super) struct Saves {
     order: VecDeque<GroupId>,
     wanted: BTreeMap<GroupId, Purpose>,
     running: BTreeMap<GroupId, Save>,
-    /// The groups whose snapshots are about to be removed up to their current position. The next snapshot could get one of these names.
+    /// The groups that wait for the removal of their snapshots: see [`Replacement::holds_saves`].
     pub(super) held: BTreeSet<GroupId>,
 }
 
@@ -212,7 +212,7 @@ impl Compaction {
         };
         group.is_unsavable = is_unsavable;
         let batch = &mut storage.batch;
-        let (compacted, last) = match saved {
+        let (compacted, before, holds_saves) = match saved {
             Ok(Saved::Provisional) => {
                 self.room.probes.remove(&id);
                 return group.save_postponed();
@@ -221,15 +221,20 @@ impl Compaction {
                 // The file also serves the requests that came meanwhile.
                 self.saves.wanted.remove(&id);
                 let compacted = group.raft.compact(batch, file, purpose == Purpose::Log);
-                (compacted, file.last_included)
+                (compacted, file.last_included, false)
             }
             Ok(Saved::OnDisk(position)) => {
-                let last = match group.raft.is_placed() {
+                let is_placed = group.raft.is_placed();
+                let before = match is_placed {
                     // The data also replaces a snapshot with the same position.
                     true => LogId::new(0, position.last_included.index.0 + 1),
                     false => position.last_included,
                 };
-                (group.raft.compact_durable(batch, position), last)
+                (
+                    group.raft.compact_durable(batch, position),
+                    before,
+                    is_placed,
+                )
             }
             Err((operation, error)) => {
                 let cause = error.get_ref().and_then(|it| it.downcast_ref());
@@ -246,8 +251,14 @@ impl Compaction {
         self.room.probes.remove(&id);
         group.save_succeeded(matches!(saved, Ok(Saved::File(_))));
         if groups.check(id, compacted) == Some(true) {
-            self.saves.held.extend((last.term.0 == 0).then_some(id));
-            storage.report(Written::Compaction(id, Some(last)));
+            self.saves.held.extend(holds_saves.then_some(id));
+            storage.report(Written::Compaction(
+                id,
+                Some(Replacement {
+                    before,
+                    holds_saves,
+                }),
+            ));
         }
     }
 }

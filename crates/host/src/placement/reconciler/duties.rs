@@ -5,6 +5,7 @@ use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::membership::RESERVED;
 use crate::node::tuning::{HANGING_TICKS, LOADING_TICKS, STEADY_TICKS};
 use crate::placement::catalog::GroupChange;
+use crate::placement::copy::CatalogCopy;
 use crate::placement::record::Record;
 use crate::storage::log::GroupId;
 
@@ -119,9 +120,17 @@ impl Reconciler {
     }
 
     /// Returns the groups and the ids of the replicas on this host that have failed, or make no progress.
-    pub(crate) fn stalled(&self, groups: &Groups, life_cycle: &LifeCycle) -> Vec<(u64, u64)> {
+    pub(crate) fn stalled(
+        &self,
+        catalog: &CatalogCopy,
+        groups: &Groups,
+        life_cycle: &LifeCycle,
+    ) -> Vec<(u64, u64)> {
         let is_stalled = |id| match groups.get(id) {
-            Some(group) => !group.makes_progress(),
+            Some(group) => {
+                let stuck = |it| catalog.view.stuck_in_move(it, Some(group));
+                !group.makes_progress() || catalog.record(id).and_then(stuck).is_some()
+            }
             None => {
                 self.failures.contains_key(&id)
                     || life_cycle.stalled_ticks(id, groups.now()) > HANGING_TICKS

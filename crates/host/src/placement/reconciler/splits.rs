@@ -14,7 +14,7 @@
 use super::{Local, Reconciler, Stage};
 use crate::group::Groups;
 use crate::membership::{Directive, Split, SplitStage};
-use crate::node::tuning::SPLIT_TICKS;
+use crate::node::tuning::{LOADING_TICKS, SPLIT_TICKS};
 use crate::placement::catalog::GroupChange;
 use crate::placement::record::{Record, Seed, hosts_of};
 use crate::storage::log::GroupId;
@@ -139,8 +139,9 @@ impl Reconciler {
             return false;
         }
         let stage = self.incarnations.get(&child).map(|it| &it.stage);
-        let is_copying =
-            matches!(stage, Some(Stage::Opening(_))) && !self.failures.contains_key(&child);
+        let is_copying = matches!(stage, Some(Stage::Opening(_)))
+            && !self.failures.contains_key(&child)
+            && local.life_cycle.stalled_ticks(child, now) <= LOADING_TICKS;
         self.incarnations.get_mut(&id).is_some_and(|it| {
             it.frozen_since.take_if(|_| is_copying);
             now - *it.frozen_since.get_or_insert(now) > SPLIT_TICKS
