@@ -265,8 +265,8 @@ impl Process for Engine {
                 self.round();
             }
         }
-        // With several groups, other threads of the host need the processor.
-        if self.effects.is_empty() && self.groups.len() == 1 {
+        // With several busy groups, other threads of the host need the processor.
+        if self.effects.is_empty() && self.groups.only_busy().is_some() {
             self.polling.waits(now);
         }
         self.effects.pop_front()

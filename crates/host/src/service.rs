@@ -30,7 +30,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::consistency::{
-    CheckResult, Checks, Condition, Due, KindVersion, Likeness, Moment, Progress,
+    CheckResult, Checks, Clocks, Condition, Due, KindVersion, Likeness, Moment, Progress,
 };
 pub use self::envelope::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
 pub use self::served::Served;

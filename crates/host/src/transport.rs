@@ -255,6 +255,7 @@ impl Transport {
         if matches!(frame, Frame::Note(..)) && lacks(Features::NOTES)
             || matches!(frame, Frame::Sign(..) | Frame::Epoch(_)) && lacks(Features::SLEEP)
             || matches!(frame, Frame::Checkup(_)) && lacks(Features::CHECKUP)
+            || matches!(frame, Frame::Clock(_)) && lacks(Features::QUIET)
         {
             return;
         }

@@ -137,6 +137,7 @@ impl Neighbors {
         for other in members.filter(|it| it.get() != self.me) {
             transport.send(other, Frame::Alive(life));
             transport.send(other, Frame::Epoch(transport.epoch(other)));
+            transport.send(other, Frame::Clock(groups.moment().clock));
         }
     }
 

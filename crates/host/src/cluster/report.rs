@@ -10,7 +10,6 @@ use crate::api::problem::Problem;
 use crate::api::status::State;
 use crate::api::status::published::{HostStatus, Published};
 use crate::group::Groups;
-use crate::node::tuning::MAX_GROUP_PROBLEMS;
 use crate::storage::Storage;
 use crate::transport::Transport;
 
@@ -26,13 +25,6 @@ fn is_same(first: &Problem, second: &Problem) -> bool {
     let is_log_full = matches!(first, Problem::LogFull { .. });
     mem::discriminant(first) == mem::discriminant(second)
         && (is_log_full || first == second || place(first) == place(second))
-}
-
-/// Shortens the problems of single groups. All of them have the same clock.
-pub(crate) fn limited(problems: impl Iterator<Item = Problem>) -> impl Iterator<Item = Problem> {
-    let mut has_clock = false;
-    let is_new = move |it: &Problem| *it != Problem::Clock || !mem::replace(&mut has_clock, true);
-    problems.filter(is_new).take(MAX_GROUP_PROBLEMS)
 }
 
 impl Reporter {

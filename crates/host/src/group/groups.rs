@@ -35,7 +35,8 @@ use crate::api::settings::Settings;
 use crate::jobs::Jobs;
 use crate::machine::{Items, MachineReport, Summary};
 use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, Features, ReplicaKey, Wanted};
-use crate::service::CheckResult;
+use crate::node::tuning::MOMENT;
+use crate::service::{CheckResult, Clocks};
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
 use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
@@ -65,6 +66,11 @@ pub(crate) struct Groups {
     running: BTreeMap<GroupId, Box<RunningGroup>>,
     touched: BTreeSet<GroupId>,
     timetable: Timetable,
+    pub(crate) clocks: Clocks,
+    /// Whether this host has opened a service, and so needs a correct clock.
+    has_services: bool,
+    /// The last group that has had requests or entries, and the tick from which it counts as the only such group.
+    busy: (GroupId, u64),
     collected: Collected,
     fetching: Fetching,
     wanted: Wanted,
@@ -94,6 +100,9 @@ pub(crate) struct Groups {
 impl Groups {
     pub(crate) fn new(settings: Arc<Settings>, instant: Instant) -> Self {
         Self {
+            clocks: Clocks::new(settings.max_clock_offset),
+            has_services: false,
+            busy: (FIRST_GROUP, 0),
             settings,
             now: 0,
             instant,
@@ -156,6 +165,17 @@ impl Groups {
         self.running.values().map(Box::as_ref)
     }
 
+    /// Returns the group that has recently been busy, unless others have been so too.
+    pub(crate) fn only_busy(&self) -> Option<&RunningGroup> {
+        self.get(self.busy.0).filter(|_| self.now >= self.busy.1)
+    }
+
+    fn note_busy(&mut self, id: GroupId) {
+        if self.busy.0 != id {
+            self.busy = (id, self.now + MOMENT);
+        }
+    }
+
     /// Returns the Raft node of the first group.
     pub(crate) fn first(&self) -> Option<&Group<AnyFiles>> {
         self.get(FIRST_GROUP).map(|it| &it.raft)
@@ -210,6 +230,7 @@ impl Groups {
     ) {
         let (key, id) = (group.key(), group.id());
         group.begin_at(self.now);
+        self.has_services |= group.is_service;
         group.raft.set_wanted(&self.wanted);
         self.prepare_recovery(&mut group, summary.last_applied, storage);
         if let Some(directed) = summary.directed.take() {
@@ -265,8 +286,9 @@ impl Groups {
     }
 
     pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<RunningGroup>> {
-        self.timetable.forget(id);
-        self.running.remove(&id)
+        let group = self.running.remove(&id)?;
+        self.timetable.forget(&group);
+        Some(group)
     }
 
     /// Returns the value in the result of a call of a group. After an error, the group has to end.
@@ -350,11 +372,7 @@ impl Groups {
         // All groups then wake up at the next tick.
         let has_new_members = self.timetable.conditions.member_changes != self.member_changes;
         for (id, group) in &self.running {
-            // Time alone makes a clock count as wrong. A dozing group reports this at its next tick.
-            let mut checks = group.checks.iter();
-            let is_late = group.activity == Activity::Dozing
-                && checks.any(|it| it.has_wrong_clock(group.raft.now()));
-            let is_due = has_new_members || self.touched.contains(id) || is_late;
+            let is_due = has_new_members || self.touched.contains(id);
             let is_planned =
                 self.timetable.is_planned(group) && (is_due || group.may_stay_asleep());
             assert!(is_planned, "group {id} lacks the ticks that it needs");

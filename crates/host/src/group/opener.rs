@@ -74,7 +74,9 @@ impl Opener {
         group.checks = Checks::new(own, rules, (settings, divergence), applied).map(Box::new);
         if let Some(checks) = &mut group.checks {
             checks.opened_with = group.raft.node().last_log().index.0;
-            campaigns.inspect(|_| checks.set_kind(KindVersion::UNKNOWN));
+            if campaigns.is_some() {
+                checks.set_kind(KindVersion::UNKNOWN, 0);
+            }
         }
         group.is_checking = group.checks.is_some();
         Ok((Box::new(group), summary))

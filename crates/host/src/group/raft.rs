@@ -72,6 +72,9 @@ pub struct Group<F: Files = Directory> {
     leases_from: u64,
     /// A leader does not sleep before this tick.
     awake_until: u64,
+    /// The tick at which the node has last fallen asleep, and whether only a single request has woken it since.
+    slept_at: u64,
+    is_brief: bool,
     writes: Writes,
     forwarded: Option<Box<Forwarded>>,
     reads: Reads,
@@ -167,6 +170,8 @@ impl<F: Files> Group<F> {
             supporters: None,
             leases_from: 0,
             awake_until: 0,
+            slept_at: 0,
+            is_brief: false,
             peers: Peers::default(),
             requested_until: 0,
             pipeline,
@@ -230,6 +235,7 @@ impl<F: Files> Group<F> {
     /// most ticks.
     pub(crate) fn wake(&mut self) {
         self.end_sleep();
+        self.is_brief = false;
         // A group that is busy in each tick would otherwise sleep between its requests.
         self.awake_until = self.awake_until.max(self.now + 2);
         self.pace.wake(self.now);
@@ -376,7 +382,8 @@ impl<F: Files> Group<F> {
             return Ok(());
         }
         let body = &message.body;
-        if !matches!(body, Body::Heartbeat(_) | Body::HeartbeatResponse(_)) {
+        let is_expected = self.is_brief && matches!(body, Body::AppendEntriesResponse(_));
+        if !is_expected && !matches!(body, Body::Heartbeat(_) | Body::HeartbeatResponse(_)) {
             self.wake();
         }
         if matches!(message.body, Body::TransferLeader { transferee } if !self.can_pass_leadership(transferee))

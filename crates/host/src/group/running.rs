@@ -53,6 +53,8 @@ pub(crate) struct RunningGroup {
     /// Whether `checks` needs ticks.
     pub(crate) is_checking: bool,
     pub(crate) is_service: bool,
+    /// Whether the next timer of a service can be due. Until then, the timetable has it.
+    pub(super) has_near_timer: bool,
     /// The last entry that the state machine has received, and the last one that it has applied.
     pub(crate) handed: LogIndex,
     pub(crate) applied: LogIndex,
@@ -139,6 +141,7 @@ impl RunningGroup {
             activity: Activity::Asleep,
             is_checking: false,
             is_service: false,
+            has_near_timer: false,
             pause: None,
             diverged: None,
             duty: None,

@@ -28,8 +28,10 @@ impl Features {
     pub(crate) const VERSIONS: Self = Self(256);
     /// `Frame::Checkup`, and the commands that keep a number of voters.
     pub(crate) const CHECKUP: Self = Self(512);
+    /// `Frame::Clock`, and the notes that settle results. A service sends standings only while it needs answers.
+    pub(crate) const QUIET: Self = Self(1024);
     /// All features of this release.
-    pub const ALL: Self = Self(1023);
+    pub const ALL: Self = Self(2047);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release: the commits 2f2ccf8 and 9f77f3f.

@@ -70,13 +70,7 @@ impl Engine {
     /// Describes the replica of the catalog, which has no handle.
     #[must_use]
     pub fn describe_catalog(&self) -> Option<String> {
-        let group = self.groups.get(CATALOG)?;
-        let (node, applied) = (group.raft.node(), group.applied);
-        let (status, last) = (node.basic_status(), node.last_log().index);
-        let (members, health) = (node.membership(), self.placement.catalog.health());
-        Some(format!(
-            "{status:?}, entries to {last}, applied {applied}, {members:?}, {health:?}"
-        ))
+        self.placement.catalog.describe(&self.groups)
     }
 
     /// Returns the size of the records in a snapshot of the catalog, in bytes.

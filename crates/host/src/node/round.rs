@@ -54,10 +54,8 @@ impl Engine {
         };
         let has_time =
             |it: &RunningGroup| it.has_time() || it.has_single_batch() && !stays_free(it);
-        // With several groups, the others would have to wait for the disk.
-        self.groups.len() == 1
-            && self.groups.all().all(has_time)
-            && !self.storage.snapshots.is_writing()
+        // With several busy groups, the others would have to wait for the disk.
+        self.groups.only_busy().is_some_and(has_time) && !self.storage.snapshots.is_writing()
     }
 
     fn collect_effects(&mut self) {

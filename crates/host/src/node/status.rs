@@ -1,9 +1,9 @@
 //! The status of the whole host, from the problems and the work of all parts.
 
 use super::Engine;
+use super::tuning::MAX_GROUP_PROBLEMS;
 use crate::api::problem::{HostKey, Problem};
 use crate::api::status::published::HostStatus;
-use crate::cluster::report::limited;
 use crate::group::RunningGroup;
 use crate::membership::host_of;
 use crate::storage::log::GroupId;
@@ -36,7 +36,8 @@ impl Engine {
         let mut all: Vec<Problem> = (self.storage.problems())
             .chain(self.scrubber.problems(now, &self.storage))
             .chain(self.compaction.problems(now))
-            .chain(limited(of_groups))
+            .chain(self.groups.clock_problem())
+            .chain(of_groups.take(MAX_GROUP_PROBLEMS))
             .chain(self.transport.problems())
             .chain(self.neighbors.problems(&self.groups, &self.transport))
             .chain(self.checkup.voters.problem.clone())

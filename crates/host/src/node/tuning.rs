@@ -180,7 +180,10 @@ pub(crate) const IDLE_STANDING_TICKS: u64 = ELECTION_TICKS;
 pub(crate) const UNANSWERED_TICKS: [u64; 4] =
     [0, 0, 8 * IDLE_STANDING_TICKS, 24 * IDLE_STANDING_TICKS];
 
-/// A standing is valid for this number of ticks.
+/// A group that was asleep has this number of ticks to settle its new results, before it sends standings.
+pub(crate) const SETTLING_TICKS: u64 = 10;
+
+/// A standing and a clock are valid for this number of ticks.
 pub(crate) const FRESH_STANDING_TICKS: u64 = 3 * IDLE_STANDING_TICKS;
 
 /// The limits of the items that wait for their comparison: bytes and ticks.
@@ -406,7 +409,7 @@ pub(crate) const SPLIT_TICKS: u64 = 10 * ELECTION_TICKS;
 /// A restore waits for this number of ticks for the version of its kind. In a new cluster, the version rises within a few ticks.
 pub(crate) const RISE_TICKS: u64 = 5 * ELECTION_TICKS;
 
-/// A route without calls remembers its leader for this number of ticks.
+/// A route without calls remembers its leader for at least this number of ticks.
 pub(crate) const ROUTE_IDLE_TICKS: u64 = 2 * ELECTION_TICKS;
 
 /// Calls that have waited for this number of ticks are a problem.

@@ -15,7 +15,6 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::catalog::{Catalog, Change, GroupChange, Head};
 use super::error::PlacementError;
-use super::health::Health;
 use super::machine::{CatalogMachine, Updates, decode_result, encode};
 use super::orders::Order;
 use super::record::{Description, Record, hosts_of};
@@ -121,8 +120,11 @@ impl CatalogCopy {
         &self.view.catalog
     }
 
-    pub(crate) const fn health(&self) -> &Health {
-        &self.view.health
+    /// Describes the replica of the catalog, for the report of a failed simulation.
+    pub(crate) fn describe(&self, groups: &Groups) -> Option<String> {
+        let (node, health) = (groups.get(CATALOG)?.raft.node(), &self.view.health);
+        let (status, members) = (node.basic_status(), node.membership());
+        Some(format!("{status:?}, {members:?}, {health:?}"))
     }
 
     pub(crate) fn roster(&self) -> impl Iterator<Item = u64> {

@@ -25,6 +25,8 @@ pub(crate) struct Router {
     routes: BTreeMap<GroupId, Route>,
     /// The routes that may have messages.
     touched: BTreeSet<GroupId>,
+    /// The routes that have had calls since the last tick.
+    active: BTreeSet<GroupId>,
     /// The number of calls since the start.
     calls: u64,
 }
@@ -36,6 +38,7 @@ impl Router {
             origin: Origin { replica, start },
             routes: BTreeMap::new(),
             touched: BTreeSet::new(),
+            active: BTreeSet::new(),
             calls: 0,
         }
     }
@@ -47,13 +50,17 @@ impl Router {
     fn route(&mut self, id: GroupId, catalog: &CatalogCopy, now: u64) -> &mut Route {
         self.calls += 1;
         self.touched.insert(id);
-        self.routes.entry(id).or_insert_with(|| {
+        let route = self.routes.entry(id).or_insert_with(|| {
             let is_led = |it: &&Record| catalog.view.is_running(it.leader);
             let record = catalog.record(id).filter(is_led);
             let leader = record.and_then(|it| it.replica_on(it.leader));
             let first = self.calls * u64::from(!planted!(PlacedNumbers));
             Route::new(Writes::new(self.origin, first), leader, now)
-        })
+        });
+        if route.is_empty() && self.active.insert(id) {
+            route.resume(now);
+        }
+        route
     }
 
     pub(crate) fn write(
@@ -142,15 +149,23 @@ impl Router {
             let with_space = it.voters.iter().filter(|&&it| !is_full(host_of(it)));
             with_space.count() <= it.voters.len() / 2
         };
-        self.routes.retain(|&id, route| {
+        self.active.retain(|&id| {
+            let Some(route) = self.routes.get_mut(&id) else {
+                return false;
+            };
             route.tick(now);
             if route.waited(now) > CALL_WAITING_TICKS && catalog.record(id).is_some_and(lacks_space)
             {
                 route.fail_writes(WriteError::DiskHasFilled);
             }
             self.touched.extend((!route.is_empty()).then_some(id));
-            !catalog.is_lost() && (!route.is_empty() || now - route.used < ROUTE_IDLE_TICKS)
+            !route.is_empty()
         });
+        if catalog.is_lost() || now % ROUTE_IDLE_TICKS == 0 {
+            let is_used = |it: &Route| !it.is_empty() || now - it.used < ROUTE_IDLE_TICKS;
+            self.routes
+                .retain(|_, it| !catalog.is_lost() && is_used(it));
+        }
     }
 
     pub(crate) fn problems(
@@ -158,7 +173,10 @@ impl Router {
         catalog: &CatalogCopy,
         now: u64,
     ) -> impl Iterator<Item = Problem> {
-        let routes = self.routes.iter();
+        let routes = self
+            .active
+            .iter()
+            .filter_map(|id| self.routes.get_key_value(id));
         let waiting = routes.filter(move |it| it.1.waited(now) > CALL_WAITING_TICKS);
         waiting.filter_map(|(&id, _)| {
             let (record, view) = (catalog.record(id)?, &catalog.view);

@@ -1,11 +1,15 @@
 //! What the replicas of one group tell each other outside of the log, and what follows from it.
 //!
-//! Each replica regularly sends its [`Standing`] to all others: its clock, the version of its program, and how far it has compared. Only
-//! services need clocks and versions. So other replicas fall silent when they have compared everything.
+//! A replica sends its [`Standing`] to the others: the version of its program, and how far it has compared. It falls silent when it has
+//! compared everything, and has no questions.
 //!
-//! * `stamps` takes the time of a leader from the clocks. `versions` decides when the version of the group rises.
-//! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees.
+//! * `stamps` gives the commands of a leader their time, from the `clocks` of the hosts. `versions` decides when the version of the group
+//!   rises.
+//! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees. `settling` is a
+//!   shorter way for equal results.
 
+mod clocks;
+mod settling;
 mod stamps;
 mod stream;
 #[cfg(test)]
@@ -13,13 +17,14 @@ mod tests;
 mod versions;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Instant;
 
 use almadia::{Membership, NodeId};
 use bytes::Bytes;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::clocks::{Clocks, Moment};
+use self::settling::Settling;
 pub(crate) use self::stamps::Due;
 use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
 pub(crate) use self::versions::{KindVersion, Progress};
@@ -43,6 +48,10 @@ enum Note {
     Question(CheckKind, Question),
     /// The number is the start of the sender.
     Answer(CheckKind, u32, Answer),
+    /// All results that a sleeping follower keeps.
+    Digest(Offer),
+    /// All members have the same results up to this index.
+    Settled(u64),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -73,7 +82,6 @@ struct Supplement {
 /// What a replica keeps of the last [`Standing`] of another one.
 struct Peer {
     start: u32,
-    clock: u64,
     version: u32,
     is_paused: bool,
     asks: bool,
@@ -86,23 +94,15 @@ struct Peer {
     last_state: u64,
     /// The indexes up to which the peer agrees with each third replica. Zero after a difference.
     agreed: Box<[(u64, [u64; 2])]>,
-    received: Instant,
     tick: u64,
 }
 
 impl Peer {
-    fn new(
-        standing: &Standing,
-        more: Option<Supplement>,
-        me: NodeId,
-        received: Instant,
-        tick: u64,
-    ) -> Self {
+    fn new(standing: &Standing, more: Option<Supplement>, me: NodeId, tick: u64) -> Self {
         let thirds = standing.verdicts.iter().filter(|it| *it.0 != me.get());
         let agreed = |it: Verdict| if it.differs.is_none() { it.compared } else { 0 };
         Self {
             start: standing.start,
-            clock: standing.clock,
             version: standing.version,
             is_paused: standing.is_paused,
             asks: standing.asks,
@@ -116,7 +116,6 @@ impl Peer {
                 .unwrap_or_default(),
             last_state: standing.offers[CheckKind::States as usize].span.1,
             agreed: thirds.map(|(&id, it)| (id, it.map(agreed))).collect(),
-            received,
             tick,
         }
     }
@@ -167,16 +166,6 @@ impl DecodedCheck {
     }
 }
 
-/// The clocks of this host at one moment.
-#[derive(Clone, Copy)]
-pub(crate) struct Moment {
-    pub(crate) instant: Instant,
-    /// The milliseconds since 1970.
-    pub(crate) clock: u64,
-    /// The number of ticks since the group was opened.
-    pub(crate) tick: u64,
-}
-
 /// The condition of the own replica.
 #[derive(Clone, Copy)]
 pub(crate) struct Condition {
@@ -184,6 +173,8 @@ pub(crate) struct Condition {
     pub(crate) is_paused: bool,
     /// Whether a call of `verify` waits.
     pub(crate) is_verifying: bool,
+    /// False for the first group, whose standings spread the clocks right after a start, and beside hosts of earlier releases.
+    pub(crate) may_be_quiet: bool,
     /// See [`Progress::has_read`].
     pub(crate) has_read: bool,
 }
@@ -208,12 +199,10 @@ pub(crate) struct Checks {
     held_version: u32,
     /// The last entry that the replica had when it was opened.
     pub(crate) opened_with: u64,
-    max_offset: u64,
     max_note_bytes: usize,
     peers: LiteMap<NodeId, Peer>,
     streams: [Stream; 2],
-    /// The tick at which the clock of this host last agreed with those of a majority, or could not be compared.
-    clock_agreed: u64,
+    settling: Settling,
     /// The tick of the last standings.
     sent: Option<u64>,
     /// The number of ticks from the last standings to the next ones.
@@ -235,7 +224,6 @@ impl Checks {
         applied: u64,
     ) -> Option<Self> {
         let divergence = Divergence::chosen(divergence, rules.is_some());
-        let max_offset = settings.max_clock_offset.as_millis();
         (rules.is_some() || divergence != Divergence::Ignore).then(|| Self {
             me,
             start,
@@ -245,11 +233,10 @@ impl Checks {
             knows_versions: settings.features.has(Features::VERSIONS),
             held_version: settings.held_version,
             opened_with: 0,
-            max_offset: max_offset.try_into().unwrap_or(u64::MAX),
             max_note_bytes: settings.max_message_bytes() as usize,
             peers: LiteMap::new(),
             streams: [&RESULT_LIMITS, &STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
-            clock_agreed: 0,
+            settling: Settling::default(),
             sent: None,
             period: BUSY_STANDING_TICKS,
             unanswered: 0,
@@ -314,11 +301,9 @@ impl Checks {
         }
     }
 
-    /// Ends the long waits for replicas that have not answered. Returns whether the next standings are now due earlier.
-    pub(crate) fn ask_soon(&mut self) -> bool {
-        self.unanswered = 0;
-        let period = self.period.min(IDLE_STANDING_TICKS);
-        std::mem::replace(&mut self.period, period) > period
+    /// Ends the long waits for replicas that have not answered.
+    pub(crate) fn ask_soon(&mut self) {
+        (self.unanswered, self.period) = (0, self.period.min(IDLE_STANDING_TICKS));
     }
 
     /// Plans one standing for a host that has come back, and that probably still opens its groups. Returns false if one is planned
@@ -331,50 +316,70 @@ impl Checks {
         asks
     }
 
+    /// Returns whether this replica needs the standings of all others again and again.
+    fn asks_all(&self, own: Condition) -> bool {
+        own.is_verifying
+            || self.is_service()
+                && (!own.may_be_quiet || self.lacks_clocks() || self.follows_programs())
+    }
+
+    /// Returns whether everything is compared, and nothing differs.
+    fn is_done(&self) -> bool {
+        self.streams.iter().all(Stream::is_done)
+    }
+
+    /// Returns whether this replica neither compares nor has to answer.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.is_done() && !self.peers.values().any(|it| it.asks)
+    }
+
     /// Sends the standings that are due. Returns false if there is nothing to do before the next item, note or call of `verify`,
     /// or before a lost host comes back.
     pub(crate) fn tick(
         &mut self,
         members: &Membership,
-        now: Moment,
+        (clock, tick): (u64, u64),
         own: Condition,
         is_lost: &dyn Fn(NodeId) -> bool,
     ) -> bool {
-        let asks_all = self.is_service() || own.is_verifying;
-        self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(now.tick));
+        let (asks_all, inquiry) = (self.asks_all(own), self.running_inquiry(tick));
+        self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(tick));
+        if asks_all || inquiry.is_some() {
+            (self.unanswered, self.settling.until) = (0, 0);
+        } else if self.is_calm() {
+            return false;
+        }
         let usual = match own.is_idle {
             true => IDLE_STANDING_TICKS,
             false => BUSY_STANDING_TICKS,
         };
-        if asks_all {
-            self.unanswered = 0;
-        }
         let period = |unanswered| usual.max(UNANSWERED_TICKS[usize::from(unanswered)]);
         self.period = period(self.unanswered);
         // Writes wait for the first standings, and these are lost if another host opens the group later.
-        let is_new = self.is_service() && now.tick < ELECTION_TICKS;
-        if self.sent.is_some_and(|it| now.tick - it < self.period) && !is_new {
+        let is_new = self.is_service() && asks_all && tick < ELECTION_TICKS;
+        if tick < self.due() && !is_new {
             return true;
         }
-        self.sent = Some(now.tick);
+        self.sent = Some(tick);
         self.unanswered = (self.unanswered + 1).min(MAX_UNANSWERED);
         self.period = period(self.unanswered);
         let mut others = members.members();
         others.retain(|&id| id != self.me);
         self.peers
-            .retain(|id, it| others.contains(id) || now.tick - it.tick <= FRESH_STANDING_TICKS);
-        others.iter().for_each(|&id| self.advance(id, now.tick));
+            .retain(|id, it| others.contains(id) || tick - it.tick <= FRESH_STANDING_TICKS);
+        others.iter().for_each(|&id| self.advance(id, tick));
         self.streams
             .iter_mut()
-            .for_each(|it| it.trim(&others, now.tick));
+            .for_each(|it| it.trim(&others, tick));
         let verdicts = |&id: &NodeId| (id.get(), self.streams.each_ref().map(|it| it.verdict(id)));
         let verdicts: LiteMap<_, _> = others.iter().map(verdicts).collect();
         if self.is_service() {
-            self.watch_programs(&others, now.tick);
+            self.watch_programs(&others, tick);
         }
-        let (mut has_asked, more) = (asks_all, self.supplement(own));
+        let (mut has_asked, more) = (asks_all || inquiry.is_some(), self.supplement(own));
         for to in others {
-            let asks = asks_all || self.is_open(to) && !is_lost(to);
+            let is_awaited = inquiry.is_some_and(|since| !self.has_heard(to, since));
+            let asks = asks_all || is_awaited || self.is_open(to) && !is_lost(to);
             let peer = self.peers.get_mut(&to);
             let is_asked = peer.is_some_and(|it| std::mem::take(&mut it.asks));
             if !asks && !is_asked {
@@ -383,7 +388,7 @@ impl Checks {
             has_asked |= asks;
             let standing = Standing {
                 start: self.start,
-                clock: now.clock,
+                clock,
                 version: self.version(),
                 is_paused: own.is_paused,
                 asks,
@@ -391,11 +396,6 @@ impl Checks {
                 verdicts: verdicts.clone(),
             };
             self.send(to, &Note::Standing(Box::new(standing)), more);
-        }
-        let agreed = self.is_service().then(|| self.agreed_time(members, now));
-        let is_near = |time: u64| time.abs_diff(now.clock) <= self.max_offset;
-        if agreed.flatten().is_none_or(is_near) {
-            self.clock_agreed = now.tick;
         }
         has_asked
     }
@@ -405,25 +405,24 @@ impl Checks {
         self.streams.iter().any(|it| it.is_open(with))
     }
 
+    /// Returns the tick of the next standings.
+    fn due(&self) -> u64 {
+        let due = self.sent.map_or(0, |it| it + self.period);
+        due.max(self.settling.until)
+    }
+
     /// Returns the number of ticks until the next standings.
     pub(crate) fn until_due(&self, tick: u64) -> u64 {
-        let due = self.sent.map_or(0, |it| it + self.period);
-        due.saturating_sub(tick).max(1)
+        self.due().saturating_sub(tick).max(1)
     }
 
     /// Forgets the other replicas if everything is compared with them. Their next standings contain all that is needed.
     pub(crate) fn forget_if_done(&mut self) {
-        if self.streams.iter().all(Stream::is_done) {
+        if self.is_done() {
             self.peers = LiteMap::new();
             self.streams.iter_mut().for_each(Stream::forget_all);
+            self.end_inquiry();
         }
-    }
-
-    /// Returns whether the group needs every tick, because a timer can become due, or because there is a problem to report.
-    pub(crate) fn is_alert(&self, is_leader: bool, tick: u64) -> bool {
-        let timer = self.agenda().timer.as_ref();
-        let has_timer = timer.is_some_and(|it| is_leader || it.1.is_err());
-        has_timer || self.has_wrong_clock(tick) || self.differences().next().is_some()
     }
 
     fn advance(&mut self, with: NodeId, tick: u64) {
@@ -434,22 +433,25 @@ impl Checks {
         }
     }
 
+    /// Passes the clock of the sender to `note_clock`, if the note contains it.
     pub(crate) fn receive(
         &mut self,
-        from: NodeId,
-        note: &[u8],
-        received: Instant,
+        (from, note): (NodeId, &[u8]),
+        members: &Membership,
         tick: u64,
+        note_clock: impl FnOnce(u64),
     ) -> Option<DecodedCheck> {
         let mut check = None;
         match rmp_serde::from_slice(note).ok()? {
             Note::Standing(standing) => {
+                note_clock(standing.clock);
+                self.settling.until = 0;
                 let is_new = self.start_of(from) != Some(standing.start);
                 let more = Value::split(note)
                     .map(|it| it.1)
                     .filter(|it| !it.is_empty());
                 let more = more.and_then(|it| rmp_serde::from_slice(it).ok());
-                let peer = Peer::new(&standing, more, self.me, received, tick);
+                let peer = Peer::new(&standing, more, self.me, tick);
                 for (at, stream) in self.streams.iter_mut().enumerate() {
                     if is_new {
                         stream.forget(from);
@@ -458,6 +460,8 @@ impl Checks {
                 }
                 grow_map(&mut self.peers, from).insert(from, peer);
             }
+            Note::Digest(offer) => self.receive_digest(from, offer, members),
+            Note::Settled(last) => self.receive_settled(last),
             Note::Question(kind, question) => {
                 let answer = self.streams[kind as usize].answer(question, self.max_note_bytes);
                 self.send(from, &Note::Answer(kind, self.start, answer), None);

@@ -44,6 +44,7 @@ const AWAKE: u8 = 12;
 const NOT_LEADING: u8 = 13;
 const RELAY: u8 = 14;
 const CHECKUP: u8 = 15;
+const CLOCK: u8 = 16;
 
 /// The first frame on a connection. The host that has opened the connection sends it. Later releases can add fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -140,6 +141,8 @@ pub(crate) enum Frame {
     Relay(GroupId, Bytes),
     /// A message of `checkup`.
     Checkup(Bytes),
+    /// The clock of the sender, in milliseconds since 1970.
+    Clock(u64),
 }
 
 /// What replicas tell each other so that their group can sleep.
@@ -222,6 +225,7 @@ impl Frame {
             Self::Relay(group, _) => (RELAY, group.0),
             Self::Checkup(_) => (CHECKUP, 0),
             Self::Epoch(epoch) => (EPOCH, epoch),
+            Self::Clock(clock) => (CLOCK, clock),
             Self::Sign(group, Sign::Sleep(..)) => (SLEEP, group.0),
             Self::Sign(group, Sign::Awake) => (AWAKE, group.0),
             Self::Sign(group, Sign::NotLeading) => (NOT_LEADING, group.0),
@@ -262,6 +266,7 @@ impl Frame {
             | Self::Ping
             | Self::Unfit(_)
             | Self::Epoch(_)
+            | Self::Clock(_)
             | Self::Sign(_, Sign::Awake | Sign::NotLeading) => {}
         }
     }
@@ -294,6 +299,7 @@ impl Frame {
             RELAY => Ok(Self::Relay(group, content)),
             CHECKUP => Ok(Self::Checkup(content)),
             EPOCH if content.is_empty() => Ok(Self::Epoch(group.0)),
+            CLOCK if content.is_empty() => Ok(Self::Clock(group.0)),
             AWAKE if content.is_empty() => Ok(Self::Sign(group, Sign::Awake)),
             NOT_LEADING if content.is_empty() => Ok(Self::Sign(group, Sign::NotLeading)),
             SLEEP if content.len() == 24 => {
@@ -326,6 +332,7 @@ impl Frame {
                 | Self::Unfit(_)
                 | Self::Needed(..)
                 | Self::Epoch(_)
+                | Self::Clock(_)
                 | Self::Sign(..)
                 | Self::Alive(Life { is_unfit: true, .. })
         )
@@ -408,6 +415,7 @@ mod tests {
             }),
             Frame::Ping,
             Frame::Epoch(u64::MAX),
+            Frame::Clock(u64::MAX),
             Frame::Sign(
                 GroupId(2),
                 Sign::Sleep(

@@ -114,6 +114,7 @@ impl Groups {
             GroupDone::Machine(key, MachineReport::Applied(writes, summary, is_restored)) => {
                 let mut finished = self.applied(key, writes, summary, is_restored)?;
                 self.take_findings(key, &mut finished.summary, storage);
+                self.offer_results(key.group, transport);
                 return Some(finished);
             }
             GroupDone::Machine(key, MachineReport::Stuck(operation, error)) => self

@@ -9,20 +9,68 @@ use std::sync::Arc;
 use almadia::NodeId;
 
 use super::{GroupDone, Groups, current};
+use crate::api::problem::Problem;
 use crate::api::settings::Divergence;
-use crate::group::running::{Activity, Pause};
+use crate::group::running::{Activity, Line, Pause};
 use crate::jobs::TypedJob;
 use crate::machine::{CheckKind, Items, Summary};
-use crate::membership::{Liveness, ReplicaKey};
-use crate::service::Checks;
+use crate::membership::{FIRST_GROUP, Liveness, ReplicaKey};
+use crate::service::{Checks, KindVersion, Moment};
 use crate::storage::log::GroupId;
 use crate::storage::{Storage, Written, read_version, write_diverged, write_version};
 use crate::transport::{Frame, Transport};
 
 impl Groups {
+    pub(crate) fn moment(&self) -> Moment {
+        Moment::of(&self.settings, self.instant)
+    }
+
+    /// Compares the clocks, and wakes the leaders whose timers have come near.
+    pub(super) fn tick_clocks(&mut self) {
+        let (first, now) = (self.running.get(&FIRST_GROUP), self.moment());
+        let first = first.map(|it| &it.raft).filter(|it| !it.is_removed());
+        let cluster = first.map(|it| (it.node().membership(), it.node().id()));
+        self.clocks.tick(cluster, now);
+        while let Some(id) = self.timetable.take_timer(self.clocks.horizon()) {
+            if let Some(group) = self.running.get_mut(&id) {
+                group.has_near_timer = true;
+                if group.is_leader() {
+                    self.timetable.line_up(group, Line::Callers);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn clock_problem(&self) -> Option<Problem> {
+        (self.has_services && self.clocks.is_own_wrong()).then_some(Problem::Clock)
+    }
+
+    /// Passes on what the catalog knows about the kind of a placed service.
+    pub(crate) fn set_kind(&mut self, id: GroupId, kind: KindVersion) -> Option<()> {
+        let group = current(&mut self.running, id, self.now)?;
+        let is_news = group.checks.as_mut()?.set_kind(kind, group.raft.now());
+        if is_news && group.is_leader() {
+            self.timetable.line_up(group, Line::Host);
+        }
+        Some(())
+    }
+
+    /// Asks the other replicas of a service about their programs and their losses. Repeat the call until it returns true.
+    pub(crate) fn inquire(&mut self, id: GroupId) -> bool {
+        let service = current(&mut self.running, id, self.now).filter(|it| it.is_service);
+        let Some(group) = service else {
+            return true;
+        };
+        group.is_checking = true;
+        self.timetable.wake(group);
+        let (members, tick) = (group.raft.node().membership(), group.raft.now());
+        let mut checks = group.checks.iter_mut();
+        checks.all(|it| it.inquire(members, &self.clocks, tick))
+    }
+
     pub(crate) fn receive_note(
         &mut self,
-        (id, from): (GroupId, NodeId),
+        (id, host): (GroupId, NodeId),
         note: &[u8],
         hosts: &Liveness,
         storage: &mut Storage,
@@ -31,21 +79,39 @@ impl Groups {
         let Some(group) = current(&mut self.running, id, self.now) else {
             return;
         };
-        let (key, tick, from) = (group.key(), group.raft.now(), group.raft.replica_on(from));
+        let (key, tick, from) = (group.key(), group.raft.now(), group.raft.replica_on(host));
         let mut needs_plan = group.activity == Activity::Asleep;
         if let Some(checks) = &mut group.checks {
-            group.is_checking = true;
-            needs_plan |= checks.ask_soon() && group.activity == Activity::Dozing;
-            if let Some(check) = checks.receive(from, note, self.instant, tick) {
+            let (members, due) = (group.raft.node().membership(), checks.until_due(tick));
+            checks.ask_soon();
+            let note_clock = |clock| self.clocks.note(host, clock, self.instant);
+            if let Some(check) = checks.receive((from, note), members, tick, note_clock) {
                 self.jobs.push(TypedJob::background(move || {
                     Some(GroupDone::Checked(key, check.run()))
                 }));
             }
+            let (is_calm, is_earlier) = (checks.is_calm(), checks.until_due(tick) < due);
+            group.is_checking = true;
+            if is_calm {
+                let clock = Moment::of(&self.settings, self.instant).clock;
+                group.tick_checks(clock, self.timetable.may_be_quiet(id), hosts);
+            }
+            needs_plan |= (is_earlier || !group.is_checking) && group.activity == Activity::Dozing;
         }
         self.conclude(id, storage, transport);
         if needs_plan {
             self.plan_next_tick(id, hosts);
         }
+    }
+
+    /// Lets a follower that has fallen asleep offer its new results to its leader.
+    pub(super) fn offer_results(&mut self, id: GroupId, transport: &mut Transport) -> Option<()> {
+        let group = self.running.get_mut(&id);
+        let group = group.filter(|it| it.is_checking && it.is_at_rest())?;
+        let (leader, checks) = (group.other_leader()?, group.checks.as_mut()?);
+        checks.offer_results(leader, group.raft.now());
+        send_notes(id, checks, transport);
+        Some(())
     }
 
     /// Processes what a state machine reports after a task.
@@ -58,9 +124,18 @@ impl Groups {
         let (findings, id) = (*summary.findings.take()?, key.group);
         let (group, last) = (self.running.get_mut(&id)?, summary.last_applied.index.0);
         if let Some(losses) = group.service().and_then(Checks::losses) {
-            self.with_losses.extend(losses.take_news().then_some(id));
+            let has_news = losses.take_news();
+            self.with_losses.extend(has_news.then_some(id));
+            group.is_checking |= has_news;
             self.untried
                 .extend((!mem::replace(&mut group.is_untried, true)).then_some(id));
+        }
+        if self.timetable.may_be_quiet(id) && self.timetable.may_sleep(id) {
+            let tick = group.raft.now();
+            group
+                .checks
+                .iter_mut()
+                .for_each(|it| it.begin_settling(tick));
         }
         if findings.results.is_none() {
             group.add_to_checks(CheckKind::States, None, last);
@@ -80,8 +155,11 @@ impl Groups {
                 write_version(storage.report(Written::Nothing), id, version);
             }
         }
+        let earlier = checks.timer_time();
         checks.set_agenda(agenda, group.raft.now());
-        let (copy, is_decoded) = (findings.copy?, checks.is_service());
+        self.timetable
+            .set_timer(group, earlier, self.clocks.horizon());
+        let (copy, is_decoded) = (findings.copy?, group.is_service);
         let applier = Arc::clone(&group.applier);
         self.pin(id);
         self.jobs.push(TypedJob::background(move || {
@@ -103,13 +181,8 @@ impl Groups {
         transport: &mut Transport,
     ) -> Option<()> {
         let group = self.running.get_mut(&id)?;
-        if group.is_leader() && group.is_service {
-            // A timer may be due, or writes may have waited for a stamp.
-            self.touched.insert(id);
-        }
-        for (to, note) in mem::take(&mut group.checks.as_mut()?.outbox) {
-            transport.send(to, Frame::Note(id, note));
-        }
+        self.touched.extend(group.has_duty().then_some(id));
+        send_notes(id, group.checks.as_mut()?, transport);
         group.answer_verifications();
         let checks = group.checks.as_ref().filter(|_| group.diverged.is_none())?;
         let (members, stops) = (
@@ -136,5 +209,11 @@ impl Groups {
         self.publish(id);
         self.has_new_problem = true;
         Some(())
+    }
+}
+
+fn send_notes(id: GroupId, checks: &mut Checks, transport: &mut Transport) {
+    for (to, note) in mem::take(&mut checks.outbox) {
+        transport.send(to, Frame::Note(id, note));
     }
 }

@@ -101,7 +101,8 @@ impl Groups {
         transport: &mut Transport,
     ) -> Option<GroupOutput> {
         let mut group = current(&mut self.running, id, self.now)?;
-        if self.timetable.may_sleep(id) {
+        let may_sleep = self.timetable.may_sleep(id);
+        if may_sleep {
             group.raft.replace_lost_leader(hosts);
         }
         if id != FIRST_GROUP {
@@ -112,7 +113,9 @@ impl Groups {
         if let Some(leader) = group.other_leader().filter(|_| group.raft.has_writes()) {
             room = transport.room(leader);
         }
-        group.stamp(&self.settings, self.instant);
+        group.stamp(&self.settings, &self.clocks, self.instant);
+        let is_done = may_sleep && group.raft.has_woken_briefly() && !group.is_retaining();
+        let lull = is_done.then(|| group.raft.sleep_as_leader(hosts)).flatten();
         let reserved = self
             .catalog_room
             .filter(|_| id == CATALOG && group.is_leader());
@@ -127,6 +130,8 @@ impl Groups {
             self.publish(id);
             group = self.running.get_mut(&id)?;
         }
+        let is_busy =
+            work.written.is_some() || !(work.reads.is_empty() && work.forwarded.is_empty());
         group.answer_reads(&work.reads);
         self.collected.hand_out(group, work.tasks, &mut self.jobs);
         self.fetching.collect(group, storage, &mut self.jobs);
@@ -150,6 +155,12 @@ impl Groups {
             for part in in_parts(commands, self.settings.max_message_bytes(), Bytes::len) {
                 transport.send(leader, Frame::Commands(id, part));
             }
+        }
+        if let Some(lull) = lull {
+            self.announce_sleep(id, lull, transport);
+        }
+        if is_busy {
+            self.note_busy(id);
         }
         self.charge(id, (storage.batch.size_bytes() - before) as u64);
         Some(GroupOutput {

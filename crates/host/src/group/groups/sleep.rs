@@ -43,6 +43,9 @@ impl Groups {
             Sign::NotLeading => raft.replace_leader(from, hosts) || raft.doubt(from),
         };
         self.touched.extend(has_work.then_some(id));
+        if matches!(sign, Sign::Sleep(..)) {
+            self.offer_results(id, transport);
+        }
     }
 
     /// Wakes the groups that cannot sleep without this host, or that have results to compare with it.

@@ -10,6 +10,7 @@ use crate::group::running::{Activity, Line, RunningGroup};
 use crate::machine::Purpose;
 use crate::membership::{Features, Liveness};
 use crate::node::tuning::DECLINE_TICKS;
+use crate::service::Moment;
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
 use crate::transport::{Frame, Lull, Transport};
@@ -69,6 +70,7 @@ impl Groups {
         for group in self.running.values_mut() {
             self.timetable.check_members(group);
             self.timetable.line_up(group, Line::Host);
+            group.is_checking |= group.is_service && !self.timetable.conditions.can_be_quiet;
         }
     }
 
@@ -110,12 +112,14 @@ impl Groups {
             member_changes: self.member_changes,
             members: complete.map(|it| it.node().membership().clone()),
             can_sleep: hosts.as_ref().is_some_and(can_sleep),
+            can_be_quiet: self.all_members_have(Features::QUIET, transport),
             hosts: hosts.unwrap_or_default(),
         };
         if conditions != self.timetable.conditions {
             self.timetable.conditions = conditions;
             self.wake_all();
         }
+        self.tick_clocks();
         self.timetable.turns.tick(self.now);
         let mut due = self.timetable.resting.remove(&self.now).unwrap_or_default();
         let activity = |id| self.get(id).map(|it| it.activity);
@@ -159,9 +163,12 @@ impl Groups {
         }
         let shows = has_work || group.activity == Activity::Awake;
         if group.is_checking {
-            group.tick_checks(&self.settings, self.instant, hosts);
+            let clock = Moment::of(&self.settings, self.instant).clock;
+            group.tick_checks(clock, self.timetable.may_be_quiet(id), hosts);
             self.conclude(id, storage, transport);
             group = self.running.get_mut(&id)?;
+        } else if group.has_near_timer && group.has_duty() {
+            self.touched.insert(id);
         }
         let tries_sleep = has_work && may_sleep && !group.is_retaining();
         let lull = tries_sleep

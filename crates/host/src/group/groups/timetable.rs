@@ -1,6 +1,6 @@
 //! Which groups get a tick.
 //!
-//! The engine does not look at a group whose Raft node sleeps, unless the group has callers, problems or results to compare. An idle
+//! The engine does not look at a group whose Raft node sleeps, unless the group has callers, problems, a near timer or results to compare. An idle
 //! group that cannot sleep *rests*: it gets only some of the ticks.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +11,7 @@ use almadia::{Membership, NodeId};
 use super::turns::Turns;
 use crate::group::running::{Activity, Line, Rest, RunningGroup};
 use crate::membership::{FIRST_GROUP, Liveness, host_node};
+use crate::service::Checks;
 use crate::storage::log::GroupId;
 
 #[derive(Default)]
@@ -19,6 +20,8 @@ pub(super) struct Timetable {
     /// The resting groups, by their next tick. Some of them may have woken up or ended.
     pub(super) resting: BTreeMap<u64, Vec<GroupId>>,
     pub(super) turns: Turns,
+    /// The timers of services that are not near yet, by their times.
+    timers: BTreeSet<(u64, GroupId)>,
     /// The groups whose members are not [`Conditions::members`], and the placed groups that move or rely on other hosts.
     pub(super) irregular: BTreeSet<GroupId>,
     pub(super) conditions: Conditions,
@@ -36,6 +39,8 @@ pub(super) struct Conditions {
     pub(super) hosts: Vec<NodeId>,
     /// Whether all members know how groups sleep.
     pub(super) can_sleep: bool,
+    /// Whether all members send their clocks, and settle results.
+    pub(super) can_be_quiet: bool,
 }
 
 impl Timetable {
@@ -45,7 +50,31 @@ impl Timetable {
         }
     }
 
-    pub(super) fn forget(&mut self, id: GroupId) {
+    /// Plans the timer of a service, in the place of an `earlier` one. Timers up to the `horizon` are near.
+    pub(super) fn set_timer(
+        &mut self,
+        group: &mut RunningGroup,
+        earlier: Option<u64>,
+        horizon: u64,
+    ) {
+        let (id, time) = (group.id(), group.service().and_then(Checks::timer_time));
+        if time != earlier {
+            earlier.inspect(|&it| _ = self.timers.remove(&(it, id)));
+            group.has_near_timer = time.is_some_and(|it| it <= horizon);
+            self.timers
+                .extend(time.filter(|&it| it > horizon).map(|it| (it, id)));
+        }
+    }
+
+    /// Returns the next group whose timer has come near.
+    pub(super) fn take_timer(&mut self, horizon: u64) -> Option<GroupId> {
+        self.timers.first().filter(|it| it.0 <= horizon)?;
+        self.timers.pop_first().map(|it| it.1)
+    }
+
+    pub(super) fn forget(&mut self, group: &RunningGroup) {
+        let (id, timer) = (group.id(), group.service().and_then(Checks::timer_time));
+        timer.inspect(|&it| _ = self.timers.remove(&(it, id)));
         self.awake.remove(&id);
         self.irregular.remove(&id);
         self.turns.end(id);
@@ -83,6 +112,10 @@ impl Timetable {
 
     pub(super) fn may_sleep(&self, id: GroupId) -> bool {
         id != FIRST_GROUP && self.conditions.can_sleep && !self.irregular.contains(&id)
+    }
+
+    pub(super) fn may_be_quiet(&self, id: GroupId) -> bool {
+        id != FIRST_GROUP && self.conditions.can_be_quiet
     }
 
     /// Wakes a group that has got work, and ends its turn when the work is done.

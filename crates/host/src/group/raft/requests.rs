@@ -140,7 +140,7 @@ impl<F: Files> Group<F> {
     /// The group sends the write to the leader, and sends it again to each new leader until there is a result.
     /// [`applied`](Self::applied) returns the number together with the result.
     pub fn write(&mut self, data: &[u8]) -> Option<u64> {
-        self.wake();
+        self.wake_for_write();
         let chunk = &mut self.chunk;
         let encode = |id, oldest| LogCommand::write(chunk, id, oldest, data);
         self.writes.add(encode, self.now)
@@ -208,7 +208,7 @@ impl<F: Files> Group<F> {
 
     /// Like [`propose`](Self::propose), but the writes wait until [`work_within`](Self::work_within) has room for them.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
-        self.wake();
+        self.wake_for_write();
         // The leader itself sends the results of routed writes.
         if !commands.first().is_some_and(|it| is_routed(it)) {
             self.requested();

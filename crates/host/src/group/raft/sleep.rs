@@ -41,6 +41,21 @@ impl<F: Files> Group<F> {
         }
     }
 
+    /// Wakes the node for a write. If it has slept through a tick, no further one is likely, so it may sleep again as soon as it is done.
+    pub(super) fn wake_for_write(&mut self) {
+        if self.is_asleep() && self.now > self.slept_at && self.node.role() == RoleKind::Leader {
+            self.end_sleep();
+            self.is_brief = true;
+            self.pace.wake(self.now);
+        } else {
+            self.wake();
+        }
+    }
+
+    pub(crate) const fn has_woken_briefly(&self) -> bool {
+        self.is_brief
+    }
+
     /// Returns the state of this replica, if its whole log is committed and it has no work.
     pub(crate) fn lull(&self) -> Option<Lull> {
         let (term, last) = (self.node.current_term(), self.node.last_log().index);
@@ -89,6 +104,7 @@ impl<F: Files> Group<F> {
 
     fn sleep(&mut self, supporters: Vec<NodeId>) {
         (self.supporters, self.news) = (Some(supporters), News::Known);
+        (self.slept_at, self.is_brief) = (self.now, false);
     }
 
     pub(super) fn note_read(&mut self) {

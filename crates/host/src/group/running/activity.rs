@@ -74,8 +74,10 @@ impl RunningGroup {
             || self.read_failure.is_some()
             || self.refusals.is_some()
             || self.has_bad_snapshot;
-        let is_alert = |it: &Checks| it.is_alert(self.is_leader(), self.raft.now());
-        let is_alert = self.is_checking && self.checks.as_deref().is_some_and(is_alert);
+        let has_timer = |it: &Checks| self.is_leader() || it.timer_fault().is_some();
+        let differs = |it: &Checks| it.differences().next().is_some();
+        let is_alert = self.has_near_timer && self.checks.as_deref().is_some_and(has_timer)
+            || self.is_checking && self.checks.as_deref().is_some_and(differs);
         let is_settled = !self.raft.is_removed() && !self.raft.declines_leadership();
         let committed = self.raft.node().commit_index();
         let has_applied = self.applied >= self.handed.max(committed) && !self.is_machine_stuck();

@@ -15,7 +15,7 @@ use crate::jobs::reply;
 use crate::machine::{CheckKind, Items, Lacks};
 use crate::membership::Liveness;
 use crate::node::tuning::MAX_TIMERS;
-use crate::service::{Checks, Condition, Due, Likeness, Moment, Progress};
+use crate::service::{Checks, Clocks, Condition, Due, Likeness, Moment, Progress};
 
 /// The reason why a replica applies nothing any more. It still stores entries, and votes.
 pub(crate) enum Pause {
@@ -49,14 +49,6 @@ impl RunningGroup {
             self.checks.as_deref()
         } else {
             None
-        }
-    }
-
-    fn moment(&self, settings: &Settings, instant: Instant) -> Moment {
-        Moment {
-            instant,
-            clock: (settings.clock.0)(instant),
-            tick: self.raft.now(),
         }
     }
 
@@ -94,49 +86,60 @@ impl RunningGroup {
     }
 
     /// Gives a leader the stamp for its next writes, and the commands that are its own duty.
-    pub(crate) fn stamp(&mut self, settings: &Settings, now: Instant) {
+    pub(crate) fn stamp(&mut self, settings: &Settings, clocks: &Clocks, now: Instant) {
         let Some(is_ahead) = self.service().map(Checks::is_ahead) else {
             return;
         };
-        if !self.is_leader() {
-            return self.raft.set_stamp(None, None, now);
-        }
-        let own = is_ahead.then(|| Progress {
+        let (is_leader, tick) = (self.is_leader(), self.raft.now());
+        let own = (is_ahead && is_leader).then(|| Progress {
             is_complete: self.raft.is_complete(),
             has_read: self.has_read(),
             applied: self.applied.0,
             last_entry: self.raft.node().last_log().index.0,
         });
-        let moment = self.moment(settings, now);
         let Some(checks) = &mut self.checks else {
             return;
         };
-        let stamp = checks.stamp(self.raft.node().membership(), moment, own);
+        if !is_leader {
+            checks.stop_stamping();
+            return self.raft.set_stamp(None, None, now);
+        }
+        let time = (clocks, Moment::of(settings, now), tick);
+        let stamp = checks.stamp(self.raft.node().membership(), time, own);
         let (due, first_state) = (
             stamp.and_then(|it| checks.duty(it)),
             checks.first_state().cloned(),
         );
+        self.is_checking |= checks.has_duty();
         match due {
             Some(due) => self.do_duty(due, settings.limits.equal_timers),
             None => drop(
                 self.duty
-                    .take_if(|it| it.number.is_none() && it.tick < moment.tick),
+                    .take_if(|it| it.number.is_none() && it.tick < tick),
             ),
         }
         self.raft.set_stamp(stamp, first_state, now);
     }
 
-    pub(crate) fn tick_checks(&mut self, settings: &Settings, now: Instant, hosts: &Liveness) {
-        let now = self.moment(settings, now);
+    /// Returns whether this replica leads a service, and may have to add a command by itself.
+    pub(crate) fn has_duty(&self) -> bool {
+        let is_open = |it: &Checks| self.has_near_timer || it.has_duty();
+        self.is_leader() && self.service().is_some_and(is_open)
+    }
+
+    pub(crate) fn tick_checks(&mut self, clock: u64, may_be_quiet: bool, hosts: &Liveness) {
         let own = Condition {
             is_idle: self.raft.is_idle(),
             is_paused: self.is_paused(),
             is_verifying: !self.verifying.is_empty(),
+            may_be_quiet,
             has_read: self.has_read(),
         };
+        let is_leader = self.is_leader();
         if let Some(checks) = self.checks.as_mut().filter(|_| !self.raft.is_removed()) {
-            let members = self.raft.node().membership();
-            self.is_checking = checks.tick(members, now, own, &|id| hosts.is_lost(id));
+            let (members, now) = (self.raft.node().membership(), (clock, self.raft.now()));
+            self.is_checking = checks.tick(members, now, own, &|id| hosts.is_lost(id))
+                || is_leader && checks.has_duty();
         }
     }
 
@@ -314,9 +317,6 @@ impl RunningGroup {
                 last,
                 group_name: None,
             });
-        }
-        if checks.has_wrong_clock(self.raft.now()) {
-            problems.push(Problem::Clock);
         }
         if let Some(error) = checks.timer_fault() {
             problems.push(Problem::Timer { group, error });

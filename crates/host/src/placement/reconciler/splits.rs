@@ -56,6 +56,7 @@ fn first_directive(
     child: u64,
     local: &mut Local<'_>,
 ) -> Option<Directive> {
+    local.groups.inquire(id).then_some(())?;
     let (group, new) = (
         local.groups.touch(id)?,
         local.catalog.record(GroupId(child)),

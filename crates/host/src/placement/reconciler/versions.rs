@@ -121,10 +121,8 @@ impl Reconciler {
         let kind = self
             .mark_of(id)
             .and_then(|it| self.versions.kinds.get(&it.kind));
-        if let Some((&kind, checks)) =
-            kind.zip(groups.get_mut(id).and_then(|it| it.checks.as_mut()))
-        {
-            checks.set_kind(kind);
+        if let Some(&kind) = kind {
+            groups.set_kind(id, kind);
         }
     }
 

@@ -52,6 +52,11 @@ impl Route {
         }
     }
 
+    /// Lets the time count from now, for a route that has had no calls and no ticks.
+    pub(super) const fn resume(&mut self, now: u64) {
+        self.fronts = [(None, now); 2];
+    }
+
     pub(super) fn ask(&mut self, number: u64, question: Question, caller: Asker) {
         self.questions.insert(number, (question, caller));
     }

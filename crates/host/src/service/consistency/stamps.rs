@@ -1,12 +1,12 @@
 //! The time that the leader of a service gives to its commands, and the timers that become due.
 
-use almadia::{Membership, NodeId};
+use almadia::Membership;
 use bytes::Bytes;
 
 use super::versions::{KindVersion, Progress, Rise};
-use super::{Checks, Moment};
+use super::{Checks, Clocks, Moment};
 use crate::machine::{Agenda, Stamp};
-use crate::node::tuning::{FRESH_STANDING_TICKS, OVERDUE_TICKS};
+use crate::node::tuning::OVERDUE_TICKS;
 
 /// The last agenda of a service. Other state machines need no memory for it.
 #[derive(Default)]
@@ -19,6 +19,9 @@ pub(super) struct Schedule {
     pub(super) rise: Option<Rise>,
     /// The last tick at which a host may have run a newer program.
     pub(super) newer_seen: u64,
+    /// The tick since which this leader has asked the other replicas about their programs.
+    pub(super) inquiry: Option<u64>,
+    lacks_clocks: bool,
 }
 
 /// A command that a leader has to add by itself.
@@ -64,42 +67,46 @@ impl Checks {
         }
     }
 
-    /// Returns the latest time that the clocks of a majority have reached.
-    pub(super) fn agreed_time(&self, members: &Membership, now: Moment) -> Option<u64> {
-        let clock = |id: NodeId| match id == self.me {
-            true => Some(now.clock),
-            false => self.fresh(id, now.tick).map(|it| {
-                let passed = now.instant.saturating_duration_since(it.received);
-                it.clock.saturating_add(passed.as_millis() as u64)
-            }),
-        };
-        let replicas = self.peers.keys().chain([&self.me]);
-        let is_reached = |&time: &u64| members.has_quorum(|id| clock(id) >= Some(time));
-        replicas
-            .filter_map(|&id| clock(id))
-            .filter(is_reached)
-            .max()
+    /// Returns the time from which the next timer needs attention. A faulty one is reported at once.
+    pub(crate) fn timer_time(&self) -> Option<u64> {
+        let agenda = self.agenda();
+        let (time, command) = agenda.timer.as_ref()?;
+        Some(if command.is_err() || *time <= agenda.time {
+            0
+        } else {
+            *time
+        })
     }
 
-    pub(crate) const fn has_wrong_clock(&self, tick: u64) -> bool {
-        self.is_service() && tick - self.clock_agreed > FRESH_STANDING_TICKS
+    /// Returns whether the last attempt to stamp has failed, because keepalives have not brought the clocks of a majority.
+    pub(super) fn lacks_clocks(&self) -> bool {
+        self.schedule.as_ref().is_some_and(|it| it.lacks_clocks)
     }
 
-    /// Returns the stamp for the next entries of this leader. `None` if they have to wait for the standings of other replicas.
+    /// Returns whether a leader has to try to stamp again, even without a caller.
+    pub(crate) fn has_duty(&self) -> bool {
+        self.lacks_clocks() || self.first_state().is_some() || self.may_rise()
+    }
+
+    pub(crate) fn stop_stamping(&mut self) {
+        self.schedule
+            .iter_mut()
+            .for_each(|it| it.lacks_clocks = false);
+    }
+
+    /// Returns the stamp for the next entries of this leader. `None` if they have to wait for the clocks or the standings of others.
     /// `own` is needed only while the program [is ahead](Self::is_ahead).
     pub(crate) fn stamp(
         &mut self,
         members: &Membership,
-        now: Moment,
+        (clocks, now, tick): (&Clocks, Moment, u64),
         own: Option<Progress>,
     ) -> Option<Stamp> {
-        let agreed = self.agreed_time(members, now)?;
-        let time = now.clock.clamp(
-            agreed.saturating_sub(self.max_offset),
-            agreed.saturating_add(self.max_offset),
-        );
+        let time = clocks.time(members, self.me, now);
+        self.schedule.get_or_insert_default().lacks_clocks = time.is_none();
+        let time = time?;
         let version = match own {
-            Some(own) => self.next_version(members, own, now.tick)?,
+            Some(own) => self.next_version(members, own, clocks, tick)?,
             None => self.agenda().version,
         };
         Some(Stamp {

@@ -34,7 +34,7 @@ pub(super) struct Verdict {
     pub(super) differs: Option<Span>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Offer {
     pub(super) span: Span,
     digest: u64,
@@ -98,6 +98,8 @@ pub(super) struct Stream {
     span: Span,
     /// The sum before the first item.
     base: u64,
+    /// The last index that was compared with all peers, before this replica has forgotten them.
+    agreed: u64,
     /// The oldest items are dropped beyond this size in bytes, except for the last one, and after this number of ticks.
     limits: &'static (usize, u64),
     peers: LiteMap<NodeId, Peer>,
@@ -111,6 +113,7 @@ impl Stream {
             arrivals: VecDeque::new(),
             span: (start, start),
             base: 0,
+            agreed: 0,
             limits,
             peers: LiteMap::new(),
         }
@@ -197,7 +200,11 @@ impl Stream {
             after = after.max(last);
             self.arrivals.pop_front();
         }
-        self.drop_first(self.position(after));
+        self.drop_up_to(after);
+    }
+
+    fn drop_up_to(&mut self, index: u64) {
+        self.drop_first(self.position(index));
         if self.items.is_empty() {
             (self.items, self.arrivals) = Default::default();
         }
@@ -239,6 +246,23 @@ impl Stream {
         Offer { span, digest }
     }
 
+    /// Describes all kept items. Replicas that keep the same items have the same result.
+    pub(super) fn offer_of_all(&self) -> Option<Offer> {
+        let span = (self.items.front()?.index - 1, self.items.back()?.index);
+        let digest = self.digest(span);
+        Some(Offer { span, digest })
+    }
+
+    pub(super) const fn end(&self) -> u64 {
+        self.span.1
+    }
+
+    /// Drops the items up to an index, because all members have the same ones.
+    pub(super) fn settle(&mut self, last: u64) {
+        self.agreed = self.agreed.max(last);
+        self.drop_up_to(last);
+    }
+
     /// Forgets the comparisons with a replica that was started again.
     pub(super) fn forget(&mut self, peer: NodeId) {
         self.peers.remove(&peer);
@@ -251,6 +275,8 @@ impl Stream {
     }
 
     pub(super) fn forget_all(&mut self) {
+        let compared = self.peers.values().map(|it| it.verdict.compared).min();
+        self.agreed = self.agreed.max(compared.unwrap_or(0));
         self.peers = LiteMap::new();
     }
 
@@ -377,7 +403,10 @@ impl Stream {
         let is_checked =
             |it: &&mut Peer| it.inquiry.as_ref().is_some_and(|it| it.asks_at.is_none());
         if let Some(Peer { verdict, .. }) = self.peers.get_mut(&with).filter(is_checked) {
-            verdict.differs = difference.map(|index| (verdict.compared, index));
+            // A peer that was started again repeats earlier items.
+            let agreed = Some(self.agreed).filter(|&it| Some(it) < difference);
+            let after = verdict.compared.max(agreed.unwrap_or(0));
+            verdict.differs = difference.map(|index| (after, index));
             self.conclude(with, last, is_compared, tick);
         }
     }

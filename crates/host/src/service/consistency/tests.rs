@@ -35,23 +35,23 @@ fn with_state(at: usize, start: u32, byte: u8) -> Checks {
     checks
 }
 
-fn deliver(from: &mut Checks, to: &mut Checks, now: Instant) -> Option<DecodedCheck> {
+fn members() -> Membership {
+    Membership::try_from(&ConfState::of_voters(NODES)).unwrap()
+}
+
+fn deliver(from: &mut Checks, to: &mut Checks) -> Option<DecodedCheck> {
     let (_, note) = from.outbox.pop().expect("there is a note");
-    to.receive(from.me, &note, now, 0)
+    to.receive((from.me, &note), &members(), 0, drop)
 }
 
 #[test]
 fn pieces_from_two_starts_of_a_replica_are_not_joined() {
-    let members = Membership::try_from(&ConfState::of_voters(NODES)).unwrap();
-    let now = Moment {
-        instant: Instant::now(),
-        clock: 0,
-        tick: 0,
-    };
+    let members = members();
     let own = Condition {
         is_idle: false,
         is_paused: false,
         is_verifying: false,
+        may_be_quiet: true,
         has_read: true,
     };
     let (mut asking, mut first, mut second) = (
@@ -59,19 +59,18 @@ fn pieces_from_two_starts_of_a_replica_are_not_joined() {
         with_state(1, 1, 1),
         with_state(1, 2, 2),
     );
-    let at = now.instant;
-    first.tick(&members, now, own, &|_| false);
-    deliver(&mut first, &mut asking, at);
-    deliver(&mut asking, &mut first, at);
-    deliver(&mut first, &mut asking, at);
-    deliver(&mut asking, &mut second, at);
-    assert!(deliver(&mut second, &mut asking, at).is_none());
+    first.tick(&members, (0, 0), own, &|_| false);
+    deliver(&mut first, &mut asking);
+    deliver(&mut asking, &mut first);
+    deliver(&mut first, &mut asking);
+    deliver(&mut asking, &mut second);
+    assert!(deliver(&mut second, &mut asking).is_none());
 
-    second.tick(&members, now, own, &|_| false);
-    let mut check = deliver(&mut second, &mut asking, at);
+    second.tick(&members, (0, 0), own, &|_| false);
+    let mut check = deliver(&mut second, &mut asking);
     while check.is_none() {
-        deliver(&mut asking, &mut second, at);
-        check = deliver(&mut second, &mut asking, at);
+        deliver(&mut asking, &mut second);
+        check = deliver(&mut second, &mut asking);
     }
     assert_eq!(check.unwrap().run().difference, None);
 }
@@ -90,19 +89,15 @@ fn only_a_service_needs_memory_for_its_agenda() {
 fn a_returning_host_is_asked_once_and_then_rarely() {
     let mut checks = with_state(0, 1, 7);
     checks.rules = None;
-    let members = Membership::try_from(&ConfState::of_voters(NODES)).unwrap();
+    let members = members();
     let own = Condition {
         is_idle: true,
         is_paused: false,
         is_verifying: false,
+        may_be_quiet: true,
         has_read: true,
     };
-    let instant = Instant::now();
-    let at = |tick| Moment {
-        instant,
-        clock: 0,
-        tick,
-    };
+    let at = |tick| (0, tick);
     assert!(!checks.tick(&members, at(0), own, &|_| true));
     assert!(checks.ask_once(false));
     let mut tick = IDLE_STANDING_TICKS;

@@ -4,8 +4,9 @@
 
 use almadia::{Membership, NodeId};
 
-use super::Checks;
-use crate::node::tuning::{ELECTION_TICKS, UNDONE_TICKS};
+use super::stamps::Schedule;
+use super::{Checks, Clocks};
+use crate::node::tuning::{ELECTION_TICKS, FRESH_STANDING_TICKS, UNDONE_TICKS};
 
 /// What a host knows about the kind of a placed service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,11 +83,55 @@ impl Checks {
         }
     }
 
-    pub(crate) fn set_kind(&mut self, kind: KindVersion) {
+    /// Returns whether this is news for a leader.
+    pub(crate) fn set_kind(&mut self, kind: KindVersion, tick: u64) -> bool {
         // An earlier release does not know the versions of kinds.
-        if self.is_service() && self.knows_versions {
-            self.schedule.get_or_insert_default().kind = Some(kind);
+        if !self.is_service() || !self.knows_versions {
+            return false;
         }
+        let (own, schedule) = (self.version(), self.schedule.get_or_insert_default());
+        let earlier = schedule.kind.replace(kind);
+        if earlier.is_some_and(|it| it.newest > own) {
+            schedule.newer_seen = tick;
+        }
+        earlier != Some(kind) && self.may_rise()
+    }
+
+    /// Returns whether the version of the group is lower than this program and its kind allow.
+    pub(super) fn may_rise(&self) -> bool {
+        self.is_ahead()
+            && self
+                .kind()
+                .is_none_or(|it| it.allowed > self.agenda().version)
+    }
+
+    /// Returns whether this replica has to notice each change of another program. A placed one learns of this through its kind.
+    pub(super) fn follows_programs(&self) -> bool {
+        self.kind().is_none()
+            && (self.is_ahead() || self.losses().is_some_and(|it| it.lacks().is_incomplete()))
+    }
+
+    /// Asks the other replicas for their standings. Returns whether those on running hosts have answered, or have had time to do so.
+    pub(crate) fn inquire(&mut self, members: &Membership, clocks: &Clocks, tick: u64) -> bool {
+        let inquiry = &mut self.schedule.get_or_insert_default().inquiry;
+        inquiry.take_if(|it| tick - *it >= FRESH_STANDING_TICKS);
+        let since = *inquiry.get_or_insert(tick);
+        let is_awaited = |id| id != self.me && clocks.knows(id) && !self.has_heard(id, since);
+        tick - since >= ELECTION_TICKS || !members.members().into_iter().any(is_awaited)
+    }
+
+    /// Returns the tick at which an inquiry has begun, while answers can still count.
+    pub(super) fn running_inquiry(&self, tick: u64) -> Option<u64> {
+        let since = self.schedule.as_ref()?.inquiry;
+        since.filter(|it| tick - it < ELECTION_TICKS)
+    }
+
+    pub(super) fn end_inquiry(&mut self) {
+        self.schedule.iter_mut().for_each(|it| it.inquiry = None);
+    }
+
+    pub(super) fn has_heard(&self, id: NodeId, since: u64) -> bool {
+        self.peers.get(&id).is_some_and(|it| it.tick >= since)
     }
 
     fn kind(&self) -> Option<KindVersion> {
@@ -125,6 +170,7 @@ impl Checks {
         &mut self,
         members: &Membership,
         own: Progress,
+        clocks: &Clocks,
         tick: u64,
     ) -> Option<u32> {
         let (current, is_new) = (self.agenda().version, self.agenda().time == 0);
@@ -143,8 +189,10 @@ impl Checks {
         // A host can have gone back after its last standing. And the last entries can be from an old program.
         let has_confirmed =
             |id: NodeId| id == self.me || self.peers.get(&id).is_some_and(|it| it.tick > rise.tick);
-        let is_confirmed =
-            self.kind().is_some() || members.members().into_iter().all(has_confirmed);
+        let is_confirmed = match self.kind() {
+            Some(_) => is_new || self.inquire(members, clocks, tick),
+            None => members.members().into_iter().all(has_confirmed),
+        };
         let is_safe = is_new || is_confirmed && own.applied >= rise.last_entry;
         Some(if is_safe { version } else { current })
     }
@@ -160,20 +208,17 @@ impl Checks {
         awaited
     }
 
-    /// Notes whether any host may run a newer program than this one.
+    /// Notes whether any member of a group on all hosts may run a newer program than this one.
     pub(super) fn watch_programs(&mut self, others: &[NodeId], tick: u64) {
         let of = |&id: &NodeId| self.fresh(id, tick).map_or(u32::MAX, |it| it.version);
-        let newest = self
-            .kind()
-            .map_or_else(|| others.iter().map(of).max(), |it| Some(it.newest));
-        if newest > Some(self.version()) {
+        if self.kind().is_none() && others.iter().map(of).max() > Some(self.version()) {
             self.schedule.get_or_insert_default().newer_seen = tick;
         }
     }
 
     pub(crate) fn is_upgrade_undone(&self, tick: u64) -> bool {
-        self.schedule
-            .as_ref()
-            .is_some_and(|it| tick - it.newer_seen > UNDONE_TICKS)
+        let is_long_ago = |it: &Schedule| tick - it.newer_seen > UNDONE_TICKS;
+        self.kind().is_none_or(|it| it.newest <= self.version())
+            && self.schedule.as_deref().is_some_and(is_long_ago)
     }
 }

@@ -1,0 +1,150 @@
+//! What a host knows about the clocks of the others. All its services share this, so an idle one needs no messages.
+//!
+//! A clock arrives with each keepalive. Earlier releases send it only in the standings of their services.
+
+use std::time::{Duration, Instant};
+
+use almadia::{Membership, NodeId};
+use litemap::LiteMap;
+
+use crate::api::settings::Settings;
+use crate::membership::known_host;
+use crate::node::tuning::FRESH_STANDING_TICKS;
+
+struct Reading {
+    /// The milliseconds since 1970.
+    clock: u64,
+    received: Instant,
+    age_ticks: u64,
+}
+
+impl Reading {
+    fn at(&self, now: Instant) -> u64 {
+        let passed = now.saturating_duration_since(self.received);
+        self.clock.saturating_add(passed.as_millis() as u64)
+    }
+}
+
+/// The clocks of this host at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct Moment {
+    pub(crate) instant: Instant,
+    /// The milliseconds since 1970.
+    pub(crate) clock: u64,
+}
+
+impl Moment {
+    pub(crate) fn of(settings: &Settings, instant: Instant) -> Self {
+        let clock = (settings.clock.0)(instant);
+        Self { instant, clock }
+    }
+}
+
+pub(crate) struct Clocks {
+    others: LiteMap<NodeId, Reading>,
+    /// In milliseconds.
+    max_offset: u64,
+    /// The number of ticks for which the own clock has differed from those of a majority.
+    wrong_ticks: u64,
+    /// No leader on this host gives its commands a later time than this, until the next tick.
+    horizon: u64,
+}
+
+impl Clocks {
+    pub(crate) fn new(max_offset: Duration) -> Self {
+        Self {
+            others: LiteMap::new(),
+            max_offset: max_offset.as_millis().try_into().unwrap_or(u64::MAX),
+            wrong_ticks: 0,
+            horizon: 0,
+        }
+    }
+
+    pub(crate) fn note(&mut self, host: NodeId, clock: u64, received: Instant) {
+        let reading = Reading {
+            clock,
+            received,
+            age_ticks: 0,
+        };
+        self.others.insert(host, reading);
+    }
+
+    fn reading(&self, replica: NodeId) -> Option<&Reading> {
+        let host = known_host(replica, |it| self.others.contains_key(it));
+        self.others.get(&host)
+    }
+
+    /// Returns whether the host of a replica has recently sent its clock.
+    pub(super) fn knows(&self, replica: NodeId) -> bool {
+        self.reading(replica).is_some()
+    }
+
+    /// Returns the latest time that the clocks of a majority have reached.
+    fn agreed_time(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
+        let clock = |id: NodeId| match id == me {
+            true => Some(now.clock),
+            false => self.reading(id).map(|it| it.at(now.instant)),
+        };
+        let voters = members.incoming().iter().chain(members.outgoing());
+        let is_reached = |&time: &u64| members.has_quorum(|id| clock(id) >= Some(time));
+        voters.filter_map(|&id| clock(id)).filter(is_reached).max()
+    }
+
+    /// Returns the time for the commands of the leader `me`. `None` if it knows too few clocks.
+    pub(super) fn time(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
+        let agreed = self.agreed_time(members, me, now)?;
+        Some(now.clock.clamp(
+            agreed.saturating_sub(self.max_offset),
+            agreed.saturating_add(self.max_offset),
+        ))
+    }
+
+    /// `cluster` has the members of the first group, and the id of this host.
+    pub(crate) fn tick(&mut self, cluster: Option<(&Membership, NodeId)>, now: Moment) {
+        self.others.iter_mut().for_each(|it| it.1.age_ticks += 1);
+        self.others
+            .retain(|_, it| it.age_ticks <= FRESH_STANDING_TICKS);
+        let time = cluster.and_then(|(members, me)| self.time(members, me, now));
+        self.wrong_ticks = match time.is_some_and(|it| it != now.clock) {
+            true => self.wrong_ticks + 1,
+            false => 0,
+        };
+        // A majority that is ahead of this host has at least two other hosts.
+        let mut others = Vec::from_iter(self.others.values().map(|it| it.at(now.instant)));
+        others.sort_unstable();
+        let second = others.iter().nth_back(1);
+        self.horizon = second.map_or(now.clock, |it| {
+            it.saturating_sub(self.max_offset).max(now.clock)
+        });
+    }
+
+    pub(crate) const fn is_own_wrong(&self) -> bool {
+        self.wrong_ticks > FRESH_STANDING_TICKS
+    }
+
+    /// Returns the time up to which timers can be due.
+    pub(crate) const fn horizon(&self) -> u64 {
+        self.horizon
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timers_come_near_with_a_majority_but_not_with_one_wrong_clock() {
+        let (mut clocks, instant) = (Clocks::new(Duration::from_millis(10)), Instant::now());
+        for (host, horizon) in [(2, 100), (3, 990)] {
+            clocks.note(NodeId::new(host).unwrap(), 1000, instant);
+            clocks.tick(
+                None,
+                Moment {
+                    instant,
+                    clock: 100,
+                },
+            );
+            assert_eq!(clocks.horizon(), horizon);
+        }
+    }
+}
