@@ -5,15 +5,19 @@ use std::path::Path;
 
 use plotters::prelude::*;
 
-/// A title, and the measured value for each number of groups.
-pub(crate) type Panel = (String, Vec<(f64, f64)>);
+/// A title, and for two named sorts the measured value for each number of groups.
+pub(crate) type Panel = (String, [(&'static str, Vec<(f64, f64)>); 2]);
 
 /// Draws six panels. Both axes are logarithmic.
 pub(crate) fn draw(path: &Path, panels: &[Panel]) -> Result<(), Box<dyn Error>> {
     let root = SVGBackend::new(path, (1140, 520)).into_drawing_area();
     root.fill(&WHITE)?;
-    for (area, (title, points)) in root.split_evenly((2, 3)).iter().zip(panels) {
-        let largest = points.iter().map(|it| it.1).fold(0.01, f64::max);
+    for (area, (title, lines)) in root.split_evenly((2, 3)).iter().zip(panels) {
+        let largest = lines
+            .iter()
+            .flat_map(|it| &it.1)
+            .map(|it| it.1)
+            .fold(0.01, f64::max);
         let values = (largest / 300.0..largest * 3.0).log_scale();
         let mut chart = ChartBuilder::on(area)
             .caption(title, ("sans-serif", 16))
@@ -25,7 +29,13 @@ pub(crate) fn draw(path: &Path, panels: &[Panel]) -> Result<(), Box<dyn Error>> 
         let plain = |value: &f64| ((value * 1e4).round() / 1e4).to_string();
         mesh.x_label_formatter(&plain).y_label_formatter(&plain);
         mesh.max_light_lines(0).x_desc("groups").draw()?;
-        chart.draw_series(LineSeries::new(points.clone(), BLUE.filled()).point_size(3))?;
+        for ((name, points), color) in lines.iter().zip([BLUE, RED]) {
+            let line = LineSeries::new(points.clone(), color.filled()).point_size(3);
+            let mark = move |at| Circle::new(at, 3, color.filled());
+            chart.draw_series(line)?.label(*name).legend(mark);
+        }
+        let mut legend = chart.configure_series_labels();
+        legend.position(SeriesLabelPosition::LowerRight).draw()?;
     }
     Ok(root.present()?)
 }

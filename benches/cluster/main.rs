@@ -5,8 +5,8 @@
 //! last value of 10,000 keys: the hosts in memory, and etcd in its database on the disk. If the program `etcd` is not installed,
 //! only the hosts are measured.
 //!
-//! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `snapshots`, `many`, `placement`
-//! and `growth` take minutes each.
+//! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `snapshots`, `many`, `tenants`,
+//! `placement` and `growth` take minutes each.
 
 mod etcd;
 mod figure;
@@ -17,6 +17,8 @@ mod placement;
 mod processes;
 mod service;
 mod snapshots;
+mod tenant_host;
+mod tenants;
 mod typed;
 mod writers;
 
@@ -50,6 +52,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
         if first == "placed" {
             return placed_host::serve(directory, address, cluster);
+        }
+        if first == "tenants" {
+            return tenant_host::serve(directory, address, cluster);
         }
         if first == "typed" {
             return typed::serve(directory, address, cluster);
@@ -93,6 +98,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     if is_named("growth") {
         placement::grow(directory.path())?;
+    }
+    if is_named("tenants") {
+        tenants::measure(directory.path())?;
     }
     if is_named("many") {
         many::measure(directory.path())?;

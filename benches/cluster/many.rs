@@ -1,4 +1,4 @@
-//! What many groups cost: to create them, to keep them while they are idle, and to lose and restart a host.
+//! What many plain groups and many placed services cost: to create them, to keep them while they are idle, and to lose and restart a host.
 
 use std::error::Error;
 use std::io::{self, Read};
@@ -8,18 +8,49 @@ use std::time::{Duration, Instant};
 
 use almadia_host::{Command, Host, StateMachine};
 
+use crate::median;
 use crate::processes::{HOSTS, Hosts};
 use crate::service::{all, open};
 
 const COUNTS: [usize; 3] = [1000, 10_000, 100_000];
-/// The name of each row, and its unit.
-const ROWS: [(&str, &str); 6] = [
-    ("create all groups", "s"),
-    ("then one write to every group", "s"),
-    ("processor use of an idle host", "%"),
-    ("memory of a host", "MB"),
-    ("kill a host, then one write to every group", "s"),
-    ("restart that host, then one read of every group", "s"),
+const RUNS: usize = 3;
+/// The key of each row, its name and its unit.
+const ROWS: [(&str, &str, &str); 6] = [
+    ("create", "create all groups", "s"),
+    ("write", "then one write to every group", "s"),
+    ("idle", "processor use of an idle host", "%"),
+    ("memory", "memory of a host", "MB"),
+    (
+        "failover",
+        "kill a host, then one write to every group",
+        "s",
+    ),
+    (
+        "restart",
+        "restart that host, then one read of every group",
+        "s",
+    ),
+];
+
+struct Sort {
+    name: &'static str,
+    /// The first argument of its processes.
+    program: &'static str,
+    /// The command that creates the groups, and the number of the hosts that get it.
+    creation: (&'static str, usize),
+}
+
+const SORTS: [Sort; 2] = [
+    Sort {
+        name: "plain groups",
+        program: "many-groups",
+        creation: ("open", HOSTS),
+    },
+    Sort {
+        name: "placed services",
+        program: "tenants",
+        creation: ("create", 1),
+    },
 ];
 /// A step that takes longer has no result.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -78,42 +109,78 @@ pub(crate) fn serve(
     Ok(())
 }
 
-/// Prints a table with a column for each number of groups, and draws it.
+/// The value of each row. The last ones are missing if a step has taken too long.
+type Column = Vec<f64>;
+
+/// Returns the median of a row over all runs, unless one of them has no result.
+fn median_of(runs: &[[Column; 2]], value: impl Fn(&[Column; 2]) -> Option<f64>) -> Option<f64> {
+    runs.iter().map(value).collect::<Option<_>>().map(median)
+}
+
+/// Prints a table with a column for each number and each sort of groups, and draws it.
 pub(crate) fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
-    let mut table = ROWS.map(|(name, _)| format!("| {name} |"));
-    let mut panels = ROWS.map(|(name, unit)| (format!("{name} ({unit})"), Vec::new()));
-    for count in COUNTS {
-        let mut rows = ROWS.iter().zip(&mut table).zip(&mut panels);
-        let mut add = |value: f64| {
-            if let Some((((name, unit), row), panel)) = rows.next() {
-                let text = format!("{value:.*} {unit}", if value < 50.0 { 2 } else { 0 });
-                eprintln!("{count} groups, {name}: {text}");
-                *row += &format!(" {text} |");
-                panel.1.push((count as f64, value));
+    let mut runs = COUNTS.map(|_| Vec::new());
+    for _ in 0..RUNS {
+        for (count, runs) in COUNTS.into_iter().zip(&mut runs) {
+            let mut columns = [Column::new(), Column::new()];
+            for (sort, values) in SORTS.iter().zip(&mut columns) {
+                column(directory, sort, count, &mut |value| {
+                    let (_, name, unit) = ROWS[values.len()];
+                    eprintln!("{count} {}, {name}: {value:.2} {unit}", sort.name);
+                    values.push(value);
+                })?;
             }
-        };
-        column(directory, count, &mut add)?;
-        let missing = format!(" no result in {} s |", PATIENCE.as_secs());
-        rows.for_each(|((_, row), _)| *row += &missing);
+            runs.push(columns);
+        }
     }
-    let counts = COUNTS.map(|it| format!("{it} groups")).join(" | ");
-    println!("| | {counts} |\n|---|---|---|---|\n{}\n", table.join("\n"));
+    let heads = COUNTS.map(|count| SORTS.map(|it| format!(" {count} {} |", it.name)).concat());
+    println!(
+        "| |{}\n|---|{}",
+        heads.concat(),
+        "---|".repeat(2 * COUNTS.len())
+    );
+    let (mut panels, mut ratios) = (Vec::new(), String::new());
+    for (row, (key, name, unit)) in ROWS.into_iter().enumerate() {
+        let mut lines = SORTS.map(|it| (it.name, Vec::new()));
+        print!("| {name} |");
+        for (count, runs) in COUNTS.into_iter().zip(&runs) {
+            for (sort, line) in lines.iter_mut().enumerate() {
+                let value = median_of(runs, |it| it[sort].get(row).copied());
+                match value {
+                    Some(it) => print!(" {it:.*} {unit} |", if it < 50.0 { 2 } else { 0 }),
+                    None => print!(" no result in {} s |", PATIENCE.as_secs()),
+                }
+                line.1.extend(value.map(|it| (count as f64, it)));
+            }
+            if let Some(ratio) = median_of(runs, |it| Some(it[1].get(row)? / it[0].get(row)?)) {
+                ratios += &format!("RATIO placed_{key}_{count} {ratio:.2}\n");
+            }
+        }
+        println!();
+        panels.push((format!("{name} ({unit})"), lines));
+    }
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("groups.svg");
-    println!("The figure is in {}\n", path.display());
+    println!("\n{ratios}The figure is in {}\n", path.display());
     crate::figure::draw(&path, &panels)
 }
 
 /// Passes the value of each row to `add`. Ends early if a step has taken too long.
-fn column(directory: &Path, count: usize, add: &mut impl FnMut(f64)) -> Result<(), Box<dyn Error>> {
+fn column(
+    directory: &Path,
+    sort: &Sort,
+    count: usize,
+    add: &mut impl FnMut(f64),
+) -> Result<(), Box<dyn Error>> {
     let (mut hosts, open) = (
-        Hosts::start_as("many-groups", directory)?,
+        Hosts::start_as(sort.program, directory)?,
         format!("open {count}"),
     );
     let (everyone, first, last) = (0..HOSTS, 0..1, HOSTS - 1..HOSTS);
     let seconds = |start: Instant| start.elapsed().as_secs_f64();
     // The formation of the cluster does not count.
-    let is_formed = hosts.ask(everyone.clone(), "read 0", PATIENCE)?;
-    for (asked, line) in [(everyone, &*open), (first.clone(), "write")] {
+    let is_formed = hosts.ask(everyone, "read 0", PATIENCE)?;
+    let create = format!("{} {count}", sort.creation.0);
+    for (asked, line) in [(0..sort.creation.1, &*create), (first.clone(), "write")] {
         let start = Instant::now();
         if !is_formed || !hosts.ask(asked, line, PATIENCE)? {
             return Ok(());

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::many::Counter;
 use crate::processes::HOSTS;
 use crate::service::all;
-use crate::writers::{self, Latencies, ROUND};
+use crate::writers::{self, Latencies, ROUND, measure};
 
 pub(crate) const GROUPS: usize = 1000;
 const COMMAND: Bytes = Bytes::from_static(&[7; 128]);
@@ -94,18 +94,6 @@ pub(crate) fn serve(
         println!("{answer}");
     }
     Ok(())
-}
-
-fn measure(round: impl Future<Output = Latencies>) -> io::Result<String> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()?;
-    Ok(runtime
-        .block_on(round)
-        .iter()
-        .map(u64::to_string)
-        .collect::<Vec<_>>()
-        .join(" "))
 }
 
 async fn saturate(groups: &Rc<[Placed<Counter>]>, writers: usize) -> Latencies {

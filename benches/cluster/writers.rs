@@ -1,5 +1,6 @@
 //! Writers that each wait for the result of their last write.
 
+use std::io;
 use std::time::{Duration, Instant};
 
 pub(crate) const ROUND: Duration = Duration::from_secs(2);
@@ -37,4 +38,17 @@ async fn repeat(write: impl AsyncFn(), end: Instant) -> Latencies {
         latencies.push(start.elapsed().as_micros() as u64);
     }
     latencies
+}
+
+/// Runs a round, and returns its latencies as a line.
+pub(crate) fn measure(round: impl Future<Output = Latencies>) -> io::Result<String> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()?;
+    Ok(runtime
+        .block_on(round)
+        .iter()
+        .map(u64::to_string)
+        .collect::<Vec<_>>()
+        .join(" "))
 }

@@ -120,7 +120,8 @@ scenarios! {
     members::names_stay_consistent: Hosts(3), BOTH;
     members::an_outdated_list_refuses_no_replacement: Hosts(3), BOTH;
     members::an_incomplete_replacement_is_reported: Hosts(3), BOTH;
-    sleep::sleeping_groups_send_nothing: Hosts(3), BOTH;
+    sleep::sleeping_groups_send_nothing: Hosts(3), ALL;
+    sleep::a_single_write_costs_few_messages: Hosts(3), SERVICE;
     sleep::sleeping_groups_miss_no_failure: Hosts(3), BOTH;
     sleep::sleeping_groups_fail_over_at_once: Hosts(3), BOTH;
     sleep::a_returning_host_wakes_its_groups: Hosts(3), BOTH;
@@ -205,6 +206,8 @@ scenarios! {
     sickness::a_group_is_deleted_while_all_logs_are_full: Placement, IN_MEMORY;
     sickness::the_catalog_leaves_a_full_disk: Placement, BOTH;
     sickness::a_majority_that_is_lost_in_a_move_is_reported: Placement, ALL;
+    sickness::a_host_still_reports_a_hanging_replica_that_was_replaced: Placement, ALL;
+    sickness::verify_does_not_wait_for_a_hanging_replica: Hosts(3), SERVICE;
     sickness::only_one_of_two_removals_succeeds: Placement, ALL;
     sickness::an_opening_that_hangs_spares_other_groups: Placement, ALL;
     sickness::a_removal_that_hangs_spares_other_groups: Placement, DISK;

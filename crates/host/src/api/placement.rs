@@ -277,7 +277,7 @@ impl Placement {
     ///
     /// # Errors
     ///
-    /// If there is no such group, or if `to` has no running replica of it.
+    /// If there is no such group, or if `to` has no working replica of it. The catalog learns of a failed one only after `repair_after`.
     pub async fn request_leader(&self, name: &str, to: &str) -> Result<(), PlacementError> {
         self.change(name, GroupOrder::Lead(to.to_owned())).await
     }

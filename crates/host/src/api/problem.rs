@@ -361,7 +361,7 @@ impl Problem {
             }
             Self::Machine { .. } => "Repair the state machine or its disk. The host tries again",
             Self::MachineHanging { .. } => {
-                "Check the disk of the state machine, its snapshots, and the closures that read it"
+                "Check the disk of the state machine, its snapshots, and the code that reads it. If it never returns, end the process"
             }
             Self::CallsWait { .. } => {
                 "Check the status of these members, and that the group is open there"

@@ -32,7 +32,7 @@ pub(super) const fn has_ended(state: &State) -> bool {
 impl<M: Machine> Replicated<M> {
     /// Returns a handle whose calls end with an error after this time. This needs no particular runtime.
     ///
-    /// The limit applies to each write, call, read, verification and wait, except for [`stopped`](Self::stopped). It does not apply to
+    /// The limit applies to each write, call, read, verification, check and wait, except for [`stopped`](Self::stopped). It does not apply to
     /// changes of the members and of the groups.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {

@@ -55,7 +55,9 @@ impl fmt::Display for StopCheck {
         if self.is_safe() {
             return f.write_str("safe: each group keeps a working majority");
         }
-        f.write_str("not safe. Wait for the repair, or check the other hosts of these groups:")?;
+        f.write_str(
+            "not safe. Check the other hosts of these groups. One or two voters can spare none:",
+        )?;
         for it in self.groups.iter().take(MAX_NAMED) {
             let (label, voters) = (Label(it.group, &it.group_name), &it.voters);
             match voters.is_empty() {

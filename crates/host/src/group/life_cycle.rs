@@ -38,7 +38,7 @@ use crate::api::status::published::{GroupStatus, Published};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::machine::{AnyReplica, Applier, GroupNews, Summary, Waiter};
 use crate::membership::{FIRST_GROUP, RESERVED, ReplicaKey};
-use crate::node::tuning::HAND_OVER_TICKS;
+use crate::node::tuning::{HAND_OVER_TICKS, LOADING_TICKS};
 use crate::storage::log::GroupId;
 use crate::storage::{Storage, Written};
 use crate::transport::Transport;
@@ -72,6 +72,8 @@ struct Ended {
     applier: Arc<Applier>,
     status: Arc<Mutex<GroupStatus>>,
     is_released: bool,
+    /// The tick from which the state machine counts as hanging, unless it was dropped.
+    hangs_from: u64,
 }
 
 pub(crate) struct LifeCycle {
@@ -261,6 +263,11 @@ impl LifeCycle {
             self.events.push_back(LifeEvent::Ended(id, others));
             let ended = Ended {
                 status: Arc::clone(&group.status),
+                hangs_from: if group.is_machine_hanging() {
+                    0
+                } else {
+                    u64::MAX
+                },
                 applier: group.end(state),
                 is_released: false,
             };
@@ -356,6 +363,7 @@ impl LifeCycle {
         };
         if !groups.is_pinned(id) && !mem::replace(&mut ended.is_released, true) {
             ended.status.lock().end(State::Closed);
+            ended.hangs_from = ended.hangs_from.min(groups.now() + LOADING_TICKS);
             let applier = Arc::clone(&ended.applier);
             // This follows the other jobs of the state machine.
             self.jobs
@@ -399,8 +407,14 @@ impl LifeCycle {
         all.for_each(|it| it.release());
     }
 
+    /// Returns the groups that no longer run, but whose state machines or removals hang.
+    pub(crate) fn hanging_ends(&self, now: u64) -> impl Iterator<Item = GroupId> {
+        let ended = self.ended.iter().filter(move |it| now >= it.1.hangs_from);
+        ended.map(|it| *it.0).chain(self.removals.hanging(now))
+    }
+
     pub(crate) fn problems(&self, now: u64) -> impl Iterator<Item = Problem> {
-        let hanging = self.attempts.hanging(now).chain(self.removals.hanging(now));
+        let hanging = self.attempts.hanging(now).chain(self.hanging_ends(now));
         let hanging = hanging.map(|it| Problem::MachineHanging {
             group: it.0,
             group_name: None,

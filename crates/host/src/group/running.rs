@@ -94,6 +94,8 @@ pub(crate) struct RunningGroup {
     pub(crate) status: Arc<Mutex<GroupStatus>>,
     /// The term and the leader in the status.
     pub(super) shown: Cell<(Term, Option<NodeId>)>,
+    /// The term, and whether this replica has led, when its output was last collected.
+    pub(super) collected_as: (Term, bool),
     pub(crate) raft: Group<AnyFiles>,
     pub(crate) applier: Arc<Applier>,
     /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
@@ -136,6 +138,7 @@ impl RunningGroup {
             is_unsavable: false,
             checks: None,
             shown: Cell::default(),
+            collected_as: Default::default(),
             ticked: 0,
             rested: 0,
             activity: Activity::Asleep,
@@ -493,7 +496,7 @@ impl RunningGroup {
             || !self.is_paused() && self.refused_ticks() > LOADING_TICKS
     }
 
-    const fn is_machine_hanging(&self) -> bool {
+    pub(super) const fn is_machine_hanging(&self) -> bool {
         !self.is_paused() && self.raft.now() - self.progressed > HANGING_TICKS
     }
 

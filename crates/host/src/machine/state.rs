@@ -326,6 +326,19 @@ impl State {
     }
 }
 
+/// Reads the beginning of a snapshot, and fails if it is that of another group or entry. Such a file has a correct checksum.
+pub(crate) fn check_identity(from: &mut impl Read, group: GroupId, last: LogId) -> io::Result<()> {
+    let mut state = State::default();
+    let read = state.read(from);
+    let is_other = state.last_applied != last || state.owner.is_some_and(|it| it.group != group.0);
+    match read {
+        Ok(()) if is_other => Err(io::ErrorKind::InvalidData.into()),
+        Err(ReplicaError::Io(error)) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
+        // The checksum decides about the rest.
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 type Groups = BTreeMap<u64, Vec<u64>>;
 
 /// Reads the JSON values. The last two can be missing.

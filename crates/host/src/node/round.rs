@@ -39,9 +39,10 @@ impl Engine {
         let placement = &mut self.placement;
         let room = compaction.room_to_append(id, groups, storage);
         if let Some(output) = groups.work(id, room, &self.neighbors.hosts, storage, transport) {
-            placement
-                .server
-                .attend(id, output.has_reads, groups, &mut placement.outbox);
+            if output.has_reads || output.has_new_role {
+                let server = &mut placement.server;
+                server.attend(id, output.has_reads, groups, &mut placement.outbox);
+            }
             compaction.review(id, output, groups, transport);
         }
     }

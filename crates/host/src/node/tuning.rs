@@ -62,6 +62,9 @@ pub(crate) const MAX_SCRUB_BYTES: u64 = 16 << 20;
 pub(crate) const SCRUB_FILES: u64 = 16;
 pub(crate) const SCRUB_GROUPS: u64 = 2048;
 
+/// The check reads at most this number of bytes at once to learn to which group a snapshot belongs.
+pub(crate) const SCRUB_HEAD_BYTES: u64 = 1 << 20;
+
 /// A pass over all files takes at least the time of this number of usual jobs. Otherwise a few small files would be read all the time.
 pub(crate) const SCRUB_PASS_STEPS: u64 = 64;
 

@@ -188,7 +188,7 @@ impl ClusterView {
         })
     }
 
-    /// This is a move without new replicas, because a paused catalog refuses the other changes of leaders.
+    /// A paused catalog refuses changes of leaders, so it gets a move without new replicas.
     fn move_leader(&self, record: &Record, to: String) -> Result<GroupChange, PlacementError> {
         let is_wanted = |&it: &u64| self.name(host_of(it)) == to && self.works(record, it);
         let Some(at) = record.target().iter().position(is_wanted) else {
@@ -197,7 +197,10 @@ impl ClusterView {
         };
         let mut hosts = hosts_of(record.target());
         hosts.swap(0, at);
-        Ok(GroupChange::Retarget(hosts, MoveReason::Operator))
+        Ok(match self.catalog.head.is_paused {
+            true => GroupChange::Retarget(hosts, MoveReason::Operator),
+            false => GroupChange::Lead(hosts[0]),
+        })
     }
 
     fn move_replica(

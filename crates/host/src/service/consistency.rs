@@ -170,6 +170,7 @@ impl DecodedCheck {
 #[derive(Clone, Copy)]
 pub(crate) struct Condition {
     pub(crate) is_idle: bool,
+    /// Whether it applies nothing, because it has paused, fails or hangs.
     pub(crate) is_paused: bool,
     /// Whether a call of `verify` waits.
     pub(crate) is_verifying: bool,

@@ -111,6 +111,17 @@ pub(super) fn snapshots_of_sleeping_groups_are_replaced(world: &mut World<'_>) {
         });
         wait_for_health(world, 1);
     }
+    // This file has a correct checksum.
+    let names = groups.map(|it| snapshot(world, 1, it).expect("each group has a snapshot"));
+    let other = content(world, 1, &names[0]).expect("the file exists");
+    harm(world, 1, &names[2], Harm::Cut(0));
+    let file = world.cluster.machines[1].disk.open(&names[2]);
+    let copied = file.and_then(|it| it.write_at(0, &other).and(it.sync()));
+    copied.expect("the disk works");
+    world.wait_until("the snapshot of another group stays", PASS, |world| {
+        content(world, 1, &names[2]).as_ref() != Some(&other)
+    });
+    wait_for_health(world, 1);
     restart(world, 1);
     world.heal();
     assert_eq!(world.totals().replicas_created, created);

@@ -384,3 +384,33 @@ pub(super) fn a_host_that_keeps_restarting_stops_leading(world: &mut World<'_>) 
     });
     assert_eq!(terms[0], terms[1], "each start causes an election");
 }
+
+pub(super) fn a_host_still_reports_a_hanging_replica_that_was_replaced(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [.., sick] = cast(world, id);
+    hang(world, sick, Hook::Apply, id);
+    use_group(world, 0, id);
+    set_paused(world, false);
+    world.wait_until("a sick replica stays", 60 * SECOND, |it| {
+        !hosts_of(it, id).contains(&sick)
+    });
+    world.pass(2 * SECOND);
+    let hangs = |it: &Problem| matches!(it, Problem::MachineHanging { group, .. } if *group == id);
+    assert!(
+        world.has_problem(sick, hangs),
+        "a host hides a call that hangs"
+    );
+}
+
+pub(super) fn verify_does_not_wait_for_a_hanging_replica(world: &mut World<'_>) {
+    let leader = world.calm();
+    let [sick, other] = [1, 2].map(|it| (leader + it) % 3);
+    hang(world, sick, Hook::Apply, FIRST);
+    world.write(leader, FIRST, 0);
+    world.wait_for_calls("write");
+    let result = world.verify_now(leader, FIRST);
+    assert_eq!(
+        (result.same, result.unknown),
+        (vec![name(other)], vec![name(sick)])
+    );
+}

@@ -82,6 +82,21 @@ pub(super) fn sleeping_groups_send_nothing(world: &mut World<'_>) {
     );
 }
 
+/// This includes the comparison of its results, for which one round of standings would take too many bytes.
+pub(super) fn a_single_write_costs_few_messages(world: &mut World<'_>) {
+    let group = world.second_group();
+    let [leader, ..] = asleep(world, group);
+    let idle = bytes_while_idle(world);
+    let (before, writes) = (world.cluster.network.delivered_bytes, world.totals().writes);
+    for _ in 0..5 {
+        world.write(leader, group, 0);
+        world.pass(SECOND);
+    }
+    assert_eq!(world.totals().writes, writes + 5);
+    let bytes = (world.cluster.network.delivered_bytes - before).saturating_sub(idle) / 5;
+    assert!(bytes < 1200, "a single write takes {bytes} bytes");
+}
+
 pub(super) fn sleeping_groups_miss_no_failure(world: &mut World<'_>) {
     let group = world.second_group();
     let [leader, first, second] = asleep(world, group);

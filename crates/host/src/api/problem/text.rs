@@ -226,7 +226,7 @@ impl fmt::Display for Problem {
             Self::Timer { error, .. } => write!(f, "a service has a fault: {error}"),
             Self::MachineHanging { .. } => write!(
                 f,
-                "the state machine of {group} does not finish its commands, its snapshot, its opening or its removal"
+                "the state machine of {group} does not finish a command, a query, its snapshot, its opening or its removal"
             ),
             Self::CallsWait { members, .. } => write!(
                 f,

@@ -1,5 +1,7 @@
 //! The messages that a group receives, and its output.
 
+use std::mem;
+
 use almadia::{Body, Message, NodeId, SnapshotStatus};
 use bytes::Bytes;
 use metrics::counter;
@@ -14,6 +16,8 @@ use crate::transport::{Frame, SendError, Sign, Transferred, Transport, in_parts}
 /// The part of the output of a group that concerns other parts.
 pub(crate) struct GroupOutput {
     pub(crate) has_reads: bool,
+    /// Whether the replica may have begun or ceased to lead.
+    pub(crate) has_new_role: bool,
     pub(crate) wants_snapshot: bool,
     /// Whether the writes have used up their room.
     pub(crate) is_out_of_room: bool,
@@ -132,6 +136,8 @@ impl Groups {
         }
         let is_busy =
             work.written.is_some() || !(work.reads.is_empty() && work.forwarded.is_empty());
+        let role = (group.raft.node().current_term(), group.is_leader());
+        let has_new_role = mem::replace(&mut group.collected_as, role) != role;
         group.answer_reads(&work.reads);
         self.collected.hand_out(group, work.tasks, &mut self.jobs);
         self.fetching.collect(group, storage, &mut self.jobs);
@@ -165,6 +171,7 @@ impl Groups {
         self.charge(id, (storage.batch.size_bytes() - before) as u64);
         Some(GroupOutput {
             has_reads: !work.reads.is_empty(),
+            has_new_role,
             wants_snapshot: work.wants_snapshot,
             is_out_of_room: room == 0,
             snapshots,

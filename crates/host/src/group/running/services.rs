@@ -130,7 +130,7 @@ impl RunningGroup {
     pub(crate) fn tick_checks(&mut self, clock: u64, may_be_quiet: bool, hosts: &Liveness) {
         let own = Condition {
             is_idle: self.raft.is_idle(),
-            is_paused: self.is_paused(),
+            is_paused: self.is_machine_stuck(),
             is_verifying: !self.verifying.is_empty(),
             may_be_quiet,
             has_read: self.has_read(),

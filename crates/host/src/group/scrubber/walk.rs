@@ -9,8 +9,9 @@ use std::sync::Arc;
 use almadia::LogId;
 
 use crate::machine::GroupFile;
+use crate::machine::state::check_identity;
 use crate::membership::FIRST_GROUP;
-use crate::node::tuning::{SCRUB_ATTEMPTS, SCRUB_FILES, SCRUB_GROUPS};
+use crate::node::tuning::{SCRUB_ATTEMPTS, SCRUB_FILES, SCRUB_GROUPS, SCRUB_HEAD_BYTES};
 use crate::storage::files::{AnyFiles, File, Files};
 use crate::storage::log::{END_FILE, FileCheck, FileId, GroupId, GroupLog};
 use crate::storage::snapshots::{self, PIECE_BYTES, Snapshots, is_permanent};
@@ -133,11 +134,18 @@ impl Walk {
                 }
                 let reader = match reader {
                     Some(reader) => reader,
-                    None => reader.insert(Box::new(self.snapshots.read_from_disk(*group, *last)?)),
+                    None => {
+                        let mut file = self.snapshots.read_from_disk(*group, *last)?;
+                        let mut head = file.by_ref().take(SCRUB_HEAD_BYTES);
+                        let checked = check_identity(&mut head, *group, *last);
+                        *read_bytes = SCRUB_HEAD_BYTES - head.limit();
+                        checked?;
+                        reader.insert(Box::new(file))
+                    }
                 };
                 let mut piece = vec![0; PIECE_BYTES.min(max_bytes as usize)];
                 let length = reader.read(&mut piece)?;
-                *read_bytes = length as u64;
+                *read_bytes += length as u64;
                 // Only the read at the end compares the checksum.
                 Ok(length < piece.len() && reader.read(&mut piece)? == 0)
             }

@@ -108,9 +108,10 @@ impl Reconciler {
             local.groups.now(),
         );
         old.blocks_since = new.map(|_| old.blocks_since.unwrap_or(now));
+        let hangs = || local.life_cycle.hanging_ends(now).any(|it| it == id);
         if let Some((new, _)) = new
             .zip(old.blocks_since)
-            .filter(|it| now - it.1 > patience(local))
+            .filter(|it| now - it.1 > patience(local) || hangs())
         {
             local
                 .catalog
