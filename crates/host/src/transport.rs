@@ -255,12 +255,15 @@ impl Transport {
         if matches!(frame, Frame::Note(..)) && lacks(Features::NOTES)
             || matches!(frame, Frame::Sign(..) | Frame::Epoch(_)) && lacks(Features::SLEEP)
             || matches!(frame, Frame::Checkup(_)) && lacks(Features::CHECKUP)
-            || matches!(frame, Frame::Clock(_)) && lacks(Features::QUIET)
         {
             return;
         }
         let kind = Kind::of(&frame);
         let lane = &mut self.peers.entry(to).or_default().lanes[kind as usize];
+        // The next link can lead to an earlier release, which would close it.
+        if matches!(frame, Frame::Clock(_)) && !lane.has(Features::QUIET) {
+            return;
+        }
         if !lane.has(Features::SUPERVISION) {
             if let Frame::Alive(life) = &mut frame {
                 life.is_unfit = false;

@@ -181,7 +181,7 @@ impl HostBuilder {
     /// With a fast disk and network, polling lowers the latency by about a fifth. But from about 2,000 events a second, it can keep one
     /// processor busy. It gives way to other threads. Turn it off if you pay for processor time, or have a tight quota.
     ///
-    /// A host with several groups polls only for the next writes of callers that it has just answered.
+    /// A host with several busy groups polls only for the next writes of callers that it has just answered.
     pub const fn polling(mut self, is_allowed: bool) -> Self {
         self.settings.may_poll = is_allowed;
         self
