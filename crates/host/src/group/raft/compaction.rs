@@ -40,7 +40,7 @@ impl<F: Files> Group<F> {
     /// the removal to `batch`. No snapshot is needed, because the state machine itself stores the state.
     ///
     /// Removes at least the older half of the entries up to `position`, even if other nodes still need them. Returns false and
-    /// removes nothing if there is a newer snapshot.
+    /// removes nothing if there is a newer snapshot, or if an earlier call has removed all these entries.
     ///
     /// # Errors
     ///
@@ -50,6 +50,13 @@ impl<F: Files> Group<F> {
         batch: &mut Batch,
         position: &Snapshot,
     ) -> Result<bool, StorageError> {
+        // A state machine that cannot write repeats its position. Each record of it would fill the log, and cause the next save.
+        let is_known = self.saved == position.last_included
+            && self.log_start() >= self.saved.index.0
+            && self.node.storage().last_snapshot()?.is_none();
+        if is_known {
+            return Ok(false);
+        }
         let Some(unneeded) = self.unneeded(batch, position, true)? else {
             return Ok(false);
         };
@@ -142,5 +149,57 @@ impl<F: Files> Group<F> {
             self.node.on_entries_fetched(Purpose::Send(to));
         }
         !earlier.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use almadia::{ConfState, Config};
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::machine::Origin;
+    use crate::storage::GroupStorage;
+    use crate::storage::log::{Directory, GroupId, Log, Options};
+
+    #[test]
+    fn a_repeated_position_is_not_written_again() {
+        let (folder, me) = (tempfile::tempdir().unwrap(), NodeId::new(1).unwrap());
+        let files = Directory::open(folder.path()).unwrap();
+        let mut log = Log::open(files, Options::default()).unwrap();
+        let members = ConfState::of_voters([me]);
+        let storage = GroupStorage::new(log.group(GroupId(2)), members.clone());
+        let (config, origin) = (
+            Config::builder(me).build().unwrap(),
+            Origin {
+                replica: 1,
+                start: 1,
+            },
+        );
+        let mut group = Group::open(config, storage, origin, Arc::default(), 100).unwrap();
+        group.campaign();
+        for _ in 0..4 {
+            let mut batch = Batch::default();
+            if let Some(number) = group.work(&mut batch).unwrap().written {
+                log.write(&batch).unwrap();
+                group.written(number).unwrap();
+            }
+        }
+        let position = Snapshot {
+            last_included: group.node.last_log(),
+            conf_state: members,
+            data: Bytes::new(),
+        };
+        for is_new in [true, false] {
+            let mut batch = Batch::default();
+            assert_eq!(
+                group.compact_durable(&mut batch, &position).unwrap(),
+                is_new
+            );
+            log.write(&batch).unwrap();
+        }
+        assert_eq!(group.log_start(), 1);
     }
 }
