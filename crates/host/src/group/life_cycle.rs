@@ -176,6 +176,11 @@ impl LifeCycle {
         self.attempts.has_job(id)
     }
 
+    /// Returns whether a group has to be opened, but has no job for this yet.
+    pub(crate) fn is_queued(&self, id: GroupId) -> bool {
+        self.attempts.contains(id) && !self.is_opening(id)
+    }
+
     /// Returns the number of ticks for which the opening of a group has shown no progress, or 0.
     pub(crate) fn stalled_ticks(&self, id: GroupId, now: u64) -> u64 {
         self.attempts.stalled_ticks(id, now)

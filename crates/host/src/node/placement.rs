@@ -251,7 +251,7 @@ impl Engine {
                 false => NodeId::new(host).is_some_and(|it| hosts.is_full(it)),
             };
             parts.router.tick(catalog, is_full, now);
-            parts.server.tick(now);
+            parts.server.tick(groups);
             parts
                 .surveys
                 .tick(&parts.reconciler, groups, &mut parts.outbox);

@@ -24,7 +24,10 @@ impl Engine {
             Outcome::Log(report) => self.log_done(*report),
             Outcome::Transport(result) => self.transport.finished(*result),
             Outcome::Group(done) => self.group_done(*done),
-            Outcome::LifeCycle(done) => self.life_cycle.done(*done, groups, storage),
+            Outcome::LifeCycle(done) => {
+                self.placement.reconciler.note(&done);
+                self.life_cycle.done(*done, groups, storage);
+            }
             Outcome::Compaction(done) => self.compaction.done(*done, groups, storage),
             Outcome::Scrubber(done) => self.scrubber.done(*done, groups, storage),
             Outcome::Coordinator(done) => {

@@ -454,7 +454,7 @@ pub(crate) const VOTERS_CALM_TICKS: u64 = 3 * ELECTION_TICKS;
 /// A new host shows the advice of a member for this number of ticks.
 pub(crate) const ADVICE_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// A wait for all groups of a host looks at this number of groups in each tick.
+/// A wait for all groups of a host looks at this number of groups in each tick. So does the router.
 pub(crate) const MAX_INSPECTED: usize = 1024;
 
 /// The number of groups that `verify_all` compares at the same time. Each one keeps a snapshot in memory.

@@ -37,7 +37,7 @@ use super::machine::{decode, encode};
 use super::record::Record;
 use super::{GroupInfo, PlacementError};
 use crate::api::problem::Problem;
-use crate::group::{Groups, LifeCycle, RunningGroup};
+use crate::group::{Groups, LifeCycle, LifeDone, RunningGroup};
 use crate::machine::Backup;
 use crate::membership::{CATALOG, ClusterChange, RESERVED};
 use crate::node::tuning::{ELECTION_TICKS, MAX_REOPEN_TICKS};
@@ -132,6 +132,8 @@ pub(crate) struct Reconciler {
     /// The groups that have to be reviewed in this round, and at the next tick.
     pub(crate) due: BTreeSet<GroupId>,
     waiting: BTreeSet<GroupId>,
+    /// The groups whose openings wait for their turns. There can be very many, so they are rarely reviewed before they end.
+    queued: BTreeSet<GroupId>,
     /// The groups that may be frozen for a child, and the tick since which their commands wait for it.
     parents: BTreeMap<GroupId, Option<u64>>,
     /// The backups from which groups will begin, by their tickets.
@@ -252,6 +254,17 @@ impl Reconciler {
             gauge!("almadia_placed_replicas").set(self.incarnations.len() as f64);
         }
         self.due.append(&mut self.waiting);
+        let limits = &groups.settings.limits;
+        if limits.is_time_for(self.queued.len(), ELECTION_TICKS, groups.now()) {
+            self.due.append(&mut self.queued);
+        }
+    }
+
+    /// Notes the result of a job of the life cycle.
+    pub(crate) fn note(&mut self, done: &LifeDone) {
+        if let LifeDone::Opened(key, _) = done {
+            self.due.extend(self.queued.take(&key.group));
+        }
     }
 
     /// Takes the next step with each replica that is due.
@@ -289,6 +302,9 @@ impl Reconciler {
                 self.poll_opening(id, local);
                 if let Some(record) = wanted.filter(|_| local.life_cycle.is_opening(id)) {
                     self.report_health(id, own, record, local);
+                } else if wanted.is_some() && local.life_cycle.is_queued(id) {
+                    self.queued.insert(id);
+                    return false;
                 }
             }
             (Stage::Running, Some(record)) if local.groups.contains(id) => {

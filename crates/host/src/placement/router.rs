@@ -2,7 +2,7 @@
 
 mod route;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use almadia::NodeId;
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use crate::api::problem::Problem;
 use crate::group::Writes;
 use crate::machine::{Caller, Origin};
 use crate::membership::{ROUTE, host_of, replica_id};
-use crate::node::tuning::{CALL_WAITING_TICKS, ROUTE_IDLE_TICKS};
+use crate::node::tuning::{CALL_WAITING_TICKS, MAX_INSPECTED, ROUTE_IDLE_TICKS};
 use crate::storage::log::GroupId;
 
 pub(crate) struct Router {
@@ -25,8 +25,8 @@ pub(crate) struct Router {
     routes: BTreeMap<GroupId, Route>,
     /// The routes that may have messages.
     touched: BTreeSet<GroupId>,
-    /// The routes that have had calls since the last tick.
-    active: BTreeSet<GroupId>,
+    /// The routes that may have calls, in the order of their next ticks.
+    active: VecDeque<GroupId>,
     /// The number of calls since the start.
     calls: u64,
 }
@@ -38,7 +38,7 @@ impl Router {
             origin: Origin { replica, start },
             routes: BTreeMap::new(),
             touched: BTreeSet::new(),
-            active: BTreeSet::new(),
+            active: VecDeque::new(),
             calls: 0,
         }
     }
@@ -57,9 +57,7 @@ impl Router {
             let first = self.calls * u64::from(!planted!(PlacedNumbers));
             Route::new(Writes::new(self.origin, first), leader, now)
         });
-        if route.is_empty() && self.active.insert(id) {
-            route.resume(now);
-        }
+        self.active.extend(route.resume(now).then_some(id));
         route
     }
 
@@ -149,20 +147,24 @@ impl Router {
             let with_space = it.voters.iter().filter(|&&it| !is_full(host_of(it)));
             with_space.count() <= it.voters.len() / 2
         };
-        self.active.retain(|&id| {
+        // With a tick for each of very many routes, no time would be left for their calls.
+        for id in Vec::from_iter(self.active.drain(..self.active.len().min(MAX_INSPECTED))) {
             let Some(route) = self.routes.get_mut(&id) else {
-                return false;
+                continue;
             };
             route.tick(now);
             if route.waited(now) > CALL_WAITING_TICKS && catalog.record(id).is_some_and(lacks_space)
             {
                 route.fail_writes(WriteError::DiskHasFilled);
             }
-            self.touched.extend((!route.is_empty()).then_some(id));
-            !route.is_empty()
-        });
+            route.is_active = !route.is_empty();
+            if route.is_active {
+                self.touched.insert(id);
+                self.active.push_back(id);
+            }
+        }
         if catalog.is_lost() || now % ROUTE_IDLE_TICKS == 0 {
-            let is_used = |it: &Route| !it.is_empty() || now - it.used < ROUTE_IDLE_TICKS;
+            let is_used = |it: &Route| it.is_active || now - it.used < ROUTE_IDLE_TICKS;
             self.routes
                 .retain(|_, it| !catalog.is_lost() && is_used(it));
         }
@@ -177,7 +179,8 @@ impl Router {
             .active
             .iter()
             .filter_map(|id| self.routes.get_key_value(id));
-        let waiting = routes.filter(move |it| it.1.waited(now) > CALL_WAITING_TICKS);
+        let waiting =
+            routes.filter(move |it| !it.1.is_empty() && it.1.waited(now) > CALL_WAITING_TICKS);
         waiting.filter_map(|(&id, _)| {
             let (record, view) = (catalog.record(id)?, &catalog.view);
             let voters = record.voters.iter();

@@ -223,8 +223,9 @@ impl Server {
         }
     }
 
-    pub(crate) fn tick(&mut self, now: u64) {
-        if now % ELECTION_TICKS == 0 {
+    pub(crate) fn tick(&mut self, groups: &Groups) {
+        let (now, limits) = (groups.now(), &groups.settings.limits);
+        if limits.is_time_for(self.guests.len(), ELECTION_TICKS, now) {
             self.guests.retain(|_, guests| {
                 guests.hosts.retain(|_, used| now - *used < GUEST_TICKS);
                 guests

@@ -28,6 +28,9 @@ pub(super) struct Route {
     /// The numbers of the oldest write and of the oldest question, and the ticks since which they have been the oldest.
     fronts: [(Option<u64>, u64); 2],
     sent_at: u64,
+    /// Whether the route gets ticks, and the tick at which it has last looked for callers that have given up.
+    pub(super) is_active: bool,
+    swept_at: u64,
     /// The last tick with calls.
     pub(super) used: u64,
 }
@@ -48,13 +51,18 @@ impl Route {
             unasked: 0,
             fronts: [(None, now); 2],
             sent_at: now,
+            is_active: false,
+            swept_at: now,
             used: now,
         }
     }
 
-    /// Lets the time count from now, for a route that has had no calls and no ticks.
-    pub(super) const fn resume(&mut self, now: u64) {
-        self.fronts = [(None, now); 2];
+    /// Call this before a new call. Returns whether the route has had no ticks, and needs some now.
+    pub(super) fn resume(&mut self, now: u64) -> bool {
+        if self.is_empty() {
+            self.fronts = [(None, now); 2];
+        }
+        !std::mem::replace(&mut self.is_active, true)
     }
 
     pub(super) fn ask(&mut self, number: u64, question: Question, caller: Asker) {
@@ -113,7 +121,8 @@ impl Route {
 
     /// Drops the calls whose callers have given up, and doubts a leader that does not answer.
     pub(super) fn tick(&mut self, now: u64) {
-        if now % ELECTION_TICKS == 0 {
+        if now - self.swept_at >= ELECTION_TICKS {
+            self.swept_at = now;
             self.questions.retain(|_, it| !it.1.is_closed());
             for number in self.writes.numbers() {
                 let write = self.writes.get(number);
