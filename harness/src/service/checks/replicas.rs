@@ -274,9 +274,9 @@ impl Replicas {
         let has_moved = self.homes.range((group, 0)..(group + 1, 0)).count() > before.voters.len();
         let is_sound = |at: usize| {
             let machine = &cluster.machines[at];
-            let was_away = machine.running.as_ref().is_none_or(|it| it.started > 0);
+            let has_stayed = machine.running.as_ref().is_some_and(|it| it.started == 0);
             machine.works_from() == 0
-                && !(has_moved && was_away)
+                && (has_stayed || !has_moved)
                 && !machine.is_damaged
                 && !cluster.climate.has_old_software()
                 && operator.changes.is_empty()
