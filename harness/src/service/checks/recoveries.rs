@@ -57,7 +57,7 @@ fn log_of(machine: &Machine) -> Option<Log<SimDisk>> {
     Log::open(copy, options).ok()
 }
 
-/// Returns whether no cluster has admitted the directory of a machine so far.
+/// Returns whether the directory of a machine has never received an entry.
 fn has_no_entries(machine: &Machine) -> bool {
     let is_blank = |log: Log<SimDisk>| log.group(GroupId(FIRST)).last_index() == LogIndex::ZERO;
     machine.file_names().is_empty() || log_of(machine).is_some_and(is_blank)
