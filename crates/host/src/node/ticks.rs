@@ -88,7 +88,7 @@ impl Engine {
         }
         // Without the first group and the catalog, this host learns of no changes of the members. As a leader, it could not carry them out.
         let catalog = &self.placement.catalog;
-        let knows_members = first.is_some_and(|it| !it.raft.is_removed() && !it.is_machine_stuck())
+        let knows_members = first.is_some_and(|it| !it.raft.is_removed() && it.makes_progress())
             && !catalog.has_failed(&self.groups);
         let may_lead = knows_members
             && !self.storage.is_disk_full()
