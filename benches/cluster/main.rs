@@ -5,8 +5,8 @@
 //! last value of 10,000 keys: the hosts in memory, and etcd in its database on the disk. If the program `etcd` is not installed,
 //! only the hosts are measured.
 //!
-//! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `snapshots`, `many`, `tenants`,
-//! `placement` and `growth` take minutes each.
+//! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `rates`, `snapshots`, `state`,
+//! `many`, `tenants`, `placement` and `growth` take minutes each.
 
 mod etcd;
 mod figure;
@@ -15,8 +15,10 @@ mod openraft;
 mod placed_host;
 mod placement;
 mod processes;
+mod rates;
 mod service;
 mod snapshots;
+mod state;
 mod tenant_host;
 mod tenants;
 mod typed;
@@ -44,8 +46,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let arguments = std::env::args().skip(1).filter(|it| it != "--bench");
     let arguments: Vec<String> = arguments.collect();
     if let [first, directory, address, cluster @ ..] = &*arguments {
-        if first == "host" {
-            return service::serve(directory, address, cluster);
+        if first.ends_with("host") {
+            return service::serve(directory, address, cluster, first == "host");
+        }
+        if first == "state" {
+            return state::serve(directory, address, cluster);
         }
         if first == "many-groups" {
             return many::serve(directory, address, cluster);
@@ -92,6 +97,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     if is_named("snapshots") {
         snapshots::measure(directory.path())?;
+    }
+    if is_named("rates") {
+        rates::measure(directory.path())?;
+    }
+    if is_named("state") {
+        state::measure(directory.path())?;
     }
     if is_named("placement") {
         placement::compare(directory.path())?;

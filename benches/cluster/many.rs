@@ -193,7 +193,7 @@ fn column(
     sleep(IDLE);
     let share = (hosts.cpu_seconds()? - before) / IDLE.as_secs_f64() / HOSTS as f64;
     add(100.0 * share);
-    add(hosts.largest_memory()? as f64 / 1e6);
+    add(hosts.memory("VmRSS:")?.into_iter().fold(0, u64::max) as f64 / 1e6);
 
     hosts.kill_last();
     let start = Instant::now();

@@ -257,14 +257,15 @@ impl Hosts {
         Ok(cpu_time(self.ids())?.values().sum())
     }
 
-    /// Returns the resident memory of the largest host, in bytes.
-    pub(crate) fn largest_memory(&self) -> Result<u64, Box<dyn Error>> {
-        self.ids().try_fold(0, |largest: u64, id| {
+    /// Returns a value from the status of each process, in bytes.
+    pub(crate) fn memory(&self, field: &str) -> Result<Vec<u64>, Box<dyn Error>> {
+        let of = |id| {
             let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
-            let mut words = status.split_whitespace().skip_while(|&it| it != "VmRSS:");
+            let mut words = status.split_whitespace().skip_while(|&it| it != field);
             let kibibytes: u64 = words.nth(1).ok_or("an unknown format")?.parse()?;
-            Ok(largest.max(kibibytes << 10))
-        })
+            Ok(kibibytes << 10)
+        };
+        self.ids().map(of).collect()
     }
 
     /// Writes for one round, on all hosts at once.

@@ -44,13 +44,15 @@ impl StateMachine for Values {
 }
 
 /// Answers each line of the input with one line. `lead BYTES` makes this host the leader, with so much ballast in its snapshots. `term`
-/// returns the term. `read READERS HOST` and a [`Load`] return the latencies of one round.
+/// returns the term. `read READERS HOST`, `rate WRITES BYTES` and a [`Load`] return the latencies of one round.
 pub(crate) fn serve(
     directory: &str,
     address: &str,
     cluster: &[String],
+    may_poll: bool,
 ) -> Result<(), Box<dyn Error>> {
     let host = Host::builder(directory)
+        .polling(may_poll)
         .listen(address)
         .cluster(cluster)
         .open(Values::default())?;
@@ -66,6 +68,13 @@ pub(crate) fn serve(
                 Vec::new()
             }
             ["term"] => vec![host.status().term],
+            ["rate", rate, bytes] => {
+                runtime.block_on(host.ready())?;
+                let rate = if host.is_leader() { rate.parse()? } else { 0 };
+                let (host, command) = (host.clone(), Bytes::from(vec![7; bytes.parse()?]));
+                let write = async move || host.write(command.clone()).await.expect("the host runs");
+                runtime.block_on(writers::run_at(rate, write))
+            }
             ["read", readers, at] => {
                 let is_here = cluster[at.parse::<usize>()?] == address;
                 let reader = |_| {

@@ -71,10 +71,10 @@ async fn start(
 
 /// Measures one round if this node leads.
 async fn measure(id: u64, raft: &Raft, line: &str) -> Result<writers::Latencies, Box<dyn Error>> {
-    let numbers: Result<Vec<usize>, _> = line.split(' ').map(str::parse).collect();
-    let [1, count, bytes] = numbers?[..] else {
+    let [mode @ ("1" | "rate"), count, bytes] = *Vec::from_iter(line.split(' ')) else {
         return Err("an unknown load".into());
     };
+    let (count, bytes): (u32, usize) = (count.parse()?, bytes.parse()?);
     let waiting = raft.wait(None);
     let metrics = waiting
         .metrics(|it| it.current_leader.is_some(), "a leader")
@@ -96,7 +96,10 @@ async fn measure(id: u64, raft: &Raft, line: &str) -> Result<writers::Latencies,
         let (raft, write) = (raft.clone(), write.clone());
         async move || drop(raft.client_write(write.clone()).await.expect("it leads"))
     };
-    Ok(writers::run((0..count).map(writer).collect()).await)
+    Ok(match mode {
+        "rate" => writers::run_at(count, writer(0)).await,
+        _ => writers::run((0..count).map(writer).collect()).await,
+    })
 }
 
 fn main() -> Result<(), Box<dyn Error>> {

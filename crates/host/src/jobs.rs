@@ -28,6 +28,7 @@ pub enum Queue {
 /// What a running job can do.
 pub(crate) struct Worker<'a, R> {
     pub(crate) now: &'a dyn Fn() -> Instant,
+    pub(crate) pause: &'a dyn Fn(Duration),
     pub(crate) report: &'a dyn Fn(R),
 }
 

@@ -25,12 +25,13 @@ mod saving;
 mod service;
 pub(crate) mod shared;
 pub(crate) mod state;
+mod streaming;
 
 use std::io::{self, Read};
 
 use almadia::LogIndex;
 
-pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport};
+pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport, Trial};
 pub(crate) use self::callers::{
     Caller, Callers, Delivery, QUEUE_BYTES, Reader, WRITE_BYTES, Waiter, answer,
 };
@@ -50,9 +51,10 @@ pub(crate) use self::replica::{Applied, Replica, ReplicaBackup, Task, first_vote
 pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId};
 pub(crate) use self::saving::{Saved, Saving};
 pub use self::service::{Agenda, CheckKind, Inspection, IsSame, Rules, Stamp};
-pub(crate) use self::service::{Flaw, Mismatch, Steps};
+pub(crate) use self::service::{Flaw, Mismatch, Spool, Steps};
 pub(crate) use self::shared::{AnyReplica, SharedReplica, Summary, guarded, while_opening};
 pub(crate) use self::state::Owner;
+pub(crate) use self::streaming::{Pace, pause_after};
 
 /// A state machine that keeps its state in memory.
 ///

@@ -117,4 +117,6 @@ pub(crate) enum Fault {
     ServiceSplitOnTrial,
     ServiceSplitRefused,
     ServiceRestoreOnTrial,
+    SavesAtOnce,
+    WritersUnbraked,
 }

@@ -9,12 +9,13 @@
 //! 4. `served` looks for the key in `keys`, calls [`Service::apply`], and encodes the reply.
 //! 5. `consistency` compares the replies with those of the other replicas, with the help of `equality`. It also provides the stamps.
 //!
-//! `snapshot` encodes the whole state, and checks that it comes back.
+//! `snapshot` encodes the whole state, and checks that it comes back. For a large one, it compares only a `fingerprint`.
 
 pub(crate) mod consistency;
 mod depth;
 mod envelope;
 mod equality;
+mod fingerprint;
 pub(crate) mod format;
 mod keys;
 pub(crate) mod reading;
@@ -72,8 +73,8 @@ pub use self::served::Served;
 /// * `Some(None)` and `Some(())` are refused, because the format cannot distinguish them from `None`.
 /// * A `Vec<u8>` is encoded byte by byte. [`Bytes`](crate::Bytes) and `String` are much faster.
 ///
-/// A snapshot clones the state, and another thread encodes the clone. So clones must not share memory that `apply` changes. The host also
-/// tries this soon after changes. It reports a state that [cannot be saved](crate::Problem::Machine) or that
+/// A snapshot clones the state while commands wait, and another thread encodes the clone. So clones must not share memory that `apply`
+/// changes in place. Persistent collections make the clone free. The host also tries this soon after changes. It reports a state that [cannot be saved](crate::Problem::Machine) or that
 /// [does not come back equal](crate::Problem::Encoding). A call whose reply does not come back equal returns an error.
 ///
 /// Commands have no `PartialEq`. So the host cannot see if `skip`, `untagged`, `flatten` on an `Option`, or `skip_serializing_if` with

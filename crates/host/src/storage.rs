@@ -7,7 +7,7 @@
 //!
 //! All changes of one round of the engine form one batch. The log is compacted above its limit, and users' writes wait from one
 //! and a half times the limit on. The rest, up to twice the limit, is for votes, for the last accepted command, and for the
-//! entries that cleaning copies.
+//! entries that cleaning copies. With large states, the limit can grow, and compaction begins at three quarters of it.
 
 mod fetches;
 pub(crate) mod files;
@@ -46,6 +46,7 @@ use self::snapshots::Snapshots;
 pub(crate) use self::writer::{LogJob, LogReport, Writer};
 use self::writer::{LogOutcome, LogState};
 use crate::api::problem::Problem;
+use crate::api::settings::Settings;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::membership::CATALOG;
 use crate::membership::{FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
@@ -112,7 +113,12 @@ pub(crate) struct Storage {
     unwritten_bytes: u64,
     /// The size of the entries that followers have accepted in this round, and that are not in the batch yet.
     accepted_bytes: u64,
+    /// The size of all batches of earlier rounds.
+    appended_bytes: u64,
     state: LogState,
+    /// A higher limit because of large snapshots, and whether cleaning begins before the limit.
+    grown_bytes: u64,
+    cleans_early: bool,
     /// Whether writes wait for room. False if they would wait forever, because the entries of stuck groups cannot be moved.
     pub(crate) is_limited: bool,
     others: Others,
@@ -156,15 +162,20 @@ impl Storage {
         log: Log<AnyFiles>,
         snapshots: Snapshots<AnyFiles>,
         about: About,
-        kept_bytes: u64,
+        settings: &Settings,
     ) -> Self {
+        let size_bytes = log.size_bytes();
         Self {
             about,
             log: log.group(FIRST_GROUP),
             snapshots: Arc::new(snapshots.clone()),
             state: LogState::of(&log),
             writer: Arc::new(Writer::new(log, snapshots)),
-            kept_bytes,
+            // The last run may have had a higher limit.
+            grown_bytes: u64::from(settings.may_log_grow) * (size_bytes / 10 * 9),
+            cleans_early: false,
+            appended_bytes: 0,
+            kept_bytes: settings.limits.kept_bytes,
             batch: Batch::default(),
             reports: Vec::new(),
             holds: BTreeMap::new(),
@@ -236,8 +247,24 @@ impl Storage {
         self.state.size_bytes
     }
 
-    pub(crate) const fn max_bytes(&self) -> u64 {
-        self.state.max_bytes
+    pub(crate) fn max_bytes(&self) -> u64 {
+        self.state.max_bytes.max(self.grown_bytes)
+    }
+
+    /// Returns the size above which the log is cleaned.
+    fn target_bytes(&self) -> u64 {
+        self.max_bytes() - u64::from(self.cleans_early) * (self.max_bytes() / 4)
+    }
+
+    /// Sets a limit above that of the settings. A lower one applies only as fast as the log shrinks, so that no write has to wait.
+    pub(crate) fn grow(&mut self, max_bytes: u64, cleans_early: bool) {
+        let earlier = self.grown_bytes.min(self.state.size_bytes / 10 * 9);
+        (self.grown_bytes, self.cleans_early) = (max_bytes.max(earlier), cleans_early);
+    }
+
+    /// Returns the size of all changes since the start.
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        self.appended_bytes + self.batch.size_bytes() as u64
     }
 
     pub(crate) const fn is_disk_full(&self) -> bool {
@@ -260,6 +287,11 @@ impl Storage {
         starts: &Starts,
         features: &BTreeMap<ReplicaId, Features>,
     ) {
+        // Otherwise each restart of another host would add to the writes that wait for a sick disk.
+        if self.is_hanging() || self.write_failure.is_some() {
+            self.others.is_due = true;
+            return;
+        }
         self.others
             .write((&mut self.batch, self.now), starts, features);
         self.report(Written::Nothing);
@@ -307,7 +339,7 @@ impl Storage {
             return u64::MAX;
         }
         let waiting = self.unwritten_bytes + self.batch.size_bytes() as u64 + self.accepted_bytes;
-        let limit = (self.state.max_bytes / 2).saturating_mul(3);
+        let limit = (self.max_bytes() / 2).saturating_mul(3);
         let free = (limit.saturating_add(extra_bytes)).saturating_sub(self.state.size_bytes);
         // Entries can take up to twice their size, because each new file begins with the values of all groups.
         (free / 2).saturating_sub(waiting)
@@ -315,7 +347,7 @@ impl Storage {
 
     /// Returns whether writes would not have to wait soon, even if the log had `bytes` more.
     pub(crate) fn has_spare_room(&self, bytes: u64) -> bool {
-        self.room() > self.state.max_bytes / 16 + bytes
+        self.room() > self.max_bytes() / 16 + bytes
     }
 
     /// Returns the size that the log can have when all changes are written, in bytes. See [`Self::room`] for the factor.
@@ -345,6 +377,7 @@ impl Storage {
         if !self.reports.is_empty() {
             let bytes = self.batch.size_bytes() as u64;
             self.unwritten_bytes += bytes;
+            self.appended_bytes += bytes;
             self.unwritten
                 .push_back((bytes, mem::take(&mut self.reports)));
             self.writer.add(self.batch.take());
@@ -352,13 +385,14 @@ impl Storage {
                 self.jobs.push(LogJob::Write);
             }
         }
-        let is_large = self.state.size_bytes > self.state.max_bytes;
+        let is_large = self.state.size_bytes > self.target_bytes();
         let needs_cleaning = self.is_untidy || self.state.is_disk_full || is_large;
         let is_due = self.now >= self.next_clean || is_large && self.has_cleaned && !self.brakes;
         if needs_cleaning && !self.is_cleaning && is_due {
             (self.is_cleaning, self.is_untidy) = (true, false);
             self.next_clean = self.now + CLEAN_TICKS;
             let mut cleaning = Cleaning::new(stuck(), self.kept_bytes);
+            (cleaning.grown_bytes, cleaning.target_bytes) = (self.grown_bytes, self.target_bytes());
             cleaning.damaged.clone_from(&self.damaged);
             cleaning.copies_damaged = self.now >= self.next_damaged_copy;
             self.jobs.push(LogJob::Clean(Box::new(cleaning)));
@@ -490,9 +524,9 @@ impl Storage {
         if failure.is_some() && !self.damaged.is_empty() {
             self.next_damaged_copy = self.now + DAMAGED_COPY_TICKS;
             // The log still works, as long as it need not shrink.
-            failure.take_if(|_| self.state.size_bytes <= self.state.max_bytes);
+            failure.take_if(|_| self.state.size_bytes <= self.max_bytes());
         }
-        self.has_cleaned = self.state.size_bytes <= self.state.max_bytes
+        self.has_cleaned = self.state.size_bytes <= self.target_bytes()
             && !self.state.is_disk_full
             && failure.is_none();
         if self.has_cleaned && !self.is_untidy {

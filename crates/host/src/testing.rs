@@ -58,6 +58,7 @@ pub(crate) fn run<R>(jobs: impl IntoIterator<Item = TypedJob<R>>) -> Vec<R> {
     for job in jobs {
         (job.work)(Worker {
             now: &Instant::now,
+            pause: &drop,
             report: &|it| results.borrow_mut().push(it),
         });
     }
@@ -89,7 +90,12 @@ impl Parts {
     pub(crate) fn new(folder: &TempDir) -> Self {
         let ((settings, directory), now) = (directory(folder, 1), Instant::now());
         let transport = Transport::new(&settings, &directory);
-        let storage = Storage::new(directory.log, directory.snapshots, directory.about, 1 << 20);
+        let storage = Storage::new(
+            directory.log,
+            directory.snapshots,
+            directory.about,
+            &settings,
+        );
         let published = Arc::new(Published::new(storage.me(), settings.key_limits, now));
         let (settings, first) = (
             Arc::new(settings),

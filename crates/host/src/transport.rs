@@ -261,7 +261,7 @@ impl Transport {
         let kind = Kind::of(&frame);
         let lane = &mut self.peers.entry(to).or_default().lanes[kind as usize];
         // The next link can lead to an earlier release, which would close it.
-        if matches!(frame, Frame::Clock(_)) && !lane.has(Features::QUIET) {
+        if matches!(frame, Frame::Clock(_) | Frame::Saving(..)) && !lane.has(Features::QUIET) {
             return;
         }
         if !lane.has(Features::SUPERVISION) {

@@ -131,6 +131,9 @@ scenarios! {
     sleep::waiting_for_results_delays_no_election: Hosts(5), BOTH;
     snapshots::a_large_snapshot_leaves_the_disk_to_writers: Hosts(1), BOTH;
     snapshots::a_large_snapshot_stops_no_other_group: Hosts(1), BOTH;
+    snapshots::the_log_grows_with_its_snapshots_while_the_disk_has_room: Hosts(1), MEMORY;
+    snapshots::the_replicas_of_a_large_state_take_turns: Hosts(3), MEMORY;
+    snapshots::writers_are_slowed_during_a_long_snapshot: Hosts(1), MEMORY;
     snapshots::a_large_snapshot_delays_no_shutdown: Hosts(1), BOTH;
     starts::wrong_settings_form_no_cluster: Hosts(3), BOTH;
     starts::a_single_host_grows: Hosts(1), BOTH;
@@ -208,6 +211,9 @@ scenarios! {
     sickness::a_majority_that_is_lost_in_a_move_is_reported: Placement, ALL;
     sickness::a_host_still_reports_a_hanging_replica_that_was_replaced: Placement, ALL;
     sickness::verify_does_not_wait_for_a_hanging_replica: Hosts(3), SERVICE;
+    sickness::a_new_host_notices_one_that_was_already_sick: Placement, ALL;
+    sickness::the_log_of_a_hanging_disk_does_not_grow_with_restarts_of_others: Placement, ALL;
+    sickness::the_catalog_leaves_a_host_whose_first_group_takes_no_entries: Placement, ALL;
     sickness::only_one_of_two_removals_succeeds: Placement, ALL;
     sickness::an_opening_that_hangs_spares_other_groups: Placement, ALL;
     sickness::a_removal_that_hangs_spares_other_groups: Placement, DISK;

@@ -118,4 +118,6 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-split-on-trial", "a split writes a snapshot that a rollback may not read", Scenario("a_split_waits_for_the_end_of_an_upgrade")),
     ("service-split-refused", "a split succeeds without a command that needs a higher version", Scenario("a_split_needs_the_version_of_its_commands")),
     ("service-restore-on-trial", "a restore writes a snapshot that a rollback may not read", Scenario("a_restore_waits_for_the_end_of_an_upgrade")),
+    ("saves-at-once", "all replicas save a large state at the same time", Scenario("the_replicas_of_a_large_state_take_turns")),
+    ("writers-unbraked", "writers fill the log during a snapshot, and then stop", Scenario("writers_are_slowed_during_a_long_snapshot")),
 ];

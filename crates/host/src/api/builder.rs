@@ -132,12 +132,14 @@ impl HostBuilder {
         self
     }
 
-    /// Limits the size of the log on the disk, in bytes. Default: 256 MiB. Minimum: 1 MiB.
+    /// Limits the size of the log on the disk, in bytes. Minimum: 1 MiB. Default: 256 MiB, or five times the size of the snapshots of
+    /// the busy groups in memory while the disk has room for this.
     ///
     /// When the log exceeds the limit, the host writes snapshots, and removes the entries that they contain. If writes are faster
-    /// than this, they wait. So the log stays below twice the limit, plus one command.
+    /// than this, they are slowed down. So the log stays below twice the limit, plus one command.
     pub fn max_log_bytes(mut self, max_log_bytes: u64) -> Self {
         self.settings.max_log_bytes = max_log_bytes.max(1 << 20);
+        self.settings.may_log_grow = false;
         self
     }
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::membership::Features;
-use crate::node::tuning::ELECTION_TICKS;
+use crate::node::tuning::{AMPLE_BYTES, ELECTION_TICKS};
 use crate::storage::log::Options;
-use crate::storage::snapshots::SYNC_BYTES;
+use crate::storage::snapshots::{LARGE_BYTES, SYNC_BYTES};
 
 /// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach them too.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +28,8 @@ pub struct Limits {
     pub kept_bytes: u64,
     /// The size of the steps in which a snapshot is made durable.
     pub step_bytes: u64,
+    /// A state with a larger snapshot is *large*: a service writes it as a stream, and its replicas take turns.
+    pub large_state_bytes: u64,
     /// The number of bytes that one job of the check of the stored files reads.
     pub scrub_bytes: u64,
     /// A paced replica gains at least this number of bytes on its leader in a tick.
@@ -54,6 +56,7 @@ impl Default for Limits {
             allocation_bytes: 256 << 10,
             kept_bytes: 32 << 20,
             step_bytes: SYNC_BYTES,
+            large_state_bytes: LARGE_BYTES,
             scrub_bytes: 1 << 20,
             gain_bytes: 1 << 20,
             queued_bytes: 64 << 20,
@@ -119,6 +122,8 @@ pub struct Settings {
     pub(crate) replace_after: Duration,
     /// The limit of the log in bytes. The sizes of log files, messages and pieces of snapshots follow it.
     pub max_log_bytes: u64,
+    /// Whether the limit grows with the snapshots, because the user has set none.
+    pub may_log_grow: bool,
     pub(crate) snapshot_bytes_per_second: u64,
     pub(crate) scrub_bytes_per_second: u64,
     pub(crate) has_leases: bool,
@@ -167,6 +172,7 @@ impl Settings {
             election_timeout: Duration::from_secs(1),
             replace_after: Duration::from_secs(30),
             max_log_bytes: Options::default().max_bytes,
+            may_log_grow: true,
             snapshot_bytes_per_second: 128 << 20,
             scrub_bytes_per_second: 1 << 20,
             has_leases: false,
@@ -199,6 +205,11 @@ impl Settings {
 
     pub(crate) fn repair_ticks(&self) -> u64 {
         ELECTION_TICKS.max(self.repair_after.div_duration_f64(self.tick()) as u64)
+    }
+
+    /// Returns the free space below which a disk of this size is nearly full.
+    pub(crate) fn min_free_bytes(&self, size_bytes: u64) -> u64 {
+        (self.min_free_bytes).unwrap_or_else(|| AMPLE_BYTES.min(size_bytes / 10))
     }
 
     pub(crate) fn zone_key(&self) -> String {

@@ -25,6 +25,8 @@ pub(crate) struct Neighbors {
     pub(crate) lacks_catalog: bool,
     /// The last epoch of each other host.
     epochs: BTreeMap<NodeId, u64>,
+    /// The tick since which each member is heard, but has sent no keepalive.
+    unvouched: BTreeMap<NodeId, u64>,
     /// The other members that were lost at the last tick.
     lost: BTreeSet<NodeId>,
     /// The listed addresses at which a host of another cluster has answered, with that cluster and the tick.
@@ -39,6 +41,7 @@ impl Neighbors {
             hosts: Liveness::default(),
             lacks_catalog: false,
             epochs: BTreeMap::new(),
+            unvouched: BTreeMap::new(),
             lost: BTreeSet::new(),
             strangers: BTreeMap::new(),
         }
@@ -51,6 +54,7 @@ impl Neighbors {
     /// Records a keepalive. Returns whether its sender can lead groups again.
     pub(crate) fn note_life(&mut self, from: NodeId, life: Life) -> bool {
         let was_unable = self.hosts.unable_to_lead().any(|it| it == from);
+        self.unvouched.remove(&from);
         self.hosts.set_full(from, life.is_disk_full);
         self.hosts.set_unfit(from, life.is_unfit);
         was_unable && !life.is_disk_full && !life.is_unfit
@@ -109,6 +113,9 @@ impl Neighbors {
             };
             if now % period == 0 {
                 self.send_keepalives(groups, storage, transport);
+                if has_placement && first.is_member() && !first.is_removed() {
+                    self.expect_keepalives(groups);
+                }
             }
             if now % STRANGER_TICKS == ELECTION_TICKS {
                 self.greet_strangers(groups, transport);
@@ -138,6 +145,20 @@ impl Neighbors {
             transport.send(other, Frame::Alive(life));
             transport.send(other, Frame::Epoch(transport.epoch(other)));
             transport.send(other, Frame::Clock(groups.moment().clock));
+        }
+    }
+
+    /// A host that has made no progress since this one has joined still answers its groups, but tells it nothing about its own health.
+    fn expect_keepalives(&mut self, groups: &Groups) {
+        let (earlier, now) = (mem::take(&mut self.unvouched), groups.now());
+        for other in groups.member_ids() {
+            if other.get() != self.me && self.hosts.was_heard(other, ELECTION_TICKS) {
+                let since = earlier.get(&other).copied().unwrap_or(now);
+                self.unvouched.insert(other, since);
+                if now - since > REACHABLE_TICKS {
+                    self.hosts.set_unfit(other, true);
+                }
+            }
         }
     }
 

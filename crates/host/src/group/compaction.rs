@@ -8,10 +8,11 @@
 //! A leader also *retains* the entries after a snapshot while another replica catches up. These are kept too, but do not count against
 //! its room.
 //!
-//! `saves` runs the jobs that save states, and `room` decides which writes the log accepts. For services, `trials` finds faulty encodings
-//! early, and `histories` keeps the entries that no snapshot may replace yet.
+//! `saves` runs the jobs that save states, and `room` decides which writes the log accepts. `large` adapts both to large states. For
+//! services, `trials` finds faulty encodings early, and `histories` keeps the entries that no snapshot may replace yet.
 
 mod histories;
+mod large;
 mod room;
 mod saves;
 #[cfg(test)]
@@ -26,14 +27,15 @@ use std::time::Duration;
 use almadia::{Body, LogId, LogIndex, SnapshotStatus};
 
 use self::histories::Histories;
+use self::large::Large;
 use self::room::Room;
 use self::saves::Saves;
-use self::trials::{Trials, Tried};
+use self::trials::Trials;
 use super::groups::{GroupOutput, Groups};
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
 use crate::jobs::{Jobs, TypedJob};
-use crate::machine::{Purpose, SaveReport};
+use crate::machine::{Purpose, SaveReport, Trial};
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{SNAPSHOT_CHECK_TICKS, STUCK_TICKS};
 use crate::storage::log::{GroupId, Need};
@@ -48,7 +50,9 @@ pub(crate) enum CompactionDone {
     /// The replaced snapshots of a placed replica were removed. The flag says whether its saves have waited for this.
     Tidied(GroupId, bool),
     /// The results of trial encodings, and their time.
-    Tried(Vec<Tried>, Duration),
+    Tried(Vec<Trial>, Duration),
+    /// The free space and the size of the disk.
+    Space(Option<(u64, u64)>),
 }
 
 /// Entries of a group that have to leave the log.
@@ -77,6 +81,7 @@ pub(crate) struct Compaction {
     pub(crate) may_keep: bool,
     saves: Saves,
     room: Room,
+    large: Large,
     histories: Histories,
     trials: Trials,
     pub(crate) jobs: Jobs<CompactionDone>,
@@ -91,6 +96,7 @@ impl Compaction {
             may_keep: false,
             saves: Saves::default(),
             room: Room::default(),
+            large: Large::default(),
             histories: Histories::default(),
             trials: Trials::default(),
             jobs: Jobs::new(),
@@ -105,7 +111,7 @@ impl Compaction {
 
     /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if other groups need the room.
     pub(crate) fn stuck(&self, now: u64, can_wait: bool) -> BTreeSet<GroupId> {
-        let is_awaited = |id| can_wait && self.saves.is_worth_waiting(id, now);
+        let is_awaited = |id| can_wait && self.is_worth_waiting(id, now);
         let stuck = self.demands.iter().filter(|it| it.1.is_stuck(now));
         let moved = stuck.map(|it| it.0).filter(|&&id| !is_awaited(id));
         let all = moved
@@ -150,14 +156,16 @@ impl Compaction {
         &mut self,
         groups: &mut Groups,
         storage: &mut Storage,
-        transport: &Transport,
+        transport: &mut Transport,
     ) {
         if groups.is_time_for_all(SNAPSHOT_CHECK_TICKS) && !storage.is_hanging() {
+            self.review_sizes(groups, storage);
             self.check_snapshots(groups, storage);
             self.release_snapshots(groups, transport);
         }
         self.room.tick(groups);
-        self.saves.tick(groups.now());
+        self.tick_saves(groups.now(), storage);
+        self.tick_large(groups, storage, transport);
         self.tick_histories(groups);
         self.tick_trials(groups);
         storage.brakes = !self.retaining.is_empty()
@@ -267,6 +275,7 @@ impl Compaction {
 
     /// Makes a group remove its entries up to `goal`, as far as they are applied.
     fn cut(&mut self, id: GroupId, goal: LogIndex, groups: &mut Groups, storage: &mut Storage) {
+        let now = groups.now();
         let Some(group) = groups.get_mut(id).filter(|it| !it.is_retaining()) else {
             return;
         };
@@ -274,7 +283,7 @@ impl Compaction {
         if goal.0 > group.raft.log_start() {
             match group.raft.cut(&mut storage.batch, goal) {
                 Ok(true) => drop(storage.report(Written::Compaction(id, None))),
-                Ok(false) => self.want(group, Purpose::Log),
+                Ok(false) => self.want_in_turn(group, now),
                 failed @ Err(_) => drop(groups.check(id, failed)),
             }
         }
@@ -297,7 +306,8 @@ impl Compaction {
                 self.saves.held.retain(|&it| it != id || !has_held);
                 groups.unpin(id);
             }
-            CompactionDone::Tried(results, took) => self.tried(results, took, groups),
+            CompactionDone::Tried(results, took) => self.tried(results, took, groups, storage),
+            CompactionDone::Space(space) => self.large.measured(space, groups.now()),
             CompactionDone::Missing(missing) => {
                 for (id, last) in missing {
                     // The group may have replaced the missing file meanwhile.

@@ -18,6 +18,7 @@ use super::replica::{Applied, Task};
 use super::saving::{Saved, Saving, Step};
 use super::service::Steps;
 use super::shared::{AnyReplica, Summary, guarded};
+use super::streaming::{Counting, Pace};
 use super::{Flaw, Inspection, Leave};
 use crate::api::error::replica::ReplicaError;
 use crate::api::problem::Operation;
@@ -42,6 +43,14 @@ pub(crate) enum SaveReport {
     Saving(Box<Saving>, Duration),
     /// The state was saved, or could not be saved.
     Saved(Result<Saved, (Operation, io::Error)>),
+}
+
+/// The result of a trial encoding.
+pub(crate) struct Trial {
+    pub(crate) key: ReplicaKey,
+    /// The size of a large state. Only a file can show that it can also be decoded.
+    pub(crate) result: io::Result<Option<u64>>,
+    pub(crate) flaw: Option<Flaw>,
 }
 
 /// The reason why the state of a group has to be saved.
@@ -322,16 +331,26 @@ impl Applier {
     }
 
     /// Encodes the state without storing it. Returns `None` while an earlier attempt hangs.
-    pub(crate) fn try_to_encode(&self) -> Option<(ReplicaKey, io::Result<()>, Option<Flaw>)> {
+    pub(crate) fn try_to_encode(&self) -> Option<Trial> {
         if self.is_stopped.load(Ordering::Relaxed) || self.is_tried.swap(true, Ordering::Relaxed) {
             return None;
         }
-        let inspection = Arc::<Inspection>::default();
+        let inspection = Inspection::streaming(self.snapshots.large_bytes);
         let captured = self.replica.capture(Arc::clone(&inspection));
-        let result =
-            captured.and_then(|((_, mut content), _)| io::copy(&mut content, &mut io::sink()));
+        let result = captured.and_then(|((_, mut content), _)| {
+            let Err(error) = io::copy(&mut content, &mut io::sink()) else {
+                return Ok(None);
+            };
+            let (stream, mut counting) = (inspection.take_stream().ok_or(error)?, Counting(0));
+            guarded(|| stream(&mut counting, &inspection))?;
+            Ok(Some(counting.0))
+        });
         self.is_tried.store(false, Ordering::Relaxed);
-        Some((self.key, result.map(drop), inspection.flaw()))
+        Some(Trial {
+            key: self.key,
+            result,
+            flaw: inspection.flaw(),
+        })
     }
 
     fn check_running(&self) -> io::Result<()> {
@@ -362,19 +381,11 @@ impl Applier {
         }
     }
 
-    /// Writes the next step of a copy, while further commands are applied. A slow state machine gets about the time `limit`.
-    pub(crate) fn write(
-        &self,
-        saving: Box<Saving>,
-        limit: Duration,
-        clock: &dyn Fn() -> Instant,
-    ) -> SaveReport {
+    /// Writes the next step of a copy, while further commands are applied.
+    pub(crate) fn write(&self, saving: Box<Saving>, pace: &Pace<'_>) -> SaveReport {
+        let (clock, to) = (pace.now, (self.key.group, &*self.snapshots));
         let start = clock();
-        let step = guarded(|| {
-            self.check_running()?;
-            let is_over = || self.is_stopped.load(Ordering::Relaxed) || clock() - start >= limit;
-            saving.step((self.key.group, &self.snapshots), &is_over)
-        });
+        let step = guarded(|| saving.step(to, pace, &|| self.check_running()));
         match step {
             Ok(Step::Unfinished(saving)) => SaveReport::Saving(saving, clock() - start),
             Ok(Step::Finished(saved)) => SaveReport::Saved(Ok(saved)),

@@ -173,6 +173,12 @@ pub trait Machine: Send + Sync + 'static {
 
     #[doc(hidden)]
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
+
+    /// Like `load`, with less memory. After an error, the host calls `load` with the same data.
+    #[doc(hidden)]
+    fn load_stream(&mut self, _from: &mut dyn Read, _position: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 impl<M: StateMachine> Machine for M {

@@ -80,6 +80,9 @@ pub struct Replica<M> {
     pub(crate) group_file: Option<Arc<GroupFile>>,
 }
 
+/// One of the methods with which a state machine reads a snapshot.
+type Load<M> = fn(&mut M, &mut dyn Read, &[u8]) -> io::Result<()>;
+
 /// A request from a committed log entry. Its outcome was not reported to the caller yet.
 #[derive(Debug)]
 struct Pending {
@@ -530,7 +533,12 @@ impl<M: Machine> Replica<M> {
     ///
     /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. In this case, the old state is unchanged.
     pub fn restore(&mut self, snapshot: &Snapshot, from: impl Read) -> Result<(), ReplicaError> {
-        self.load(from, &snapshot.conf_state, Some(snapshot.last_included))
+        self.load(
+            from,
+            &snapshot.conf_state,
+            Some(snapshot.last_included),
+            M::load,
+        )
     }
 
     /// Restores a snapshot from its file. `unreadable` makes the error if the state is unchanged, and another attempt can succeed.
@@ -547,7 +555,17 @@ impl<M: Machine> Replica<M> {
                 .map_err(unreadable)?
                 .map_err(ReplicaError::of_lost_state)?;
         }
-        let file = snapshots.read(group, snapshot.last_included);
+        let last = snapshot.last_included;
+        if let Some(file) = M::IS_TYPED
+            .then(|| snapshots.read_if_large(group, last))
+            .flatten()
+        {
+            let streamed = self.load(file, &snapshot.conf_state, Some(last), M::load_stream);
+            if streamed.is_ok() {
+                return streamed;
+            }
+        }
+        let file = snapshots.read(group, last);
         let file = file.map(BufReader::new);
         let file = file.and_then(|mut it| it.fill_buf().map(drop).map(|()| it));
         let file = file.map_err(|error| match is_permanent(&error) {
@@ -567,6 +585,7 @@ impl<M: Machine> Replica<M> {
         mut from: impl Read,
         replicas: &ConfState,
         last: Option<LogId>,
+        load: Load<M>,
     ) -> Result<(), ReplicaError> {
         let mut state = State {
             replicas: replicas.clone(),
@@ -582,13 +601,18 @@ impl<M: Machine> Replica<M> {
         } else {
             state.directed = None;
         }
-        self.install(state, from)
+        self.install(state, from, load)
     }
 
     /// Replaces the whole state. `from` contains the data of the state machine.
-    fn install(&mut self, mut state: State, mut from: impl Read) -> Result<(), ReplicaError> {
+    fn install(
+        &mut self,
+        mut state: State,
+        mut from: impl Read,
+        load: Load<M>,
+    ) -> Result<(), ReplicaError> {
         state.owner = self.owner;
-        let loaded = self.machine.load(&mut from, &state.position());
+        let loaded = load(&mut self.machine, &mut from, &state.position());
         // A disk can be full for a while. In that case, the old state is still there.
         loaded.map_err(|error| match M::HAS_DISK {
             _ if is_unknown(&error) => ReplicaError::NeedsUpgrade(format!("the snapshot: {error}")),

@@ -1,6 +1,7 @@
 //! The job that writes a copy of a state into a snapshot file.
 //!
 //! It works in steps, and returns to the engine after each of them. So the engine sees its progress, and can make it pause.
+//! Only the [stream](super::streaming) of a large service is one long step.
 
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use almadia::Snapshot;
 use super::history::History;
 use super::losses::{Lacks, Leave, Record};
 use super::shared::StateCopy;
+use super::streaming::{Pace, ToFile};
 use super::{Flaw, Inspection};
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
@@ -34,6 +36,7 @@ pub(crate) struct Saving {
     /// `None` before the first step.
     file: Option<(Partial<AnyFiles>, Writing)>,
     service: Option<OfService>,
+    inspection: Arc<Inspection>,
 }
 
 struct OfService {
@@ -66,7 +69,7 @@ impl Saving {
                 history,
                 lacks,
                 leave,
-                inspection,
+                inspection: Arc::clone(&inspection),
             });
         }
         Box::new(Self {
@@ -74,19 +77,20 @@ impl Saving {
             content: WithChecksum::new(content),
             file: None,
             service: of_service,
+            inspection,
         })
     }
 
-    pub(crate) fn written_bytes(&self) -> u64 {
-        self.file.as_ref().map_or(0, |it| it.0.size_bytes())
-    }
-
-    /// Writes until the next fsync of the file, or until `is_over` returns true after a read.
+    /// Writes until the next fsync of the file, or for about a tick.
     pub(crate) fn step(
         mut self: Box<Self>,
         (group, snapshots): (GroupId, &Snapshots<AnyFiles>),
-        is_over: &dyn Fn() -> bool,
+        pace: &Pace<'_>,
+        check_running: &dyn Fn() -> io::Result<()>,
     ) -> io::Result<Step> {
+        check_running()?;
+        let start = (pace.now)();
+        let is_over = || check_running().is_err() || (pace.now)() - start >= pace.tick;
         let (mut file, writing) = match self.file.take() {
             Some(file) => file,
             None => (snapshots.begin()?, snapshots.writing()),
@@ -101,12 +105,25 @@ impl Saving {
             while !has_ended && length < piece.len() {
                 match self.content.read(&mut piece[length..]) {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    read => length += read?,
+                    Err(error) => {
+                        let stream = self.inspection.take_stream().ok_or(error)?;
+                        file.append(&piece[..std::mem::take(&mut length)])?;
+                        let to_file = ToFile {
+                            file: &mut file,
+                            checksum: self.content.hasher(),
+                            inspection: &self.inspection,
+                            pace,
+                            check_running,
+                        };
+                        to_file.run(stream)?;
+                    }
+                    Ok(read) => length += read,
                 }
                 has_ended = self.content.is_finished() || is_over();
             }
             file.append(&piece[..length])?;
         }
+        self.inspection.set_written(file.size_bytes());
         if !self.content.is_finished() {
             self.file = Some((file, writing));
             return Ok(Step::Unfinished(self));

@@ -1,7 +1,8 @@
 //! What the engine and the state machine of a [`Service`](crate::Service) exchange in addition to commands and snapshots.
 
+use std::io::{self, Read, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
@@ -126,14 +127,59 @@ pub(crate) enum Flaw {
     Changes(Mismatch),
 }
 
-/// What the encoding of one snapshot reports to the host.
-#[derive(Debug, Default)]
+/// The place to which a [`Stream`] writes. Reading returns the same bytes.
+pub(crate) trait Spool: Read + Write {
+    /// Lets the next read begin with the first byte. Returns false if the bytes were not kept.
+    fn rewind(&mut self) -> bool;
+}
+
+/// Writes the rest of a large snapshot, and checks it. See [`streaming`](super::streaming).
+pub(crate) type Stream = Box<dyn FnOnce(&mut dyn Spool, &Inspection) -> io::Result<()> + Send>;
+
+/// What the host and the encoding of one snapshot tell each other.
+#[derive(Default)]
 pub struct Inspection {
     pub(crate) steps: Steps,
     flaw: Mutex<Option<Flaw>>,
+    /// A state with more bytes becomes a stream.
+    max_bytes: Option<u64>,
+    stream: Mutex<Option<Stream>>,
+    written_bytes: AtomicU64,
+    /// Whether a stream has to pause for the writes of the log.
+    pub(crate) yields: AtomicBool,
 }
 
 impl Inspection {
+    /// Its owner has to look for a [stream](Self::take_stream) when the reader of the snapshot returns an error.
+    pub(crate) fn streaming(max_bytes: u64) -> Arc<Self> {
+        Arc::new(Self {
+            max_bytes: Some(max_bytes),
+            ..Self::default()
+        })
+    }
+
+    pub(crate) fn max_bytes(&self) -> usize {
+        let max = self.max_bytes.and_then(|it| it.try_into().ok());
+        max.unwrap_or(usize::MAX)
+    }
+
+    pub(crate) fn continue_with(&self, stream: Stream) {
+        *self.stream.lock() = Some(stream);
+    }
+
+    pub(crate) fn take_stream(&self) -> Option<Stream> {
+        self.stream.lock().take()
+    }
+
+    pub(crate) fn set_written(&self, bytes: u64) {
+        self.written_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the current size of the file.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn conclude(&self, flaw: Option<Flaw>) {
         *self.flaw.lock() = flaw;
     }

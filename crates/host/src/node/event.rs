@@ -80,6 +80,7 @@ impl Job {
             let report = |it| context.send(Event::Done(Done(wrap(Box::new(it)))));
             (job.work)(Worker {
                 now: &|| context.now(),
+                pause: &|it| context.pause(it),
                 report: &report,
             });
         };
@@ -97,6 +98,8 @@ type Work = Box<dyn FnOnce(&dyn JobContext) + Send>;
 pub trait JobContext {
     /// Returns the current time.
     fn now(&self) -> Instant;
+    /// Returns after this time.
+    fn pause(&self, _time: Duration) {}
     /// Passes an event to the engine.
     fn send(&self, event: Event);
 }

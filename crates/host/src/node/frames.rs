@@ -122,6 +122,7 @@ impl Engine {
             Frame::Relay(id, content) => self.receive_relay(from, id, &content),
             Frame::Checkup(content) => self.receive_checkup(from, &content),
             Frame::Clock(clock) => groups.clocks.note(from, clock, groups.instant),
+            Frame::Saving(id, bytes) => self.compaction.note_saving(id, from, bytes, groups.now()),
             Frame::Epoch(_) | Frame::Ping => {}
         }
     }

@@ -212,6 +212,9 @@ pub(crate) const MAX_TRIALS: usize = 256;
 pub(crate) const TRIAL_PAUSE_FACTOR: f64 = 100.0;
 pub(crate) const TRIAL_TICKS: u64 = ELECTION_TICKS / 2;
 
+/// The trial of a large state causes a snapshot, so its pause is this many times as long.
+pub(crate) const LARGE_TRIAL_FACTOR: u32 = 10;
+
 /// While the host applies more entries than this in a tick, the pause is longer.
 pub(crate) const BUSY_ENTRIES: u64 = 50;
 pub(crate) const BUSY_TRIAL_PAUSE_FACTOR: f64 = 1000.0;
@@ -244,6 +247,19 @@ pub(crate) const SAVE_PAUSE_FACTOR: f64 = 3.0;
 
 /// A slow state machine does not occupy the disk, so longer pauses would not help.
 pub(crate) const MAX_SAVE_PAUSE_TICKS: u32 = 2;
+
+/// Unless the user has set a limit, the log may be this many times as large as the snapshots that let it shrink.
+pub(crate) const LOG_GROWTH: u64 = 5;
+
+/// The news that another replica is saving a large state is valid for this number of ticks.
+pub(crate) const SAVING_TICKS: u64 = 5;
+
+/// A large save waits for this number of ticks for each replica with a lower id, which may begin first, and at most for the second one.
+pub(crate) const SAVE_RANK_TICKS: u64 = 3;
+pub(crate) const MAX_SAVE_WAIT_TICKS: u64 = 120 * ELECTION_TICKS;
+
+/// During a save, the room of the log has to last for at least this number of further ticks.
+pub(crate) const BRAKE_TICKS: u64 = ELECTION_TICKS;
 
 /// The shortest time between two starts of collected tasks.
 pub(crate) const APPLY_PERIOD: Duration = Duration::from_millis(16);

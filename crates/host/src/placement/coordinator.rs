@@ -21,9 +21,7 @@ use crate::jobs::{Jobs, TypedJob};
 use crate::membership::{
     CATALOG, ClusterChange, FIRST_GROUP, Liveness, ReplicaId, Starts, Wanted, host_of,
 };
-use crate::node::tuning::{
-    AMPLE_BYTES, CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS,
-};
+use crate::node::tuning::{CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS};
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
 
@@ -227,8 +225,7 @@ impl Coordinator {
         match done {
             CoordinatorDone::Space(space) => {
                 let is_nearly_full = space.is_some_and(|(free, size)| {
-                    let default = AMPLE_BYTES.min(size / 10);
-                    let least = settings.min_free_bytes.unwrap_or(default);
+                    let least = settings.min_free_bytes(size);
                     // Otherwise the same replica would come and go.
                     let margin = u64::from(self.is_nearly_full == Some(true)) * (least / 4);
                     free < least.saturating_add(margin)

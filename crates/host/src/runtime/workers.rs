@@ -3,7 +3,7 @@
 use std::io;
 use std::num::NonZero;
 use std::thread::available_parallelism;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
@@ -23,6 +23,10 @@ struct Context(UnboundedSender<Event>);
 impl JobContext for Context {
     fn now(&self) -> Instant {
         Instant::now()
+    }
+
+    fn pause(&self, time: Duration) {
+        std::thread::sleep(time);
     }
 
     fn send(&self, event: Event) {
@@ -71,7 +75,7 @@ impl Workers {
                 let context = self.context.clone();
                 self.runtime.spawn_blocking(move || {
                     if let Queue::After(pause) = job.queue {
-                        std::thread::sleep(pause);
+                        context.pause(pause);
                     }
                     (job.run)(&context);
                 });

@@ -1,13 +1,18 @@
 //! The encoding of commands, replies and states: MessagePack with the names of fields and variants.
 
-use std::io::{self, Write};
+use std::io::{self, BufReader, BufWriter, Read, Write};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::depth::{self, MAX_DEPTH};
+use super::fingerprint::{Fingerprint, Traced};
 use super::structure::{Difference, differences};
 use crate::machine::Steps;
+
+/// A variant with fields takes two levels of the format.
+const MAX_LEVELS: usize = 2 * MAX_DEPTH + 4;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// Appends a value to `out`.
 pub(crate) fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), String> {
@@ -15,14 +20,44 @@ pub(crate) fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), St
     write(value, out)
 }
 
-/// Like [`encode`], and shows its progress.
-pub(super) fn encode_large(
+/// Like [`encode`], and shows its progress. Returns false if the value has more than `max_bytes`, and leaves a part of it in `out`.
+pub(super) fn encode_within(
     value: &impl Serialize,
-    out: &mut Vec<u8>,
+    (out, max_bytes): (&mut Vec<u8>, usize),
     steps: &Steps,
-) -> Result<(), String> {
+) -> Result<bool, String> {
     depth::check(value, steps)?;
-    write(value, &mut Counted(out, steps))
+    let mut limited = Counted(Limited(out, Some(max_bytes)), steps);
+    let written = write(value, &mut limited);
+    limited.0.1.map_or(Ok(false), |_| written.map(|()| true))
+}
+
+/// Writes a value whose shape was checked. Returns the fingerprint of its bytes.
+pub(super) fn stream(
+    value: &impl Serialize,
+    out: impl Write,
+    steps: &Steps,
+) -> Result<Fingerprint, String> {
+    let traced = Traced(out, Fingerprint::default());
+    let mut out = Counted(BufWriter::with_capacity(BUFFER_BYTES, traced), steps);
+    write(value, &mut out)?;
+    let traced = out.0.into_inner().map_err(|it| it.error().to_string())?;
+    Ok(traced.1)
+}
+
+/// Decodes all of `from`, without keeping its bytes. Returns `None` unless the value certainly has the same encoding. The reason can be
+/// harmless, for example a type that borrows from its bytes, or a new field.
+pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
+    from: impl Read,
+    steps: &Steps,
+) -> Option<T> {
+    let mut from = BufReader::with_capacity(BUFFER_BYTES, Traced(from, Fingerprint::default()));
+    let mut deserializer = rmp_serde::Deserializer::new(&mut from).with_human_readable();
+    deserializer.set_max_depth(MAX_LEVELS);
+    let value = T::deserialize(&mut deserializer).ok()?;
+    // The checksum of a file is at its end.
+    io::copy(&mut from, &mut io::sink()).ok()?;
+    (stream(&value, io::sink(), steps).ok()? == from.get_ref().1).then_some(value)
 }
 
 fn write(value: &impl Serialize, out: &mut impl Write) -> Result<(), String> {
@@ -35,8 +70,7 @@ fn write(value: &impl Serialize, out: &mut impl Write) -> Result<(), String> {
 /// Decodes a value, and ignores unknown fields.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
-    // A variant with fields takes two levels of the format.
-    deserializer.set_max_depth(2 * MAX_DEPTH + 4);
+    deserializer.set_max_depth(MAX_LEVELS);
     T::deserialize(&mut deserializer).map_err(|error| error.to_string().chars().take(200).collect())
 }
 
@@ -46,6 +80,22 @@ impl<W: Write> Write for Counted<'_, W> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.1.add();
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A writer with the number of bytes that it still accepts, or `None` after it has refused some.
+struct Limited<'a>(&'a mut Vec<u8>, Option<usize>);
+
+impl Write for Limited<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1 = self.1.and_then(|it| it.checked_sub(bytes.len()));
+        self.1.ok_or(io::ErrorKind::OutOfMemory)?;
         self.0.write(bytes)
     }
 

@@ -1,6 +1,7 @@
 //! The state machine that runs a [`Service`].
 
 use std::any::type_name;
+use std::cmp::Ordering;
 use std::fmt;
 use std::io::{self, Read};
 use std::ops::Deref;
@@ -20,7 +21,7 @@ use super::{Context, Service, equality, format, milliseconds_of, reading, time_o
 use crate::api::error::MAX_WRITE_BYTES;
 use crate::api::notice::LostValue;
 use crate::machine::{
-    Agenda, CheckKind, Command, Flaw, Inspection, Losses, Machine, Mismatch, Rules, Stamp,
+    Agenda, CheckKind, Command, Flaw, Inspection, Losses, Machine, Mismatch, Rules, Stamp, Steps,
 };
 
 /// A [`Service`] as a state machine. [`HostBuilder::serve`](crate::HostBuilder::serve) creates it for you.
@@ -195,6 +196,35 @@ impl<S: Service> Served<S> {
         result
     }
 
+    /// Replaces everything by a snapshot. `decode` gets the bytes after its first part, and the order of its writer and this program.
+    fn restore(
+        &mut self,
+        bytes: &[u8],
+        decode: impl FnOnce(&[u8], Ordering) -> Result<(S, Vec<LostValue>), String>,
+    ) -> io::Result<()> {
+        let Some((header, remarks, state)) = snapshot::split(bytes) else {
+            let reason = "it is not the snapshot of a `Service`";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        };
+        let unknown = |reason| io::Error::new(io::ErrorKind::Unsupported, reason);
+        let header: Header = format::decode(header).map_err(unknown)?;
+        Self::check_version(header.version).map_err(unknown)?;
+        let (state, lost) = decode(state, header.writer.cmp(&S::VERSION)).map_err(unknown)?;
+        self.losses.begin_again(header.version, remarks.dropped_by);
+        self.losses.add(header.writer, lost);
+        *self = Self {
+            time: header.time,
+            version: header.version,
+            passed: header.passed,
+            keys: Keys::of(header.keys),
+            // Other replicas may still have their own first states.
+            supplied: (header.time == 0).then(OnceLock::new),
+            losses: Arc::clone(&self.losses),
+            ..Self::new(state)
+        };
+        Ok(())
+    }
+
     fn is_same(kind: CheckKind, own: &[u8], other: &[u8], is_other_version: bool) -> Option<bool> {
         match (kind, own, other) {
             (CheckKind::States, ..) => snapshot::is_same::<S>(own, other, is_other_version),
@@ -327,28 +357,15 @@ impl<S: Service> Machine for Served<S> {
     fn load(&mut self, from: &mut dyn Read, _: &[u8]) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let Some((header, remarks, state)) = snapshot::split(&bytes) else {
-            let reason = "it is not the snapshot of a `Service`";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-        };
-        let unknown = |reason| io::Error::new(io::ErrorKind::Unsupported, reason);
-        let header: Header = format::decode(header).map_err(unknown)?;
-        Self::check_version(header.version).map_err(unknown)?;
-        let (state, lost) =
-            reading::stored(state, header.writer.cmp(&S::VERSION)).map_err(unknown)?;
-        self.losses.begin_again(header.version, remarks.dropped_by);
-        self.losses.add(header.writer, lost);
-        *self = Self {
-            time: header.time,
-            version: header.version,
-            passed: header.passed,
-            keys: Keys::of(header.keys),
-            // Other replicas may still have their own first states.
-            supplied: (header.time == 0).then(OnceLock::new),
-            losses: Arc::clone(&self.losses),
-            ..Self::new(state)
-        };
-        Ok(())
+        self.restore(&bytes, reading::stored)
+    }
+
+    fn load_stream(&mut self, from: &mut dyn Read, _: &[u8]) -> io::Result<()> {
+        let first = snapshot::read_first_part(&mut *from)?;
+        self.restore(&first, |_, _| {
+            let state = format::decode_stream(from, &Steps::default());
+            Ok((state.ok_or("it needs a closer look")?, Vec::new()))
+        })
     }
 }
 

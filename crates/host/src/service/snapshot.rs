@@ -3,7 +3,8 @@
 //! It contains the size of its first part (8 bytes, little-endian), that part, and the state. The first part is a [`Header`], which
 //! [`Remarks`] can follow. Earlier releases ignore these. All three are encoded with `format`.
 
-use std::io::{self, Cursor, Read};
+use std::fmt::Display;
+use std::io::{self, Chain, Cursor, Read};
 use std::sync::Arc;
 
 use bytes::Buf;
@@ -13,7 +14,7 @@ use super::keys::Kept;
 use super::reading::Reading;
 use super::value::Value;
 use super::{Service, equality, format};
-use crate::machine::{Flaw, Inspection};
+use crate::machine::{Flaw, Inspection, Spool, Steps};
 
 /// A larger state is dropped before its encoding is decoded, so it is not compared with the result.
 const MAX_COMPARED_BYTES: usize = 64 << 20;
@@ -69,65 +70,241 @@ pub(super) fn is_same<S: Service>(
     (!is_same || mine.has_changed == theirs.has_changed).then_some(is_same)
 }
 
+/// Returns the size of the first part, and that part.
+fn first_part(header: &Header, remarks: Remarks, steps: &Steps) -> Result<Vec<u8>, String> {
+    let mut out = vec![0; 8];
+    format::encode_within(header, (&mut out, usize::MAX), steps)?;
+    if remarks != Remarks::default() {
+        format::encode(&remarks, &mut out)?;
+    }
+    let length = out.len() as u64 - 8;
+    out[..8].copy_from_slice(&length.to_le_bytes());
+    Ok(out)
+}
+
+/// Reads the size of the first part, and that part.
+pub(super) fn read_first_part(mut from: impl Read) -> io::Result<Vec<u8>> {
+    let mut length = [0; 8];
+    from.read_exact(&mut length)?;
+    let mut part = length.to_vec();
+    from.take(u64::from_le_bytes(length))
+        .read_to_end(&mut part)?;
+    Ok(part)
+}
+
+fn unsavable(why: impl Display) -> io::Error {
+    io::Error::other(format!(
+        "the state cannot be encoded and decoded again: {why}"
+    ))
+}
+
+/// Returns the first part and the state. Returns `None` if the state is large, and the `inspection` has got a stream for both.
 fn write<S: Service>(
     header: &Header,
     mut remarks: Remarks,
     state: S,
     inspection: &Inspection,
-) -> Result<Vec<u8>, String> {
-    let (mut out, steps) = (vec![0; 8], &inspection.steps);
+) -> Result<Option<[Vec<u8>; 2]>, String> {
+    let (mut out, steps) = (Vec::new(), &inspection.steps);
     // This stays after an error or a panic.
     inspection.conclude(Some(Flaw::Unsavable));
-    format::encode_large(header, &mut out, steps)?;
-    let start = out.len();
-    format::encode_large(&state, &mut out, steps)?;
-    let state = (out.len() - start <= MAX_COMPARED_BYTES).then_some(state);
+    if !format::encode_within(&state, (&mut out, inspection.max_bytes()), steps)? {
+        let first = first_part(header, remarks, steps)?;
+        inspection.continue_with(Box::new(move |spool, inspection| {
+            stream(&first, state, spool, &inspection.steps).map_err(unsavable)?;
+            inspection.conclude(None);
+            Ok(())
+        }));
+        return Ok(None);
+    }
+    let state = (out.len() <= MAX_COMPARED_BYTES).then_some(state);
     // The snapshot replaces log entries, so it must be possible to restore it.
-    let back = Reading::<S>::of(&out[start..], steps)?;
+    let back = Reading::<S>::of(&out, steps)?;
     back.check_complete()?;
     let mismatch = state.and_then(|it| equality::mismatch(&it, &back));
     drop(back);
     remarks.has_changed = mismatch.as_ref().is_some_and(|it| !it.has_nan);
+    let first = first_part(header, remarks, steps)?;
     inspection.conclude(mismatch.map(Flaw::Changes));
-    let mut more = Vec::new();
-    if remarks != Remarks::default() {
-        format::encode(&remarks, &mut more)?;
-    }
-    out[..8].copy_from_slice(&((start + more.len()) as u64 - 8).to_le_bytes());
-    out.splice(start..start, more);
-    Ok(out)
+    Ok(Some([first, out]))
 }
+
+/// Like the end of [`write`], for a large state. Either the clone or its decoded copy is in memory, and usually none of the bytes.
+fn stream<S: Service>(
+    first: &[u8],
+    state: S,
+    spool: &mut dyn Spool,
+    steps: &Steps,
+) -> Result<(), String> {
+    spool.write_all(first).map_err(|it| it.to_string())?;
+    format::stream(&state, &mut *spool, steps)?;
+    drop(state);
+    let skip = |spool: &mut dyn Spool| {
+        read_first_part(spool)
+            .map(drop)
+            .map_err(|it| it.to_string())
+    };
+    if !spool.rewind() {
+        return Ok(());
+    }
+    skip(spool)?;
+    if format::decode_stream::<S>(&mut *spool, steps).is_some() {
+        return Ok(());
+    }
+    spool.rewind();
+    skip(spool)?;
+    let mut bytes = Vec::new();
+    spool.read_to_end(&mut bytes).map_err(|it| it.to_string())?;
+    Reading::<S>::of(&bytes, steps)?.check_complete()
+}
+
+type Encoded = Chain<Cursor<Vec<u8>>, Cursor<Vec<u8>>>;
 
 /// A snapshot that is encoded by the thread that reads it.
 pub(super) struct Lazy<S>(
     Option<(Header, Remarks, S, Arc<Inspection>)>,
-    Cursor<Vec<u8>>,
+    Option<Encoded>,
 );
 
 impl<S> Lazy<S> {
-    pub(super) fn new(
+    pub(super) const fn new(
         header: Header,
         remarks: Remarks,
         state: S,
         inspection: Arc<Inspection>,
     ) -> Self {
-        Self(
-            Some((header, remarks, state, inspection)),
-            Cursor::default(),
-        )
+        Self(Some((header, remarks, state, inspection)), None)
     }
 }
 
 impl<S: Service> Read for Lazy<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some((header, remarks, state, inspection)) = self.0.take() {
-            let failed = |why| {
-                io::Error::other(format!(
-                    "the state cannot be encoded and decoded again: {why}"
-                ))
-            };
-            self.1 = Cursor::new(write(&header, remarks, state, &inspection).map_err(failed)?);
+            let parts = write(&header, remarks, state, &inspection).map_err(unsavable)?;
+            let [first, state] = parts.ok_or(io::ErrorKind::OutOfMemory)?.map(Cursor::new);
+            self.1 = Some(Read::chain(first, state));
         }
-        self.1.read(buffer)
+        self.1.as_mut().map_or(Ok(0), |it| it.read(buffer))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+    use std::io::Write;
+
+    use super::*;
+    use crate::machine::Machine;
+    use crate::{Context, Served};
+
+    #[derive(Default)]
+    struct Memory {
+        bytes: Cursor<Vec<u8>>,
+        passes: usize,
+    }
+
+    impl Read for Memory {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.bytes.read(buffer)
+        }
+    }
+
+    impl Write for Memory {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.bytes.write(bytes)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    impl Spool for Memory {
+        fn rewind(&mut self) -> bool {
+            self.bytes.set_position(0);
+            self.passes += 1;
+            true
+        }
+    }
+
+    #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+    struct Notes {
+        notes: HashMap<u64, String>,
+        #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+        lost: Option<u8>,
+        #[serde(
+            default,
+            deserialize_with = "borrow",
+            skip_serializing_if = "String::is_empty"
+        )]
+        borrowed: String,
+    }
+
+    /// This works only with bytes in memory.
+    fn borrow<'a, D: serde::Deserializer<'a>>(from: D) -> Result<String, D::Error> {
+        <&str>::deserialize(from).map(str::to_owned)
+    }
+
+    impl Service for Notes {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): (), _: &Context) {}
+    }
+
+    fn notes() -> Notes {
+        Notes {
+            notes: (0..5000)
+                .map(|it| (it, "x".repeat(it as usize % 200)))
+                .collect(),
+            ..Notes::default()
+        }
+    }
+
+    fn save(state: &Notes) -> io::Result<Memory> {
+        let (inspection, mut spool) = (Inspection::streaming(100), Memory::default());
+        let mut reader = Served::new(state.clone()).save_inspected(Arc::clone(&inspection))?;
+        assert!(reader.read(&mut [0]).is_err());
+        let result = inspection.take_stream().unwrap()(&mut spool, &inspection);
+        assert_eq!(inspection.flaw().is_some(), result.is_err());
+        assert_eq!(reader.read(&mut [0])?, 0);
+        result.map(|()| spool)
+    }
+
+    #[test]
+    fn a_stream_has_the_usual_format_and_is_checked_in_one_pass() {
+        let (state, mut served) = (notes(), Served::new(Notes::default()));
+        let spool = save(&state).unwrap();
+        assert_eq!(spool.passes, 1);
+        for load in [Served::load, Served::load_stream] {
+            load(&mut served, &mut &spool.bytes.get_ref()[..], &[]).unwrap();
+            assert!(*served == state);
+            served = Served::new(Notes::default());
+        }
+    }
+
+    #[test]
+    fn a_stream_that_loses_a_value_is_refused() {
+        let error = save(&Notes {
+            lost: Some(1),
+            ..notes()
+        })
+        .err()
+        .unwrap();
+        assert!(error.to_string().contains("`lost`"), "{error}");
+    }
+
+    #[test]
+    fn a_type_that_cannot_read_a_stream_gets_its_bytes() {
+        let state = Notes {
+            borrowed: "x".into(),
+            ..notes()
+        };
+        let (spool, mut served) = (save(&state).unwrap(), Served::new(Notes::default()));
+        let bytes = &spool.bytes.get_ref()[..];
+        assert!(served.load_stream(&mut &*bytes, &[]).is_err());
+        assert!(*served == Notes::default());
+        served.load(&mut &*bytes, &[]).unwrap();
+        assert!(*served == state);
     }
 }

@@ -27,17 +27,17 @@ pub(super) enum Shape<'a> {
 pub(super) struct Values<'a>(&'a [u8]);
 
 /// The sizes of the header of a value and of its own data, and the number of the values that it contains.
-struct Head {
-    header: usize,
-    data: usize,
-    parts: usize,
+pub(super) struct Head {
+    pub(super) header: usize,
+    pub(super) data: usize,
+    pub(super) parts: usize,
 }
 
 fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |all, &it| all << 8 | u64::from(it))
 }
 
-fn head(bytes: &[u8]) -> Option<Head> {
+pub(super) fn head(bytes: &[u8]) -> Option<Head> {
     let length = |size: usize| Some(number(bytes.get(1..=size)?) as usize);
     let (size, data, parts) = match Marker::from_u8(*bytes.first()?) {
         Marker::FixArray(count) => (0, 0, count.into()),
@@ -74,7 +74,7 @@ fn head(bytes: &[u8]) -> Option<Head> {
     })
 }
 
-const fn mix(number: u64) -> u64 {
+pub(super) const fn mix(number: u64) -> u64 {
     let mixed = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     (mixed ^ mixed >> 31).wrapping_add(0x9e37_79b9_7f4a_7c15)

@@ -85,9 +85,10 @@ impl HostDirectory {
             error,
         };
         let mut random = Random(Xoshiro256PlusPlus::seed_from_u64(settings.seed));
-        let snapshots =
+        let mut snapshots =
             Snapshots::open_with(files.clone(), random.id(), settings.limits.step_bytes)
                 .map_err(failed)?;
+        snapshots.large_bytes = settings.limits.large_state_bytes;
         let log = Log::open(files, settings.log_options(random.0.next_u64()))?;
         let mut about: About = match log.group(HOST).value(ABOUT) {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| failed(error.into()))?,
@@ -164,7 +165,7 @@ fn put(batch: &mut Batch, key: u8, value: &impl Serialize) {
 pub(super) struct Others {
     written: [Vec<u8>; 2],
     next_tick: u64,
-    /// Whether a change waits for the next tick.
+    /// Whether a change waits for a later tick.
     pub(super) is_due: bool,
 }
 

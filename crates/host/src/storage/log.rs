@@ -296,6 +296,8 @@ pub struct Log<F: Files = Directory> {
     newest_version: u32,
     /// The size of the values of all groups, with which each log file begins, in bytes.
     values_bytes: u64,
+    /// A higher limit, because of large snapshots.
+    pub(super) grown_bytes: u64,
     end: End<F::File>,
     kept: BTreeMap<u64, Kept>,
     /// How often a kept file was read.
@@ -323,8 +325,12 @@ impl<F: Files> Log<F> {
 
     /// Returns the size to which the log is limited, in bytes. With very many groups, this is more than
     /// [`Options::max_bytes`], because no compaction removes their values.
-    pub(crate) fn max_bytes(&self) -> u64 {
+    pub(crate) fn least_max_bytes(&self) -> u64 {
         self.options.max_bytes.max(8 * self.values_bytes)
+    }
+
+    pub(crate) fn max_bytes(&self) -> u64 {
+        self.least_max_bytes().max(self.grown_bytes)
     }
 
     /// Records where the log ends, so that the next start notices if its end is missing or damaged.

@@ -37,6 +37,8 @@ const CHECKSUM_BYTES: usize = 4;
 pub(crate) const PIECE_BYTES: usize = 256 * 1024;
 /// A snapshot is made durable in steps of this size, in bytes. A single large fsync would delay those of the log.
 pub(crate) const SYNC_BYTES: u64 = 4 << 20;
+/// A service with a larger encoding is saved and restored as a stream.
+pub(crate) const LARGE_BYTES: u64 = 64 << 20;
 
 /// The snapshots in a directory. All clones use the same directory.
 #[derive(Clone, Debug)]
@@ -46,6 +48,8 @@ pub struct Snapshots<F: Files = Directory> {
     /// of an earlier process.
     next: Arc<AtomicU64>,
     sync_bytes: u64,
+    /// See [`Limits::large_state_bytes`](crate::api::settings::Limits::large_state_bytes).
+    pub(crate) large_bytes: u64,
     /// The number of snapshots that are being written.
     writing: Arc<AtomicUsize>,
     /// The names of the complete files. Listing the directory for each new snapshot would take too long with many groups.
@@ -79,6 +83,7 @@ impl<F: Files> Snapshots<F> {
             files,
             next,
             sync_bytes,
+            large_bytes: LARGE_BYTES,
             writing: Arc::default(),
             complete: Arc::new(AssertUnwindSafe(Mutex::new(complete))),
             traffic: Traffic::default(),
@@ -142,6 +147,12 @@ impl<F: Files> Snapshots<F> {
             name,
             ..Checked::new(file, bytes)
         })
+    }
+
+    /// Like [`read`](Self::read). Returns `None` for a small snapshot, and after an error.
+    pub(crate) fn read_if_large(&self, group: GroupId, id: LogId) -> Option<impl Read + use<F>> {
+        let is_large = |it: &Checked<_>| it.rest > Some(self.large_bytes);
+        self.read(group, id).ok().filter(is_large)
     }
 
     /// Reads a whole snapshot. Returns its size, or the inner error if it is missing or damaged.
@@ -317,6 +328,10 @@ impl<F: Files> Partial<F> {
         self.snapshots.sync_bytes - self.size_bytes % self.snapshots.sync_bytes
     }
 
+    pub(crate) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_at(buffer, offset)
+    }
+
     /// Appends bytes to the file. If the disk is full, removes the spare file to make room. After an error, drop the file.
     pub(crate) fn append(&mut self, piece: &[u8]) -> io::Result<()> {
         let write = || self.file.write_at(piece, self.size_bytes);
@@ -374,6 +389,11 @@ impl<R> WithChecksum<R> {
             hasher: Hasher::new(),
             end: None,
         }
+    }
+
+    /// Returns the checksum, for content that takes another way.
+    pub(crate) const fn hasher(&mut self) -> &mut Hasher {
+        &mut self.hasher
     }
 
     pub(crate) fn is_finished(&self) -> bool {

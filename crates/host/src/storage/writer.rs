@@ -65,7 +65,7 @@ impl LogState {
     pub(crate) fn of(log: &Log<AnyFiles>) -> Self {
         Self {
             size_bytes: log.size_bytes(),
-            max_bytes: log.max_bytes(),
+            max_bytes: log.least_max_bytes(),
             reserve_bytes: log.reserve_bytes(),
             is_disk_full: log.is_disk_full(),
         }
@@ -174,6 +174,7 @@ impl Writer {
     }
 
     fn clean(&self, log: &mut Log<AnyFiles>, mut cleaning: Box<Cleaning<AnyFiles>>) -> LogOutcome {
+        log.grown_bytes = cleaning.grown_bytes;
         log.plan_reuse();
         let max_bytes = if log.is_disk_full() {
             // Every file that can go helps. Moving entries into kept files would free nothing.
@@ -181,7 +182,7 @@ impl Writer {
             cleaning.damaged.clear();
             2 * log.reserve_bytes()
         } else {
-            log.max_bytes()
+            cleaning.target_bytes
         };
         let (blocking, failure) = match log.clean_to(max_bytes, &mut cleaning) {
             Ok(blocking) => (blocking, None),

@@ -45,6 +45,7 @@ const NOT_LEADING: u8 = 13;
 const RELAY: u8 = 14;
 const CHECKUP: u8 = 15;
 const CLOCK: u8 = 16;
+const SAVING: u8 = 17;
 
 /// The first frame on a connection. The host that has opened the connection sends it. Later releases can add fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -143,6 +144,8 @@ pub(crate) enum Frame {
     Checkup(Bytes),
     /// The clock of the sender, in milliseconds since 1970.
     Clock(u64),
+    /// The sender is saving a large state. Meanwhile it accepts this number of bytes in a tick.
+    Saving(GroupId, u64),
 }
 
 /// What replicas tell each other so that their group can sleep.
@@ -226,6 +229,7 @@ impl Frame {
             Self::Checkup(_) => (CHECKUP, 0),
             Self::Epoch(epoch) => (EPOCH, epoch),
             Self::Clock(clock) => (CLOCK, clock),
+            Self::Saving(group, _) => (SAVING, group.0),
             Self::Sign(group, Sign::Sleep(..)) => (SLEEP, group.0),
             Self::Sign(group, Sign::Awake) => (AWAKE, group.0),
             Self::Sign(group, Sign::NotLeading) => (NOT_LEADING, group.0),
@@ -262,6 +266,7 @@ impl Frame {
                     out.put_u64_le(number);
                 }
             }
+            Self::Saving(_, bytes) => out.put_u64_le(*bytes),
             Self::Removed(_)
             | Self::Ping
             | Self::Unfit(_)
@@ -300,6 +305,7 @@ impl Frame {
             CHECKUP => Ok(Self::Checkup(content)),
             EPOCH if content.is_empty() => Ok(Self::Epoch(group.0)),
             CLOCK if content.is_empty() => Ok(Self::Clock(group.0)),
+            SAVING if content.len() == 8 => Ok(Self::Saving(group, content.get_u64_le())),
             AWAKE if content.is_empty() => Ok(Self::Sign(group, Sign::Awake)),
             NOT_LEADING if content.is_empty() => Ok(Self::Sign(group, Sign::NotLeading)),
             SLEEP if content.len() == 24 => {
@@ -333,6 +339,7 @@ impl Frame {
                 | Self::Needed(..)
                 | Self::Epoch(_)
                 | Self::Clock(_)
+                | Self::Saving(..)
                 | Self::Sign(..)
                 | Self::Alive(Life { is_unfit: true, .. })
         )
@@ -416,6 +423,7 @@ mod tests {
             Frame::Ping,
             Frame::Epoch(u64::MAX),
             Frame::Clock(u64::MAX),
+            Frame::Saving(GroupId(2), 7),
             Frame::Sign(
                 GroupId(2),
                 Sign::Sleep(

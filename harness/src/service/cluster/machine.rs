@@ -34,6 +34,7 @@ pub(crate) struct Climate {
     pub(crate) has_leases: bool,
     /// The limit of the logs, or `None` for the minimum of the builder.
     pub(crate) max_log_bytes: Option<u64>,
+    pub(crate) may_log_grow: bool,
     pub(crate) snapshot_padding: u64,
     /// The longest usual time of a job.
     pub(crate) job_time: Time,
@@ -66,6 +67,7 @@ impl Climate {
             has_names: dice.chance(500),
             has_leases: dice.chance(250),
             max_log_bytes: (!dice.chance(10)).then_some(SMALL_LOG_BYTES),
+            may_log_grow: false,
             snapshot_padding: [0, 3 << 10, 40 << 10][dice.position(3)],
             job_time: [MILLISECOND, 5 * MILLISECOND, 30 * MILLISECOND][dice.position(3)],
             latency: [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)],
@@ -106,6 +108,9 @@ impl Climate {
             receiving: 1,
             ..self.limits
         };
+        if self.limits.step_bytes <= 4 << 10 {
+            self.limits.large_state_bytes = 16;
+        }
     }
 
     pub(crate) fn begin_with_release(&mut self, features: Features) {

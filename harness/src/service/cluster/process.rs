@@ -105,6 +105,7 @@ impl Cluster<'_> {
         settings.limits.equal_timers = EQUAL_TIMERS;
         settings.clock = self.wall_clock(at);
         settings.max_log_bytes = climate.max_log_bytes.unwrap_or(settings.max_log_bytes);
+        settings.may_log_grow = climate.may_log_grow;
         if !machine.is_new {
             settings.features = climate.old_features;
         }

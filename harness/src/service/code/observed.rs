@@ -32,6 +32,7 @@ pub(crate) trait Subject: Send + Sync {
     fn flush(&self) -> io::Result<()>;
     fn snapshot(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>>;
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
+    fn restore_stream(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
     fn rules(&self) -> Option<Rules>;
     fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String>;
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String>;
@@ -73,6 +74,10 @@ impl<M: Machine> Subject for M {
 
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
         self.load(from, position)
+    }
+
+    fn restore_stream(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
+        self.load_stream(from, position)
     }
 
     fn rules(&self) -> Option<Rules> {
@@ -450,6 +455,21 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
     }
 
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
+        self.restore_by(from, position, false)
+    }
+
+    fn load_stream(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
+        self.restore_by(from, position, true)
+    }
+}
+
+impl<const DISK: bool> Wrapped<DISK> {
+    fn restore_by(
+        &mut self,
+        from: &mut dyn Read,
+        position: &[u8],
+        is_stream: bool,
+    ) -> io::Result<()> {
         let Self(it) = self;
         if !DISK {
             // After an error, a state in memory is incomplete. The checks of reads notice this value.
@@ -461,7 +481,10 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         from.read_exact(&mut head)?;
         let point = point_in(&head);
         let position = with_point(point, position);
-        it.subject.restore(from, &position)?;
+        match is_stream {
+            true => it.subject.restore_stream(from, &position)?,
+            false => it.subject.restore(from, &position)?,
+        }
         it.after_transaction(point, &position);
         let mut facts = it.history.lock();
         facts.restores += 1;

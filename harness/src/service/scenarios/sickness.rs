@@ -21,6 +21,12 @@ pub(super) fn hang(world: &mut World<'_>, at: usize, hook: Hook, group: u64) {
     });
 }
 
+fn leads_catalog(world: &World<'_>, at: usize) -> bool {
+    let host = world.cluster.machines[at].running.as_ref();
+    let catalog = host.and_then(|it| it.engine.describe_catalog());
+    catalog.is_some_and(|it| it.contains("role: Leader"))
+}
+
 fn lacks_replicas(world: &World<'_>) -> bool {
     world.has_problem(0, |it| {
         matches!(it, Problem::ReplicasMissing { count: 1, .. })
@@ -247,12 +253,9 @@ pub(super) fn the_catalog_leaves_a_full_disk(world: &mut World<'_>) {
     world.begin_placement(3);
     let id = create_with_data(world);
     world.heal();
-    let leads = |world: &World<'_>, at: usize| {
-        let host = world.cluster.machines[at].running.as_ref();
-        let catalog = host.and_then(|it| it.engine.describe_catalog());
-        catalog.is_some_and(|it| it.contains("role: Leader"))
-    };
-    let leader = (0..3).find(|&at| leads(world, at)).expect("it has one");
+    let leader = (0..3)
+        .find(|&at| leads_catalog(world, at))
+        .expect("it has one");
     world.cluster.machines[leader].fill_disk(FOREVER);
     while !world.has_problem(leader, |it| *it == Problem::DiskFull) {
         assert!(world.now() < 600 * SECOND, "the disk does not fill");
@@ -260,7 +263,7 @@ pub(super) fn the_catalog_leaves_a_full_disk(world: &mut World<'_>) {
         world.pass(SECOND / 10);
     }
     world.wait_until("the catalog keeps its leader", 5 * SECOND, |it| {
-        !leads(it, leader)
+        !leads_catalog(it, leader)
     });
 }
 
@@ -413,4 +416,62 @@ pub(super) fn verify_does_not_wait_for_a_hanging_replica(world: &mut World<'_>) 
         (result.same, result.unknown),
         (vec![name(other)], vec![name(sick)])
     );
+}
+
+/// The sick host never learns of the new one, and so sends it no keepalives. It still answers the groups that the new one leads.
+pub(super) fn a_new_host_notices_one_that_was_already_sick(world: &mut World<'_>) {
+    world.prepare_placement(3, 4, 3..=3);
+    world.begin_placement(3);
+    create_with_data(world);
+    world.heal();
+    world.cluster.machines[2].hangs_until = FOREVER;
+    world.operator.broken = Some(2);
+    world.begin_change(Some(3), None);
+    world.wait_for_roles();
+    let lead = world.complete_on(3, |it| async move { it.transfer_leader(name(3)).await });
+    assert_eq!(lead, Ok(()));
+    world.pass(5 * SECOND);
+    let hosts = world.report(3).hosts;
+    let sick = hosts
+        .iter()
+        .find(|it| it.name == name(2))
+        .expect("it is a member");
+    assert!(!sick.is_reachable || sick.is_sick, "{sick:?}");
+    world.operator.broken = None;
+}
+
+pub(super) fn the_log_of_a_hanging_disk_does_not_grow_with_restarts_of_others(
+    world: &mut World<'_>,
+) {
+    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    world.prepare_placement(5, 5, 3..=3);
+    world.begin_placement(5);
+    world.heal();
+    world.cluster.machines[2].hangs_until = FOREVER;
+    for _ in 0..150 {
+        restart(world, 4);
+        world.pass(SECOND / 4);
+    }
+}
+
+/// Such a host learns of no change of the members, so it could not carry one out in the catalog.
+pub(super) fn the_catalog_leaves_a_host_whose_first_group_takes_no_entries(world: &mut World<'_>) {
+    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    world.heal();
+    let leader = (0..3)
+        .find(|&at| leads_catalog(world, at))
+        .expect("it has one");
+    for hook in [Hook::Snapshot, Hook::Flush] {
+        world.cluster.machines[leader].add_defect(Defect {
+            group: Some(FIRST),
+            ..Defect::new(hook, Mishap::Fails, FOREVER)
+        });
+    }
+    while leads_catalog(world, leader) {
+        assert!(world.now() < 90 * SECOND, "the catalog keeps its leader");
+        world.write((leader + 1) % 3, FIRST, 1 << 10);
+        world.pass(SECOND / 5);
+    }
 }

@@ -191,8 +191,9 @@ fn count_set_aside(world: &mut World<'_>, at: usize, id: u64) -> Option<u64> {
         content.expect("the state is set aside"),
         world.cluster.climate.first,
     );
-    let restored = world.operate(|_, console| console.test_backup(id, sort, &content));
-    restored.ok().map(|it| it.count)
+    // The simulated database fails now and then.
+    let mut restore = || world.operate(|_, console| console.test_backup(id, sort, &content));
+    (0..20).find_map(|_| restore().ok()).map(|it| it.count)
 }
 
 /// The operator deletes the child before or after the recovery of the parent.

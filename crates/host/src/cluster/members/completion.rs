@@ -77,7 +77,11 @@ impl MemberCall {
             return Some(Err(WriteError::Stopped));
         }
         if self.is_reversed(groups.wanted()) {
-            return Some(Err(WriteError::Cancelled));
+            // Another call for the same removal can have taken it back.
+            return Some(Err(match self.is_needed(groups.wanted(), placed) {
+                true => WriteError::TooFewHosts,
+                false => WriteError::Cancelled,
+            }));
         }
         // No group can have a replica whose name the cluster has never recorded.
         let mut known = groups.wanted().members.known.values();
@@ -115,6 +119,15 @@ impl MemberCall {
             (true, false) => Obstacle::Groups(incomplete),
         });
         None
+    }
+
+    fn is_needed(&self, wanted: &Wanted, placed: &dyn PlacedGroups) -> bool {
+        let name = self.change.remove.as_ref();
+        name.filter(|_| self.change.add.is_none())
+            .is_some_and(|name| {
+                let others = wanted.members.wanted.iter().filter(|it| *it != name);
+                placed.needs(name, &others.filter(|it| wanted.stays(it)).collect())
+            })
     }
 
     fn is_reversed(&self, wanted: &Wanted) -> bool {

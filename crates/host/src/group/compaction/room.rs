@@ -67,6 +67,11 @@ impl Compaction {
         storage.room_of(id).saturating_sub(charged)
     }
 
+    /// Like [`room_of`](Self::room_of), for a leader in this tick.
+    fn paced_room_of(&self, id: GroupId, groups: &Groups, storage: &Storage) -> u64 {
+        (self.room_of(id, groups, storage)).min(self.large.allowance_left(id, storage))
+    }
+
     pub(crate) const fn pause_writes(&mut self, is_paused: bool) {
         self.room.is_paused = is_paused;
     }
@@ -80,7 +85,8 @@ impl Compaction {
             || storage.used_bytes() + self.charged_bytes(id) + groups.len() as u64 * GROUP_BYTES;
         let may_probe =
             self.room.probes.contains(&id) && needed() < storage.max_bytes().saturating_mul(15) / 8;
-        self.room_of(id, groups, storage).max(may_probe.into())
+        self.paced_room_of(id, groups, storage)
+            .max(may_probe.into())
     }
 
     /// Decides whether a follower takes a message from its leader. If not, the leader sends its entries again.
@@ -123,7 +129,7 @@ impl Compaction {
         storage: &Storage,
     ) -> Option<GroupId> {
         self.room.queued.front().filter(|_| !self.room.is_paused)?;
-        let has_room = |&id| self.room_of(id, groups, storage) > 0;
+        let has_room = |&id| self.paced_room_of(id, groups, storage) > 0;
         let is_catalog_next =
             || groups.get(CATALOG).is_some_and(|it| it.is_queued) && has_room(&CATALOG);
         let position = (storage.room() > 0 || is_catalog_next())

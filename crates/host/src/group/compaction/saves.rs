@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, mem};
 
@@ -17,12 +18,9 @@ use crate::api::problem::Operation;
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
 use crate::jobs::{Queue, TypedJob};
-use crate::machine::{Applier, Flaw, Inspection, Purpose, Saved, Saving};
+use crate::machine::{Applier, Flaw, Inspection, Pace, Purpose, Saved, Saving, pause_after};
 use crate::membership::ReplicaKey;
-use crate::node::tuning::{
-    HANGING_TICKS, MAX_HANGING_SAVES, MAX_SAVE_PAUSE_TICKS, MAX_SAVES, SAVE_PAUSE_FACTOR,
-    STUCK_TICKS,
-};
+use crate::node::tuning::{HANGING_TICKS, MAX_HANGING_SAVES, MAX_SAVES, STUCK_TICKS};
 use crate::storage::log::GroupId;
 use crate::storage::{Replacement, Storage, Written};
 
@@ -59,23 +57,37 @@ pub(super) struct Saves {
 }
 
 impl Saves {
-    pub(super) fn tick(&mut self, now: u64) {
-        for save in self.running.values_mut() {
-            let steps = save.inspection.steps.get();
-            if mem::replace(&mut save.steps, steps) != steps {
-                (save.progressed, save.encoding_ticks) = (now, save.encoding_ticks + 1);
-            }
-        }
-    }
-
     pub(super) fn has_waiting(&self) -> bool {
         !self.wanted.is_empty()
     }
 
-    /// Returns whether a group writes a large snapshot that makes progress. Moving its entries instead would delay all writers.
-    pub(super) fn is_worth_waiting(&self, id: GroupId, now: u64) -> bool {
-        let save = self.running.get(&id);
-        save.is_some_and(|it| it.syncs > 0 && now - it.progressed < STUCK_TICKS)
+    pub(super) fn is_under_way(&self, id: GroupId) -> bool {
+        self.running.contains_key(&id) || self.wanted.contains_key(&id)
+    }
+
+    /// Returns the sizes of the unfinished snapshots of states in memory.
+    pub(super) fn progress(&self) -> Vec<(GroupId, u64)> {
+        let in_memory = self
+            .running
+            .iter()
+            .filter(|it| !it.1.applier.replica.has_disk());
+        in_memory
+            .map(|(&id, it)| (id, it.inspection.written_bytes()))
+            .collect()
+    }
+
+    /// Returns the groups whose saves are running, and do not hang.
+    pub(super) fn working(&self, now: u64) -> impl Iterator<Item = GroupId> {
+        let working = self.running.iter().filter(move |it| !it.1.is_hanging(now));
+        working.map(|it| *it.0)
+    }
+
+    /// Returns those that have taken more than a tick, with their ticks.
+    pub(super) fn lasting(&self, now: u64) -> impl Iterator<Item = (GroupId, u64)> {
+        let all = self
+            .working(now)
+            .map(move |id| (id, now - self.running[&id].since));
+        all.filter(|it| it.1 > 1)
     }
 
     pub(super) fn hanging(&self, now: u64) -> impl Iterator<Item = GroupId> {
@@ -106,6 +118,41 @@ impl Saves {
 }
 
 impl Compaction {
+    pub(super) fn tick_saves(&mut self, now: u64, storage: &Storage) {
+        for (&id, save) in &self.saves.running {
+            let yields = self.yields(id, storage);
+            save.inspection.yields.store(yields, Ordering::Relaxed);
+        }
+        for save in self.saves.running.values_mut() {
+            let steps = save.inspection.steps.get();
+            if mem::replace(&mut save.steps, steps) != steps {
+                (save.progressed, save.encoding_ticks) = (now, save.encoding_ticks + 1);
+            }
+        }
+    }
+
+    /// Returns whether the snapshot of a group has to pause for the writes of the log.
+    fn yields(&self, id: GroupId, storage: &Storage) -> bool {
+        storage.is_in_use()
+            && storage.is_limited
+            && !storage.is_disk_full()
+            && storage.has_spare_room(self.charged_bytes(id))
+    }
+
+    /// Returns whether a group writes a large snapshot that makes progress, or waits for its turn. Moving its entries instead would delay
+    /// all writers.
+    pub(super) fn is_worth_waiting(&self, id: GroupId, now: u64) -> bool {
+        let Some(save) = self.saves.running.get(&id) else {
+            return self.large.is_waiting(id);
+        };
+        match self.is_large(id) {
+            true => !save.is_hanging(now),
+            false => {
+                (save.syncs > 0 || save.encoding_ticks > 1) && now - save.progressed < STUCK_TICKS
+            }
+        }
+    }
+
     pub(crate) fn is_hanging(&self, id: GroupId, now: u64) -> bool {
         let save = self.saves.running.get(&id);
         save.is_some_and(|it| it.is_hanging(now))
@@ -132,7 +179,7 @@ impl Compaction {
         while let Some(id) = self.saves.next(now) {
             if let Some((purpose, group)) = self.saves.wanted.remove(&id).zip(groups.get_mut(id)) {
                 let (applier, leave) = (Arc::clone(&group.applier), self.leave_of(group));
-                let inspection = Arc::<Inspection>::default();
+                let inspection = Inspection::streaming(self.settings.limits.large_state_bytes);
                 group.is_untried = false;
                 let save = Save {
                     applier: Arc::clone(&applier),
@@ -165,25 +212,23 @@ impl Compaction {
         now: u64,
         storage: &Storage,
     ) {
-        let yields = storage.is_in_use()
-            && storage.is_limited
-            && !storage.is_disk_full()
-            && storage.has_spare_room(self.charged_bytes(key.group));
+        let yields = self.yields(key.group, storage);
         let Some(save) = self.saves.running.get_mut(&key.group) else {
             return;
         };
         (save.progressed, save.work) = (now, save.work + took);
         let (tick, mut queue) = (self.settings.tick(), Queue::Background);
-        let syncs = saving.written_bytes() / self.settings.limits.step_bytes;
+        let syncs = save.inspection.written_bytes() / self.settings.limits.step_bytes;
         if mem::replace(&mut save.syncs, syncs) < syncs {
-            let pause = mem::take(&mut save.work).mul_f64(SAVE_PAUSE_FACTOR);
+            let pause = pause_after(mem::take(&mut save.work), tick);
             if yields {
-                queue = Queue::After(pause.min(MAX_SAVE_PAUSE_TICKS * tick));
+                queue = Queue::After(pause);
             }
         }
         let applier = Arc::clone(&save.applier);
         self.jobs.push(TypedJob::new(queue, move |worker| {
-            let report = applier.write(saving, tick, worker.now);
+            let (now, pause) = (worker.now, worker.pause);
+            let report = applier.write(saving, &Pace { tick, now, pause });
             (worker.report)(CompactionDone::Save(key, report));
         }));
     }
@@ -198,6 +243,13 @@ impl Compaction {
     ) {
         let id = key.group;
         let save = self.saves.running.remove(&id);
+        if let Some(save) = save
+            .as_ref()
+            .filter(|it| saved.is_ok() && !it.applier.replica.has_disk())
+        {
+            let ticks = Some(groups.now() - save.since);
+            self.note_size(id, save.inspection.written_bytes(), ticks, storage);
+        }
         let (purpose, flaw) = save.map_or((Purpose::Log, None), |it| {
             (it.purpose, it.inspection.flaw())
         });

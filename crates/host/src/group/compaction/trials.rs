@@ -1,9 +1,9 @@
 //! The trial encodings of services. They find a state that cannot be saved, or that changes in its encoding, long before the log is full.
 //!
-//! A job tries the groups that have applied commands, one after the other. A pause follows that is much longer than the job.
+//! A job tries the groups that have applied commands, one after the other. A pause follows that is much longer than the job. A large
+//! state can be decoded only from a file, so its trial ends with a snapshot.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,16 +11,14 @@ use super::{Compaction, CompactionDone};
 use crate::api::problem::{Operation, Problem};
 use crate::group::groups::Groups;
 use crate::jobs::{Queue, TypedJob};
-use crate::machine::{Flaw, Purpose};
+use crate::machine::{Flaw, Purpose, Trial};
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{
-    BUSY_ENTRIES, BUSY_TRIAL_PAUSE_FACTOR, LOST_TRIAL_TICKS, MAX_GROUP_PROBLEMS, MAX_TRIALS,
-    TRIAL_PAUSE_FACTOR, TRIAL_TICKS,
+    BUSY_ENTRIES, BUSY_TRIAL_PAUSE_FACTOR, LARGE_TRIAL_FACTOR, LOST_TRIAL_TICKS,
+    MAX_GROUP_PROBLEMS, MAX_TRIALS, TRIAL_PAUSE_FACTOR, TRIAL_TICKS,
 };
+use crate::storage::Storage;
 use crate::storage::log::GroupId;
-
-/// The result of the encoding of one state.
-pub(crate) type Tried = (ReplicaKey, io::Result<()>, Option<Flaw>);
 
 #[derive(Default)]
 pub(super) struct Trials {
@@ -93,17 +91,33 @@ impl Compaction {
             }));
     }
 
-    pub(super) fn tried(&mut self, results: Vec<Tried>, took: Duration, groups: &mut Groups) {
+    pub(super) fn tried(
+        &mut self,
+        results: Vec<Trial>,
+        mut took: Duration,
+        groups: &mut Groups,
+        storage: &Storage,
+    ) {
+        if results.iter().any(|it| matches!(it.result, Ok(Some(_)))) {
+            took *= LARGE_TRIAL_FACTOR;
+        }
+        let now = groups.now();
         let ticks = took.div_duration_f64(self.settings.tick());
         let pause = |factor: f64| TRIAL_TICKS.max((factor * ticks) as u64);
         self.trials.next = groups.now() + pause(TRIAL_PAUSE_FACTOR);
         self.trials.busy_ticks_left = pause(BUSY_TRIAL_PAUSE_FACTOR);
-        for (key, result, flaw) in results {
+        for Trial { key, result, flaw } in results {
             let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
                 continue;
             };
             match result {
-                Ok(()) => self.trials.note(key, flaw, groups),
+                Ok(None) => self.trials.note(key, flaw, groups),
+                Ok(Some(bytes)) => {
+                    self.note_size(key.group, bytes, None, storage);
+                    if !self.keeps_entries(group) {
+                        self.want_in_turn(group, now);
+                    }
+                }
                 Err(error) if matches!(flaw, Some(Flaw::Unsavable)) => {
                     group.save_failed(Purpose::Log, Operation::Snapshot, error.to_string());
                     group.is_unsavable = true;

@@ -74,7 +74,7 @@ impl<M: Machine> Replica<M> {
         let (has_entries, from) = Self::detect_backup(from)?;
         match has_entries {
             true => self.load_with_entries(from)?,
-            false => self.load(from, &replicas, None)?,
+            false => self.load(from, &replicas, None, M::load)?,
         }
         (self.state.replicas, self.state.directed) = (replicas, None);
         Ok(())
@@ -95,7 +95,7 @@ impl<M: Machine> Replica<M> {
             // The entries may continue a split, so this keeps the whole state.
             let (mut state, mut snapshot) = (State::default(), from.by_ref().take(size));
             state.read(&mut snapshot)?;
-            self.install(state, snapshot)?;
+            self.install(state, snapshot, M::load)?;
         }
         while let Some(size) = read_word(&mut from)? {
             let mut message = Vec::new();

@@ -54,6 +54,6 @@ impl<M: Machine> Replica<M> {
             (index, state.directed_mut().split) = (split.index, Some(split));
         }
         state.last_applied = LogId::new(1, index);
-        self.install(state, from)
+        self.install(state, from, M::load)
     }
 }

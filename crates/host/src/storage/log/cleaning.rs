@@ -21,6 +21,9 @@ pub(crate) struct Cleaning<F: Files> {
     pub(crate) damaged: BTreeSet<FileId>,
     /// Whether entries are copied for this. The last attempt may have failed a moment ago.
     pub(crate) copies_damaged: bool,
+    /// The limit to which the log has grown, and the size to which it is cleaned.
+    pub(crate) grown_bytes: u64,
+    pub(crate) target_bytes: u64,
     /// No further kept file begins after this number of bytes.
     remaining_bytes: u64,
     /// The first log file that has begun during this cleaning.
@@ -34,6 +37,8 @@ impl<F: Files> Cleaning<F> {
             stuck,
             damaged: BTreeSet::new(),
             copies_damaged: true,
+            grown_bytes: 0,
+            target_bytes: 0,
             remaining_bytes: max_kept_bytes,
             first_new: None,
             draft: None,

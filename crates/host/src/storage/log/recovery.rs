@@ -48,6 +48,7 @@ impl<F: Files> Log<F> {
             first_number: 1,
             newest_version: VERSION,
             values_bytes: 0,
+            grown_bytes: 0,
             end: End::missing(),
             kept: BTreeMap::new(),
             kept_loads: 0,

@@ -1,0 +1,251 @@
+//! What a host does about states that take long to save.
+//!
+//! * The limit of the log grows with the snapshots, so that saving takes a fixed share of the disk (Thesis 5.1.2).
+//! * Cleaning begins early, and the replicas of a group take turns. So a majority works at full speed.
+//! * If the log still fills during a save, the writers are slowed down more and more, so that the rest of its room lasts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use almadia::NodeId;
+
+use super::{Compaction, CompactionDone};
+use crate::group::groups::Groups;
+use crate::group::running::RunningGroup;
+use crate::jobs::TypedJob;
+use crate::machine::Purpose;
+use crate::membership::host_node;
+use crate::node::tuning::{
+    BRAKE_TICKS, LOG_GROWTH, MAX_SAVE_WAIT_TICKS, SAVE_RANK_TICKS, SAVING_TICKS, SPACE_TICKS,
+};
+use crate::storage::Storage;
+use crate::storage::log::GroupId;
+use crate::transport::{Frame, Transport};
+
+#[derive(Clone, Copy, Default)]
+struct Size {
+    bytes: u64,
+    /// The duration of the last save.
+    ticks: u64,
+    /// The value of [`Storage::appended_bytes`] when the size was measured.
+    appended_bytes: u64,
+}
+
+/// A save that waits for those of other replicas.
+struct Wait {
+    since: u64,
+    /// The last tick at which another replica was saving.
+    free_from: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Large {
+    /// The snapshots of the states in memory that were saved during the last few turns of the log, and their total size.
+    sizes: BTreeMap<GroupId, Size>,
+    total_bytes: u64,
+    has_large: bool,
+    /// The free space and the size of the disk, and the tick of the next measurement.
+    space: Option<(u64, u64)>,
+    next_measurement: u64,
+    waiting: BTreeMap<GroupId, Wait>,
+    /// The hosts that are saving each group, with the tick of their news and the bytes that they accept in a tick.
+    others: BTreeMap<GroupId, BTreeMap<NodeId, (u64, u64)>>,
+    /// The bytes that this host accepts in a tick, if that is limited. The same for the groups whose majority accepts less.
+    allowance: Option<u64>,
+    group_allowances: BTreeMap<GroupId, u64>,
+    /// The value of [`Storage::appended_bytes`] at the last tick, and the ticks of this save that have used up their allowance.
+    appended_bytes: u64,
+    braked_ticks: u64,
+}
+
+impl Large {
+    /// Returns the number of bytes that a leader may still append in this tick.
+    pub(super) fn allowance_left(&self, id: GroupId, storage: &Storage) -> u64 {
+        let of_group = self.group_allowances.get(&id).copied();
+        match of_group.into_iter().chain(self.allowance).min() {
+            Some(allowance) if !storage.is_catalog(id) && !planted!(WritersUnbraked) => {
+                allowance.saturating_sub(storage.appended_bytes() - self.appended_bytes)
+            }
+            Some(_) | None => u64::MAX,
+        }
+    }
+
+    pub(super) fn is_waiting(&self, id: GroupId) -> bool {
+        self.waiting.contains_key(&id)
+    }
+
+    pub(super) const fn measured(&mut self, space: Option<(u64, u64)>, now: u64) {
+        (self.space, self.next_measurement) = (space, now + SPACE_TICKS);
+    }
+}
+
+/// Returns the largest allowance that a majority has. `saving` contains the hosts that have reported theirs.
+fn allowance_of_majority(group: &RunningGroup, saving: &BTreeMap<NodeId, (u64, u64)>) -> u64 {
+    let of = |id| saving.get(&host_node(id)).map_or(u64::MAX, |it| it.1);
+    let members = group.raft.node().membership();
+    let all = saving.values().map(|it| it.1).chain([u64::MAX]);
+    let possible = all.filter(|&it| members.has_quorum(|id| of(id) >= it));
+    possible.max().unwrap_or(u64::MAX)
+}
+
+impl Compaction {
+    pub(super) fn is_large(&self, id: GroupId) -> bool {
+        let size = self.large.has_large.then(|| self.large.sizes.get(&id));
+        (size.flatten()).is_some_and(|it| it.bytes > self.settings.limits.large_state_bytes)
+    }
+
+    /// Records the size of a snapshot. While it is written, `ticks` is `None`, and its size is only a lower bound.
+    pub(super) fn note_size(
+        &mut self,
+        id: GroupId,
+        bytes: u64,
+        ticks: Option<u64>,
+        storage: &Storage,
+    ) {
+        let size = self.large.sizes.entry(id).or_default();
+        let bytes = if ticks.is_some() {
+            bytes
+        } else {
+            bytes.max(size.bytes)
+        };
+        self.large.total_bytes = self.large.total_bytes - size.bytes + bytes;
+        self.large.has_large |= bytes > self.settings.limits.large_state_bytes;
+        *size = Size {
+            bytes,
+            ticks: ticks.unwrap_or(size.ticks),
+            appended_bytes: storage.appended_bytes(),
+        };
+    }
+
+    /// Forgets the groups that have left, and those that no longer write.
+    pub(super) fn review_sizes(&mut self, groups: &Groups, storage: &Storage) {
+        let sizes = &mut self.large.sizes;
+        let oldest =
+            (storage.appended_bytes()).saturating_sub(storage.max_bytes().saturating_mul(3));
+        sizes.retain(|&id, it| groups.contains(id) && it.appended_bytes >= oldest);
+        let all = || sizes.values().map(|it| it.bytes);
+        self.large.total_bytes = all().sum();
+        self.large.has_large = all().any(|it| it > self.settings.limits.large_state_bytes);
+    }
+
+    /// Requests a save that makes room in the log. A large one waits for its turn.
+    pub(super) fn want_in_turn(&mut self, group: &RunningGroup, now: u64) {
+        let id = group.id();
+        if !self.is_large(id) || self.saves.is_under_way(id) || planted!(SavesAtOnce) {
+            return self.want(group, Purpose::Log);
+        }
+        self.large.waiting.entry(id).or_insert(Wait {
+            since: now,
+            free_from: now,
+        });
+    }
+
+    /// Records that another host is saving a large state, and accepts this number of bytes in a tick.
+    pub(crate) fn note_saving(&mut self, id: GroupId, host: NodeId, allowance: u64, now: u64) {
+        let saving = self.large.others.entry(id).or_default();
+        saving.insert(host, (now, allowance));
+    }
+
+    pub(super) fn tick_large(
+        &mut self,
+        groups: &Groups,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) {
+        let now = groups.now();
+        for (id, bytes) in self.saves.progress() {
+            self.note_size(id, bytes, None, storage);
+        }
+        let limit = self.wanted_limit(now, storage);
+        storage.grow(limit, self.large.has_large);
+        self.large.others.retain(|_, saving| {
+            saving.retain(|_, it| now - it.0 <= SAVING_TICKS);
+            !saving.is_empty()
+        });
+        self.begin_turns(groups, storage);
+        self.brake(groups, storage);
+        if self.large.has_large {
+            let allowance = self.large.allowance.unwrap_or(u64::MAX);
+            let saving = self.saves.working(now).filter(|&id| self.is_large(id));
+            for group in saving.filter_map(|id| groups.get(id)) {
+                for to in group.raft.node().membership().members() {
+                    transport.send(to, Frame::Saving(group.id(), allowance));
+                }
+            }
+        }
+    }
+
+    /// The log can reach twice its limit, so it takes at most half of the space that the next snapshots leave.
+    fn wanted_limit(&mut self, now: u64, storage: &Storage) -> u64 {
+        let (large, settings) = (&mut self.large, &self.settings);
+        let wanted = large.total_bytes.saturating_mul(LOG_GROWTH);
+        if !settings.may_log_grow || wanted <= settings.max_log_bytes {
+            return 0;
+        }
+        if now >= large.next_measurement {
+            large.next_measurement = u64::MAX;
+            let snapshots = Arc::clone(&storage.snapshots);
+            self.jobs.push(TypedJob::background(move || {
+                Some(CompactionDone::Space(snapshots.space_bytes()))
+            }));
+        }
+        large.space.map_or(0, |(free, size)| {
+            let needed = (settings.min_free_bytes(size)).saturating_add(2 * large.total_bytes);
+            wanted.min(
+                free.saturating_add(storage.size_bytes())
+                    .saturating_sub(needed)
+                    / 4,
+            )
+        })
+    }
+
+    fn begin_turns(&mut self, groups: &Groups, storage: &Storage) {
+        let now = groups.now();
+        let is_urgent =
+            storage.is_disk_full() || storage.size_bytes() > storage.max_bytes() / 4 * 5;
+        let mut due = Vec::new();
+        self.large.waiting.retain(|&id, wait| {
+            let Some(group) = groups.get(id).filter(|_| !self.saves.is_under_way(id)) else {
+                return false;
+            };
+            if self.large.others.contains_key(&id) {
+                wait.free_from = now;
+            }
+            // All replicas fill their logs at the same moment.
+            let (node, members) = (group.raft.node(), group.raft.node().membership().members());
+            let rank = members.into_iter().filter(|&it| it < node.id()).count() as u64;
+            let is_due = is_urgent
+                || now - wait.free_from > rank * SAVE_RANK_TICKS
+                || now - wait.since > MAX_SAVE_WAIT_TICKS;
+            due.extend(is_due.then_some(group));
+            !is_due
+        });
+        due.into_iter().for_each(|it| self.want(it, Purpose::Log));
+    }
+
+    /// Divides the free part of the log among the ticks that a save may still take.
+    fn brake(&mut self, groups: &Groups, storage: &Storage) {
+        let (large, now) = (&mut self.large, groups.now());
+        let used = storage.appended_bytes() - large.appended_bytes;
+        large.appended_bytes = storage.appended_bytes();
+        large.braked_ticks += u64::from(large.allowance.is_some_and(|it| used >= it));
+        let expected = |(id, ticks): (GroupId, u64)| {
+            let last = large.sizes.get(&id).map_or(0, |it| it.ticks);
+            last.saturating_sub(ticks)
+        };
+        let is_filling = storage.is_limited && storage.used_bytes() > storage.max_bytes();
+        let remaining = self.saves.lasting(now).map(expected).min();
+        large.allowance = remaining.filter(|_| is_filling).map(|remaining| {
+            // The longer a save has already kept the writers waiting, the longer it can still take.
+            2 * storage.room() / (BRAKE_TICKS + remaining + 3 * large.braked_ticks) + 1
+        });
+        if large.allowance.is_none() {
+            large.braked_ticks = 0;
+        }
+        let of_group = |(&id, saving): (&GroupId, _)| {
+            let allowance = allowance_of_majority(groups.get(id)?, saving);
+            (allowance < u64::MAX).then_some((id, allowance))
+        };
+        large.group_allowances = large.others.iter().filter_map(of_group).collect();
+    }
+}

@@ -1,0 +1,143 @@
+//! The way of a large state of a service into its file.
+//!
+//! serde cannot pause an encoding, so a reader would need all its bytes in memory. Such a reader returns an error instead, and leaves a
+//! [`Stream`] in its [`Inspection`]. The stream writes the rest of the content in one call.
+
+use std::io::{self, Read, Write};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::service::{Inspection, Spool, Stream};
+use crate::node::tuning::{MAX_SAVE_PAUSE_TICKS, SAVE_PAUSE_FACTOR};
+use crate::storage::files::AnyFiles;
+use crate::storage::snapshots::Partial;
+
+/// What a job that writes a snapshot can learn and do.
+pub(crate) struct Pace<'a> {
+    pub(crate) tick: Duration,
+    pub(crate) now: &'a dyn Fn() -> Instant,
+    pub(crate) pause: &'a dyn Fn(Duration),
+}
+
+/// Returns the pause after an fsync of a snapshot, if the work since the last one has taken this time.
+pub(crate) fn pause_after(work: Duration, tick: Duration) -> Duration {
+    work.mul_f64(SAVE_PAUSE_FACTOR)
+        .min(MAX_SAVE_PAUSE_TICKS * tick)
+}
+
+pub(super) struct ToFile<'a> {
+    pub(super) file: &'a mut Partial<AnyFiles>,
+    pub(super) checksum: &'a mut crc32fast::Hasher,
+    pub(super) inspection: &'a Inspection,
+    pub(super) pace: &'a Pace<'a>,
+    pub(super) check_running: &'a dyn Fn() -> io::Result<()>,
+}
+
+struct FileSpool<'a> {
+    to: ToFile<'a>,
+    start: u64,
+    /// The position of the next read.
+    offset: u64,
+    paused_at: Instant,
+    /// The first error of the disk. It says nothing about the state.
+    error: Option<io::Error>,
+}
+
+impl ToFile<'_> {
+    pub(super) fn run(self, stream: Stream) -> io::Result<()> {
+        let (start, paused_at) = (self.file.size_bytes(), (self.pace.now)());
+        let mut spool = FileSpool {
+            to: self,
+            start,
+            offset: start,
+            paused_at,
+            error: None,
+        };
+        let inspection = spool.to.inspection;
+        let result = stream(&mut spool, inspection);
+        spool.error.map_or(result, |error| {
+            spool.to.inspection.conclude(None);
+            Err(error)
+        })
+    }
+}
+
+impl FileSpool<'_> {
+    fn attempt<T>(&mut self, work: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
+        if self.error.is_none() {
+            match (self.to.check_running)().and_then(|()| work(self)) {
+                Ok(value) => return Ok(value),
+                Err(error) => self.error = Some(error),
+            }
+        }
+        Err(io::ErrorKind::Other.into())
+    }
+}
+
+impl Write for FileSpool<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.attempt(|Self { to, paused_at, .. }| {
+            let until_sync = to.file.bytes_until_sync();
+            let piece = &bytes[..bytes.len().min(until_sync as usize)];
+            to.file.append(piece)?;
+            to.checksum.update(piece);
+            to.inspection.set_written(to.file.size_bytes());
+            if piece.len() as u64 == until_sync {
+                if to.inspection.yields.load(Ordering::Relaxed) {
+                    (to.pace.pause)(pause_after((to.pace.now)() - *paused_at, to.pace.tick));
+                }
+                *paused_at = (to.pace.now)();
+            }
+            Ok(piece.len())
+        })
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Read for FileSpool<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.attempt(|Self { to, offset, .. }| {
+            let length = (to.file.size_bytes() - *offset).min(buffer.len() as u64) as usize;
+            to.file.read_at(&mut buffer[..length], *offset)?;
+            to.inspection.steps.add();
+            *offset += length as u64;
+            Ok(length)
+        })
+    }
+}
+
+impl Spool for FileSpool<'_> {
+    fn rewind(&mut self) -> bool {
+        self.offset = self.start;
+        true
+    }
+}
+
+/// Only counts the bytes.
+pub(super) struct Counting(pub(super) u64);
+
+impl Write for Counting {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Read for Counting {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Ok(0)
+    }
+}
+
+impl Spool for Counting {
+    fn rewind(&mut self) -> bool {
+        false
+    }
+}

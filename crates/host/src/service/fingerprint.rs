@@ -1,0 +1,152 @@
+//! A hash of an encoded value that arrives in pieces. The order of lists and maps does not change it, because that of a `HashMap` changes.
+//!
+//! Equal fingerprints mean that `structure` would find no difference. So a large state is checked without keeping its bytes.
+
+use std::io::{self, Read, Write};
+
+use rmp::Marker;
+
+use super::value::{hash_of, head, mix};
+
+/// Longer texts are hashed with CRC-32, which is much faster for them.
+const SHORT_BYTES: usize = 32;
+
+#[derive(Default, PartialEq)]
+pub(super) struct Fingerprint {
+    /// The beginning of a simple value, or of a header, whose end has not arrived yet.
+    pending: Vec<u8>,
+    open: Vec<Container>,
+    hash: u64,
+    size_bytes: u64,
+}
+
+#[derive(PartialEq)]
+struct Container {
+    is_map: bool,
+    missing: usize,
+    key: u64,
+    sum: u64,
+}
+
+impl Fingerprint {
+    /// Takes the complete values and headers at the beginning of `bytes`, and returns their size.
+    fn take(&mut self, bytes: &[u8]) -> usize {
+        let mut rest = bytes;
+        while let Some(head) = head(rest) {
+            let Some((own, next)) = rest.split_at_checked(head.header + head.data) else {
+                break;
+            };
+            rest = next;
+            match head.parts {
+                0 if own.len() <= SHORT_BYTES => self.add(hash_of(own)),
+                0 => self.add(mix(
+                    (own.len() as u64) << 32 | u64::from(crc32fast::hash(own))
+                )),
+                missing => self.open.push(Container {
+                    is_map: matches!(
+                        Marker::from_u8(own[0]),
+                        Marker::FixMap(_) | Marker::Map16 | Marker::Map32
+                    ),
+                    missing,
+                    key: 0,
+                    sum: hash_of(own),
+                }),
+            }
+        }
+        bytes.len() - rest.len()
+    }
+
+    fn add(&mut self, mut hash: u64) {
+        while let Some(container) = self.open.last_mut() {
+            container.missing -= 1;
+            match container.is_map && container.missing % 2 == 1 {
+                true => container.key = mix(hash),
+                false => container.sum = container.sum.wrapping_add(mix(container.key ^ hash)),
+            }
+            if container.missing > 0 {
+                return;
+            }
+            hash = mix(container.sum);
+            self.open.pop();
+        }
+        self.hash = mix(self.hash ^ hash);
+    }
+
+    fn update(&mut self, bytes: &[u8]) {
+        self.size_bytes += bytes.len() as u64;
+        let mut pending = std::mem::take(&mut self.pending);
+        pending.extend_from_slice(bytes);
+        let taken = self.take(&pending);
+        pending.drain(..taken);
+        self.pending = pending;
+    }
+}
+
+/// A reader or a writer, and the fingerprint of the bytes that have passed it. Put a buffer in front of it.
+pub(super) struct Traced<T>(pub(super) T, pub(super) Fingerprint);
+
+impl<W: Write> Write for Traced<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = self.0.write(bytes)?;
+        self.1.update(&bytes[..length]);
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl<R: Read> Read for Traced<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.0.read(buffer)?;
+        self.1.update(&buffer[..length]);
+        Ok(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::service::format::encoded;
+
+    fn of(value: &Value, piece: usize) -> Fingerprint {
+        let mut fingerprint = Fingerprint::default();
+        encoded(value)
+            .chunks(piece)
+            .for_each(|it| fingerprint.update(it));
+        assert!(fingerprint.pending.is_empty() && fingerprint.open.is_empty());
+        fingerprint
+    }
+
+    #[test]
+    fn neither_the_pieces_nor_the_order_count() {
+        let long = "x".repeat(70_000);
+        let value = json!([{"a": [1, 300, -5], "b": {}}, long, 0.5, null, []]);
+        let shuffled = json!([[], 0.5, long, null, {"a": [-5, 1, 300], "b": {}}]);
+        for piece in [1, 2, 7, 1 << 20] {
+            assert!(of(&value, piece) == of(&shuffled, 64), "{piece}");
+        }
+    }
+
+    #[test]
+    fn each_value_counts_in_its_place() {
+        let all = [
+            json!({"a": 1, "b": 2}),
+            json!({"a": 2, "b": 1}),
+            json!(["a", 1, "b", 2]),
+            json!([[1, 2], [3, 4]]),
+            json!([[1, 3], [2, 4]]),
+            json!([1, 1, 2]),
+            json!([1, 2, 2]),
+            json!(["x".repeat(99) + "a"]),
+            json!(["x".repeat(99) + "b"]),
+        ];
+        for (at, value) in all.iter().enumerate() {
+            let is_same = |other| of(value, 3) == of(other, 3);
+            assert!(!all[..at].iter().any(is_same), "{value}");
+        }
+    }
+}
