@@ -19,9 +19,11 @@ pub enum Queue {
     Read,
     /// Run the job after all earlier jobs of the group with this id.
     Apply(u64),
+    /// Run the job on the thread for copies of states, which has no other job. An allocator gives freed memory only to the same thread.
+    Save,
     /// Run the job at any time.
     Background,
-    /// Run the job at any time after this pause.
+    /// Run the job at any time. It begins with this pause.
     After(Duration),
 }
 

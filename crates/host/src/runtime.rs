@@ -29,7 +29,7 @@ use self::mailbox::Mailbox;
 use self::network::Network;
 use self::standby::Standby;
 use self::tls::Tls;
-use self::workers::{APPLY_THREAD, STACK_BYTES, Workers};
+use self::workers::{APPLY_THREAD, SAVE_THREAD, STACK_BYTES, Workers};
 use crate::api::error::OpenError;
 use crate::node::Engine;
 use crate::node::event::Process;
@@ -40,7 +40,7 @@ const JOB_THREAD: &str = "almadia-job";
 
 /// Returns whether a host has started the current thread, and may drop state machines on it.
 pub(crate) fn is_host_thread() -> bool {
-    let names = [CORE_THREAD, JOB_THREAD, APPLY_THREAD];
+    let names = [CORE_THREAD, JOB_THREAD, APPLY_THREAD, SAVE_THREAD];
     let current = thread::current();
     current.name().is_some_and(|it| names.contains(&it))
 }
@@ -113,13 +113,11 @@ pub(crate) fn start(
         drop((events, network, workers, runtime, engine, lock, mailbox));
     })?;
     let started = started.recv().map_err(io::Error::other);
-    match started.and_then(|started| started) {
-        Ok(()) => Ok(thread),
-        Err(error) => {
-            drop(thread.join());
-            Err(error)
-        }
+    if let Err(error) | Ok(Err(error)) = started {
+        drop(thread.join());
+        return Err(error);
     }
+    Ok(thread)
 }
 
 /// Runs the steps before the start of a host, and blocks the thread meanwhile.

@@ -34,7 +34,7 @@ use self::trials::Trials;
 use super::groups::{GroupOutput, Groups};
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
-use crate::jobs::{Jobs, TypedJob};
+use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::machine::{Purpose, SaveReport, Trial};
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{SNAPSHOT_CHECK_TICKS, STUCK_TICKS};
@@ -49,8 +49,8 @@ pub(crate) enum CompactionDone {
     Missing(Vec<(GroupId, LogId)>),
     /// The replaced snapshots of a placed replica were removed. The flag says whether its saves have waited for this.
     Tidied(GroupId, bool),
-    /// The results of trial encodings, and their time.
-    Tried(Vec<Trial>, Duration),
+    /// The results of trial encodings, their queue, and their time.
+    Tried(Vec<Trial>, Queue, Duration),
     /// The free space and the size of the disk.
     Space(Option<(u64, u64)>),
 }
@@ -306,7 +306,10 @@ impl Compaction {
                 self.saves.held.retain(|&it| it != id || !has_held);
                 groups.unpin(id);
             }
-            CompactionDone::Tried(results, took) => self.tried(results, took, groups, storage),
+            CompactionDone::Tried(results, queue, took) => {
+                self.trials.has_thread &= queue != Queue::Save;
+                self.tried(results, took, groups, storage)
+            }
             CompactionDone::Space(space) => self.large.measured(space, groups.now()),
             CompactionDone::Missing(missing) => {
                 for (id, last) in missing {

@@ -18,7 +18,7 @@ use super::replica::{Applied, Task};
 use super::saving::{Saved, Saving, Step};
 use super::service::Steps;
 use super::shared::{AnyReplica, Summary, guarded};
-use super::streaming::{Counting, Pace};
+use super::streaming::Pace;
 use super::{Flaw, Inspection, Leave};
 use crate::api::error::replica::ReplicaError;
 use crate::api::problem::Operation;
@@ -48,8 +48,8 @@ pub(crate) enum SaveReport {
 /// The result of a trial encoding.
 pub(crate) struct Trial {
     pub(crate) key: ReplicaKey,
-    /// The size of a large state. Only a file can show that it can also be decoded.
-    pub(crate) result: io::Result<Option<u64>>,
+    /// Whether the state is so large that only a snapshot can try it.
+    pub(crate) result: io::Result<bool>,
     pub(crate) flaw: Option<Flaw>,
 }
 
@@ -339,11 +339,13 @@ impl Applier {
         let captured = self.replica.capture(Arc::clone(&inspection));
         let result = captured.and_then(|((_, mut content), _)| {
             let Err(error) = io::copy(&mut content, &mut io::sink()) else {
-                return Ok(None);
+                return Ok(false);
             };
-            let (stream, mut counting) = (inspection.take_stream().ok_or(error)?, Counting(0));
-            guarded(|| stream(&mut counting, &inspection))?;
-            Ok(Some(counting.0))
+            let stream = inspection.take_stream().ok_or(error)?;
+            guarded(|| {
+                drop(stream);
+                Ok(true)
+            })
         });
         self.is_tried.store(false, Ordering::Relaxed);
         Some(Trial {

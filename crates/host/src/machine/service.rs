@@ -129,8 +129,8 @@ pub(crate) enum Flaw {
 
 /// The place to which a [`Stream`] writes. Reading returns the same bytes.
 pub(crate) trait Spool: Read + Write {
-    /// Lets the next read begin with the first byte. Returns false if the bytes were not kept.
-    fn rewind(&mut self) -> bool;
+    /// Lets the next read begin with the first byte.
+    fn rewind(&mut self);
 }
 
 /// Writes the rest of a large snapshot, and checks it. See [`streaming`](super::streaming).

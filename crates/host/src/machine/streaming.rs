@@ -110,34 +110,7 @@ impl Read for FileSpool<'_> {
 }
 
 impl Spool for FileSpool<'_> {
-    fn rewind(&mut self) -> bool {
+    fn rewind(&mut self) {
         self.offset = self.start;
-        true
-    }
-}
-
-/// Only counts the bytes.
-pub(super) struct Counting(pub(super) u64);
-
-impl Write for Counting {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len() as u64;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Read for Counting {
-    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
-        Ok(0)
-    }
-}
-
-impl Spool for Counting {
-    fn rewind(&mut self) -> bool {
-        false
     }
 }

@@ -212,8 +212,8 @@ pub(crate) const MAX_TRIALS: usize = 256;
 pub(crate) const TRIAL_PAUSE_FACTOR: f64 = 100.0;
 pub(crate) const TRIAL_TICKS: u64 = ELECTION_TICKS / 2;
 
-/// The trial of a large state causes a snapshot, so its pause is this many times as long.
-pub(crate) const LARGE_TRIAL_FACTOR: u32 = 10;
+/// The trial of a large state is a snapshot. Its pause takes this many times as long as the last one.
+pub(crate) const LARGE_TRIAL_FACTOR: u64 = 300;
 
 /// While the host applies more entries than this in a tick, the pause is longer.
 pub(crate) const BUSY_ENTRIES: u64 = 50;

@@ -14,6 +14,7 @@ use crate::node::event::{Event, Job, JobContext};
 use crate::node::tuning::{MAX_APPLIERS, MAX_HANGING_CALLS};
 
 pub(super) const APPLY_THREAD: &str = "almadia-apply";
+pub(super) const SAVE_THREAD: &str = "almadia-save";
 /// Cloning or dropping a deeply nested state needs a large stack. Only the used part takes memory.
 pub(super) const STACK_BYTES: usize = (if usize::BITS < 64 { 8 } else { 64 }) << 20;
 
@@ -38,6 +39,7 @@ impl JobContext for Context {
 /// Dropping this value waits until the threads have run their remaining jobs.
 pub(super) struct Workers {
     log: Pool<Job>,
+    saves: Pool<Job>,
     pub(super) appliers: Pool<Job>,
     /// Its pool of blocking threads runs the background jobs.
     runtime: Handle,
@@ -56,6 +58,7 @@ impl Workers {
         runtime.spawn_blocking(|| ());
         Ok(Self {
             log: pool("almadia-log", (1, 1))?,
+            saves: pool(SAVE_THREAD, (1, 1))?,
             appliers: pool(APPLY_THREAD, (count, count + MAX_HANGING_CALLS))?,
             runtime,
             context,
@@ -70,15 +73,11 @@ impl Workers {
     ) -> Option<impl FnOnce()> {
         let (pool, queue) = match job.queue {
             Queue::Log => (&self.log, 0),
+            Queue::Save => (&self.saves, 0),
             Queue::Apply(group) => (&self.appliers, group),
             Queue::Copy | Queue::Read | Queue::Background | Queue::After(_) => {
                 let context = self.context.clone();
-                self.runtime.spawn_blocking(move || {
-                    if let Queue::After(pause) = job.queue {
-                        context.pause(pause);
-                    }
-                    (job.run)(&context);
-                });
+                self.runtime.spawn_blocking(move || (job.run)(&context));
                 return None;
             }
         };

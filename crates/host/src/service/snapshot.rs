@@ -139,20 +139,15 @@ fn stream<S: Service>(
     spool.write_all(first).map_err(|it| it.to_string())?;
     format::stream(&state, &mut *spool, steps)?;
     drop(state);
-    let skip = |spool: &mut dyn Spool| {
-        read_first_part(spool)
-            .map(drop)
-            .map_err(|it| it.to_string())
+    let rewind = |spool: &mut dyn Spool| {
+        spool.rewind();
+        read_first_part(spool).map_err(|it| it.to_string())
     };
-    if !spool.rewind() {
-        return Ok(());
-    }
-    skip(spool)?;
+    rewind(spool)?;
     if format::decode_stream::<S>(&mut *spool, steps).is_some() {
         return Ok(());
     }
-    spool.rewind();
-    skip(spool)?;
+    rewind(spool)?;
     let mut bytes = Vec::new();
     spool.read_to_end(&mut bytes).map_err(|it| it.to_string())?;
     Reading::<S>::of(&bytes, steps)?.check_complete()
@@ -220,10 +215,9 @@ mod tests {
     }
 
     impl Spool for Memory {
-        fn rewind(&mut self) -> bool {
+        fn rewind(&mut self) {
             self.bytes.set_position(0);
             self.passes += 1;
-            true
         }
     }
 

@@ -193,7 +193,7 @@ impl Cluster<'_> {
         }
         let (queue, pause) = match job.queue {
             Queue::Log | Queue::Copy | Queue::Read | Queue::Apply(_) => ((job.queue, 0), 0),
-            Queue::Background => ((Queue::Background, self.next_number()), 0),
+            Queue::Save | Queue::Background => ((Queue::Background, self.next_number()), 0),
             Queue::After(pause) => {
                 self.totals.snapshot_pauses += 1;
                 (
@@ -228,6 +228,7 @@ impl Cluster<'_> {
             Queue::Copy if self.is_stormy && self.dice.chance(300) => SECOND,
             Queue::Log
             | Queue::Copy
+            | Queue::Save
             | Queue::Read
             | Queue::Apply(_)
             | Queue::Background
@@ -249,7 +250,9 @@ impl Cluster<'_> {
             Work::Job(job) => match job.queue {
                 // A job that had begun would already answer the callers.
                 Queue::Apply(group) => machine.breakdown.hangs(Hook::Apply, group),
-                Queue::Background | Queue::After(_) => machine.hanging_jobs.contains(&queue.1),
+                Queue::Save | Queue::Background | Queue::After(_) => {
+                    machine.hanging_jobs.contains(&queue.1)
+                }
                 Queue::Copy => machine.has_hanging_copies,
                 Queue::Read => machine.has_hanging_reads,
                 Queue::Log => false,
@@ -258,9 +261,12 @@ impl Cluster<'_> {
         match queue.0 {
             _ if hangs => Time::MAX,
             Queue::Apply(_) => machine.paused_until,
-            Queue::Log | Queue::Copy | Queue::Read | Queue::Background | Queue::After(_) => {
-                machine.paused_until.max(machine.hangs_until)
-            }
+            Queue::Log
+            | Queue::Copy
+            | Queue::Read
+            | Queue::Save
+            | Queue::Background
+            | Queue::After(_) => machine.paused_until.max(machine.hangs_until),
         }
     }
 

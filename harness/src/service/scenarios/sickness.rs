@@ -469,9 +469,15 @@ pub(super) fn the_catalog_leaves_a_host_whose_first_group_takes_no_entries(world
             ..Defect::new(hook, Mishap::Fails, FOREVER)
         });
     }
-    while leads_catalog(world, leader) {
-        assert!(world.now() < 90 * SECOND, "the catalog keeps its leader");
-        world.write((leader + 1) % 3, FIRST, 1 << 10);
+    let other = (leader + 1) % 3;
+    // Further writes would let a snapshot of the leader end the refusals.
+    while world.view().progress(leader, FIRST) == world.view().progress(other, FIRST) {
+        assert!(world.now() < 90 * SECOND, "the host takes all entries");
+        world.write(other, FIRST, 1 << 10);
+        world.wait_for_calls("write");
         world.pass(SECOND / 5);
     }
+    world.wait_until("the catalog keeps its leader", 15 * SECOND, |it| {
+        !leads_catalog(it, leader)
+    });
 }

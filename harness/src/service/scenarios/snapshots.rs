@@ -1,6 +1,7 @@
 //! The scenarios about snapshots that are written in many steps.
 
 use super::placement::restart;
+use crate::service::checks::describe;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Time};
 use crate::service::world::World;
 
@@ -140,14 +141,14 @@ pub(super) fn a_large_snapshot_delays_no_shutdown(world: &mut World<'_>) {
 /// Writes this number of bytes in each tick. Returns the longest time in which the group has applied nothing.
 fn write_steadily(
     world: &mut World<'_>,
-    (at, bytes): (usize, u64),
+    (at, count, bytes): (usize, usize, u64),
     time: Time,
     mut check: impl FnMut(&World<'_>),
 ) -> Time {
     let (end, mut longest) = (world.now() + time, 0);
     let mut last = (world.view().progress(at, FIRST), world.now());
     while world.now() < end {
-        world.write(at, FIRST, bytes);
+        (0..count).for_each(|_| world.write(at, FIRST, bytes));
         world.pass(SECOND / 20);
         check(world);
         let progress = world.view().progress(at, FIRST);
@@ -165,7 +166,7 @@ pub(super) fn the_log_grows_with_its_snapshots_while_the_disk_has_room(world: &m
     world.cluster.climate.snapshot_padding = SIZE;
     world.calm();
     let limit = |world: &World<'_>| world.status(0, FIRST).max_log_bytes;
-    write_steadily(world, (0, 1 << 10), 12 * SECOND, |_| {});
+    write_steadily(world, (0, 1, 1 << 10), 12 * SECOND, |_| {});
     assert!(
         (5 * SIZE..6 * SIZE).contains(&limit(world)),
         "the limit is {}",
@@ -181,23 +182,25 @@ pub(super) fn the_log_grows_with_its_snapshots_while_the_disk_has_room(world: &m
         limit(it) > 3 * SMALL_LOG_BYTES
     });
     world.cluster.machines[0].fill_nearly(FOREVER);
-    write_steadily(world, (0, 0), 25 * SECOND, |_| {});
+    write_steadily(world, (0, 1, 0), 25 * SECOND, |_| {});
     assert_eq!(limit(world), SMALL_LOG_BYTES);
 }
 
 pub(super) fn the_replicas_of_a_large_state_take_turns(world: &mut World<'_>) {
-    use_steps(world, 200);
+    world.cluster.climate.limits.step_bytes = 1 << 10;
+    world.cluster.climate.snapshot_padding = 50 << 10;
     world.cluster.climate.may_log_grow = true;
     world.cluster.climate.limits.large_state_bytes = 16;
     let leader = world.calm();
     // The first snapshot shows that the state is large.
-    write_steadily(world, (leader, 1 << 9), 15 * SECOND, |_| {});
+    write_steadily(world, (leader, 1, 1 << 9), 15 * SECOND, |_| {});
     let mut have_saved = [false; 3];
-    write_steadily(world, (leader, 1 << 9), 25 * SECOND, |world| {
+    write_steadily(world, (leader, 1, 1 << 9), 25 * SECOND, |world| {
         let saving = Vec::from_iter((0..3).filter(|&at| is_writing_on(world, at)));
         assert!(
             saving.len() < 2,
-            "the hosts {saving:?} save at the same time"
+            "the hosts {saving:?} save at the same time{}",
+            describe(world.view())
         );
         saving.into_iter().for_each(|at| have_saved[at] = true);
     });
@@ -206,11 +209,12 @@ pub(super) fn the_replicas_of_a_large_state_take_turns(world: &mut World<'_>) {
 
 /// Without a brake, the log is full after a fraction of each snapshot.
 pub(super) fn writers_are_slowed_during_a_long_snapshot(world: &mut World<'_>) {
-    use_steps(world, 1000);
+    use_steps(world, 400);
+    world.cluster.climate.limits.large_state_bytes = 16;
     world.cluster.climate.max_log_bytes = Some(8 * SMALL_LOG_BYTES);
     world.calm();
     let mut saving_ticks = 0;
-    let longest = write_steadily(world, (0, 3 << 10), 15 * SECOND, |world| {
+    let longest = write_steadily(world, (0, 8, 200), 15 * SECOND, |world| {
         saving_ticks += u64::from(is_writing_snapshot(world));
     });
     assert!(saving_ticks > 20, "the snapshots are short");

@@ -16,7 +16,8 @@ use crate::jobs::TypedJob;
 use crate::machine::Purpose;
 use crate::membership::host_node;
 use crate::node::tuning::{
-    BRAKE_TICKS, LOG_GROWTH, MAX_SAVE_WAIT_TICKS, SAVE_RANK_TICKS, SAVING_TICKS, SPACE_TICKS,
+    BRAKE_TICKS, LARGE_TRIAL_FACTOR, LOG_GROWTH, MAX_SAVE_WAIT_TICKS, SAVE_RANK_TICKS,
+    SAVING_TICKS, SPACE_TICKS,
 };
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
@@ -27,6 +28,9 @@ struct Size {
     bytes: u64,
     /// The duration of the last save.
     ticks: u64,
+    /// The tick from which a trial may save the state again, and whether one is wanted.
+    next_trial: u64,
+    is_untried: bool,
     /// The value of [`Storage::appended_bytes`] when the size was measured.
     appended_bytes: u64,
 }
@@ -94,12 +98,12 @@ impl Compaction {
         (size.flatten()).is_some_and(|it| it.bytes > self.settings.limits.large_state_bytes)
     }
 
-    /// Records the size of a snapshot. While it is written, `ticks` is `None`, and its size is only a lower bound.
+    /// Records the size of a snapshot. `ticks` are those of its start and its end. Without them, the size is only a lower bound.
     pub(super) fn note_size(
         &mut self,
         id: GroupId,
         bytes: u64,
-        ticks: Option<u64>,
+        ticks: Option<(u64, u64)>,
         storage: &Storage,
     ) {
         let size = self.large.sizes.entry(id).or_default();
@@ -110,11 +114,21 @@ impl Compaction {
         };
         self.large.total_bytes = self.large.total_bytes - size.bytes + bytes;
         self.large.has_large |= bytes > self.settings.limits.large_state_bytes;
-        *size = Size {
-            bytes,
-            ticks: ticks.unwrap_or(size.ticks),
-            appended_bytes: storage.appended_bytes(),
-        };
+        (size.bytes, size.appended_bytes) = (bytes, storage.appended_bytes());
+        if let Some((start, end)) = ticks {
+            size.ticks = end - start;
+            size.next_trial = end + LARGE_TRIAL_FACTOR * size.ticks;
+        }
+    }
+
+    /// Saves a large state that has changed, now or after the pause that follows its last snapshot.
+    pub(super) fn try_large(&mut self, group: &RunningGroup, now: u64) {
+        if let Some(size) = self.large.sizes.get_mut(&group.id()) {
+            size.is_untried = now < size.next_trial;
+            if !size.is_untried && !self.keeps_entries(group) {
+                self.want_in_turn(group, now);
+            }
+        }
     }
 
     /// Forgets the groups that have left, and those that no longer write.
@@ -126,6 +140,10 @@ impl Compaction {
         let all = || sizes.values().map(|it| it.bytes);
         self.large.total_bytes = all().sum();
         self.large.has_large = all().any(|it| it > self.settings.limits.large_state_bytes);
+        let untried = Vec::from_iter(sizes.iter().filter(|it| it.1.is_untried).map(|it| *it.0));
+        for group in untried.into_iter().filter_map(|id| groups.get(id)) {
+            self.try_large(group, groups.now());
+        }
     }
 
     /// Requests a save that makes room in the log. A large one waits for its turn.
@@ -215,7 +233,7 @@ impl Compaction {
             let (node, members) = (group.raft.node(), group.raft.node().membership().members());
             let rank = members.into_iter().filter(|&it| it < node.id()).count() as u64;
             let is_due = is_urgent
-                || now - wait.free_from > rank * SAVE_RANK_TICKS
+                || now - wait.free_from > rank * SAVE_RANK_TICKS && !self.trials.has_thread
                 || now - wait.since > MAX_SAVE_WAIT_TICKS;
             due.extend(is_due.then_some(group));
             !is_due
@@ -234,7 +252,10 @@ impl Compaction {
             last.saturating_sub(ticks)
         };
         let is_filling = storage.is_limited && storage.used_bytes() > storage.max_bytes();
+        // Between two saves, waiting writers would take all the room at once.
+        let next = || large.sizes.values().map(|it| it.ticks).max();
         let remaining = self.saves.lasting(now).map(expected).min();
+        let remaining = remaining.or_else(|| (is_filling && large.has_large).then(next)?);
         large.allowance = remaining.filter(|_| is_filling).map(|remaining| {
             // The longer a save has already kept the writers waiting, the longer it can still take.
             2 * storage.room() / (BRAKE_TICKS + remaining + 3 * large.braked_ticks) + 1

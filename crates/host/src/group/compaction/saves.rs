@@ -27,6 +27,8 @@ use crate::storage::{Replacement, Storage, Written};
 struct Save {
     applier: Arc<Applier>,
     purpose: Purpose,
+    /// The place of its steps, except for those after a pause.
+    queue: Queue,
     since: u64,
     /// The tick at which the last step has ended.
     progressed: u64,
@@ -74,6 +76,12 @@ impl Saves {
         in_memory
             .map(|(&id, it)| (id, it.inspection.written_bytes()))
             .collect()
+    }
+
+    /// Returns whether a save that works occupies [`Queue::Save`].
+    pub(super) fn uses_thread(&self, now: u64) -> bool {
+        self.working(now)
+            .any(|id| self.running[&id].queue == Queue::Save)
     }
 
     /// Returns the groups whose saves are running, and do not hang.
@@ -131,6 +139,20 @@ impl Compaction {
         }
     }
 
+    /// Returns the place for a job that clones a service.
+    pub(super) fn queue_for_copy(&self) -> Queue {
+        match self.trials.has_thread
+            || self
+                .saves
+                .running
+                .values()
+                .any(|it| it.queue == Queue::Save)
+        {
+            true => Queue::Background,
+            false => Queue::Save,
+        }
+    }
+
     /// Returns whether the snapshot of a group has to pause for the writes of the log.
     fn yields(&self, id: GroupId, storage: &Storage) -> bool {
         storage.is_in_use()
@@ -181,9 +203,14 @@ impl Compaction {
                 let (applier, leave) = (Arc::clone(&group.applier), self.leave_of(group));
                 let inspection = Inspection::streaming(self.settings.limits.large_state_bytes);
                 group.is_untried = false;
+                let queue = match group.service() {
+                    Some(_) => self.queue_for_copy(),
+                    None => Queue::Background,
+                };
                 let save = Save {
                     applier: Arc::clone(&applier),
                     purpose,
+                    queue,
                     since: now,
                     progressed: now,
                     syncs: 0,
@@ -194,11 +221,9 @@ impl Compaction {
                 };
                 self.saves.running.insert(id, save);
                 groups.pin(id);
-                self.jobs.push(TypedJob::background(move || {
-                    Some(CompactionDone::Save(
-                        applier.key,
-                        applier.save(purpose, leave, inspection),
-                    ))
+                self.jobs.push(TypedJob::new(queue, move |worker| {
+                    let report = applier.save(purpose, leave, inspection);
+                    (worker.report)(CompactionDone::Save(applier.key, report));
                 }));
             }
         }
@@ -217,7 +242,7 @@ impl Compaction {
             return;
         };
         (save.progressed, save.work) = (now, save.work + took);
-        let (tick, mut queue) = (self.settings.tick(), Queue::Background);
+        let (tick, mut queue) = (self.settings.tick(), save.queue);
         let syncs = save.inspection.written_bytes() / self.settings.limits.step_bytes;
         if mem::replace(&mut save.syncs, syncs) < syncs {
             let pause = pause_after(mem::take(&mut save.work), tick);
@@ -228,6 +253,9 @@ impl Compaction {
         let applier = Arc::clone(&save.applier);
         self.jobs.push(TypedJob::new(queue, move |worker| {
             let (now, pause) = (worker.now, worker.pause);
+            if let Queue::After(time) = queue {
+                pause(time);
+            }
             let report = applier.write(saving, &Pace { tick, now, pause });
             (worker.report)(CompactionDone::Save(key, report));
         }));
@@ -247,7 +275,7 @@ impl Compaction {
             .as_ref()
             .filter(|it| saved.is_ok() && !it.applier.replica.has_disk())
         {
-            let ticks = Some(groups.now() - save.since);
+            let ticks = Some((save.since, groups.now()));
             self.note_size(id, save.inspection.written_bytes(), ticks, storage);
         }
         let (purpose, flaw) = save.map_or((Purpose::Log, None), |it| {

@@ -1,7 +1,7 @@
 //! The trial encodings of services. They find a state that cannot be saved, or that changes in its encoding, long before the log is full.
 //!
 //! A job tries the groups that have applied commands, one after the other. A pause follows that is much longer than the job. A large
-//! state can be decoded only from a file, so its trial ends with a snapshot.
+//! state can be decoded only from a file, so it gets a snapshot instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use crate::jobs::{Queue, TypedJob};
 use crate::machine::{Flaw, Purpose, Trial};
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{
-    BUSY_ENTRIES, BUSY_TRIAL_PAUSE_FACTOR, LARGE_TRIAL_FACTOR, LOST_TRIAL_TICKS,
-    MAX_GROUP_PROBLEMS, MAX_TRIALS, TRIAL_PAUSE_FACTOR, TRIAL_TICKS,
+    BUSY_ENTRIES, BUSY_TRIAL_PAUSE_FACTOR, LOST_TRIAL_TICKS, MAX_GROUP_PROBLEMS, MAX_TRIALS,
+    TRIAL_PAUSE_FACTOR, TRIAL_TICKS,
 };
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
@@ -26,6 +26,8 @@ pub(super) struct Trials {
     next: u64,
     /// The busy ticks that have to pass before a job may begin in such a tick. Idle ones do not count, so a burst of writes ends first.
     busy_ticks_left: u64,
+    /// Whether a job occupies [`Queue::Save`].
+    pub(super) has_thread: bool,
     /// The replicas whose last encoding has changed their state, with the description.
     mismatches: BTreeMap<GroupId, (ReplicaKey, String)>,
 }
@@ -57,7 +59,8 @@ impl Compaction {
             self.trials.busy_ticks_left -= 1;
             return;
         }
-        if groups.now() < self.trials.next.max(TRIAL_TICKS) {
+        let now = groups.now();
+        if now < self.trials.next.max(TRIAL_TICKS) || self.saves.uses_thread(now) {
             return;
         }
         self.trials.next = groups.now() + TRIAL_TICKS;
@@ -72,7 +75,10 @@ impl Compaction {
             };
             // A snapshot is a trial too, and it is repeated after a failure.
             if std::mem::take(&mut group.is_untried) && group.unsaved().is_none() {
-                appliers.push(Arc::clone(&group.applier));
+                match self.is_large(id) {
+                    true => self.try_large(group, now),
+                    false => appliers.push(Arc::clone(&group.applier)),
+                }
             }
         }
         if appliers.is_empty() {
@@ -80,27 +86,29 @@ impl Compaction {
         }
         // The code of a user may never return.
         self.trials.next = groups.now() + LOST_TRIAL_TICKS;
-        self.jobs
-            .push(TypedJob::new(Queue::Background, move |worker| {
-                let start = (worker.now)();
-                let results = appliers
-                    .into_iter()
-                    .filter_map(|it| it.try_to_encode())
-                    .collect();
-                (worker.report)(CompactionDone::Tried(results, (worker.now)() - start));
-            }));
+        let queue = self.queue_for_copy();
+        self.trials.has_thread |= queue == Queue::Save;
+        self.jobs.push(TypedJob::new(queue, move |worker| {
+            let start = (worker.now)();
+            let results = appliers
+                .into_iter()
+                .filter_map(|it| it.try_to_encode())
+                .collect();
+            (worker.report)(CompactionDone::Tried(
+                results,
+                queue,
+                (worker.now)() - start,
+            ));
+        }));
     }
 
     pub(super) fn tried(
         &mut self,
         results: Vec<Trial>,
-        mut took: Duration,
+        took: Duration,
         groups: &mut Groups,
         storage: &Storage,
     ) {
-        if results.iter().any(|it| matches!(it.result, Ok(Some(_)))) {
-            took *= LARGE_TRIAL_FACTOR;
-        }
         let now = groups.now();
         let ticks = took.div_duration_f64(self.settings.tick());
         let pause = |factor: f64| TRIAL_TICKS.max((factor * ticks) as u64);
@@ -111,12 +119,15 @@ impl Compaction {
                 continue;
             };
             match result {
-                Ok(None) => self.trials.note(key, flaw, groups),
-                Ok(Some(bytes)) => {
-                    self.note_size(key.group, bytes, None, storage);
-                    if !self.keeps_entries(group) {
-                        self.want_in_turn(group, now);
-                    }
+                Ok(false) => self.trials.note(key, flaw, groups),
+                Ok(true) => {
+                    self.note_size(
+                        key.group,
+                        self.settings.limits.large_state_bytes + 1,
+                        None,
+                        storage,
+                    );
+                    self.try_large(group, now);
                 }
                 Err(error) if matches!(flaw, Some(Flaw::Unsavable)) => {
                     group.save_failed(Purpose::Log, Operation::Snapshot, error.to_string());
