@@ -397,7 +397,7 @@ pub(crate) fn in_parts<T>(
 mod tests {
     use super::*;
 
-    fn frames() -> [Frame; 15] {
+    fn frames() -> [Frame; 16] {
         let message = Message {
             from: NodeId::new(7).unwrap(),
             to: NodeId::new(1 << 52).unwrap(),

@@ -211,10 +211,10 @@ pub(super) fn the_replicas_of_a_large_state_take_turns(world: &mut World<'_>) {
 pub(super) fn writers_are_slowed_during_a_long_snapshot(world: &mut World<'_>) {
     use_steps(world, 400);
     world.cluster.climate.limits.large_state_bytes = 16;
-    world.cluster.climate.max_log_bytes = Some(8 * SMALL_LOG_BYTES);
+    world.cluster.climate.max_log_bytes = Some(24 * SMALL_LOG_BYTES);
     world.calm();
     let mut saving_ticks = 0;
-    let longest = write_steadily(world, (0, 8, 200), 15 * SECOND, |world| {
+    let longest = write_steadily(world, (0, 24, 200), 14 * SECOND, |world| {
         saving_ticks += u64::from(is_writing_snapshot(world));
     });
     assert!(saving_ticks > 20, "the snapshots are short");
