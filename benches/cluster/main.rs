@@ -46,23 +46,15 @@ fn main() -> Result<(), Box<dyn Error>> {
     let arguments = std::env::args().skip(1).filter(|it| it != "--bench");
     let arguments: Vec<String> = arguments.collect();
     if let [first, directory, address, cluster @ ..] = &*arguments {
-        if first.ends_with("host") {
-            return service::serve(directory, address, cluster, first == "host");
-        }
-        if first == "state" {
-            return state::serve(directory, address, cluster);
-        }
-        if first == "many-groups" {
-            return many::serve(directory, address, cluster);
-        }
-        if first == "placed" {
-            return placed_host::serve(directory, address, cluster);
-        }
-        if first == "tenants" {
-            return tenant_host::serve(directory, address, cluster);
-        }
-        if first == "typed" {
-            return typed::serve(directory, address, cluster);
+        match &**first {
+            "host" => return service::serve(directory, address, cluster, true),
+            "sleeping host" => return service::serve(directory, address, cluster, false),
+            "large-state" => return state::serve(directory, address, cluster),
+            "many-groups" => return many::serve(directory, address, cluster),
+            "placed" => return placed_host::serve(directory, address, cluster),
+            "tenant-host" => return tenant_host::serve(directory, address, cluster),
+            "typed" => return typed::serve(directory, address, cluster),
+            _ => {}
         }
     }
     let is_wanted = |name: &str| arguments.is_empty() || arguments.iter().any(|it| it == name);

@@ -48,7 +48,7 @@ const SORTS: [Sort; 2] = [
     },
     Sort {
         name: "placed services",
-        program: "tenants",
+        program: "tenant-host",
         creation: ("create", 1),
     },
 ];

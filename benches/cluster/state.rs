@@ -117,7 +117,7 @@ pub(crate) fn serve(
 /// Returns the answer to `write`, the memory of a host at rest, and its peak.
 fn run(directory: &Path, notes: u64, seconds: u64) -> Result<[f64; 5], Box<dyn Error>> {
     eprintln!("writing to {notes} notes for {seconds} s");
-    let mut hosts = Hosts::start_as("state", directory)?;
+    let mut hosts = Hosts::start_as("large-state", directory)?;
     hosts.answer(0, &format!("fill {notes}"))?;
     // The hosts can be encoding the new state, so this takes the lowest value.
     let mut at_rest = u64::MAX;

@@ -10,7 +10,7 @@ use crate::{ROUNDS, median};
 
 /// Starts a cluster with this number of tenants. Without any, placement stays disabled.
 fn start(directory: &Path, tenants: usize) -> Result<Hosts, Box<dyn Error>> {
-    let mut hosts = Hosts::start_as("tenants", directory)?;
+    let mut hosts = Hosts::start_as("tenant-host", directory)?;
     for at in 0..HOSTS {
         hosts.answer(at, "read 0")?;
     }
