@@ -91,6 +91,7 @@ pub(crate) struct RunningGroup {
     /// The indexes between which this replica has begun to differ from a majority.
     pub(crate) diverged: Option<(u64, u64)>,
     verifying: Vec<Verifying>,
+    encoding: Option<Box<services::Encoding>>,
     pub(crate) status: Arc<Mutex<GroupStatus>>,
     /// The term and the leader in the status.
     pub(super) shown: Cell<(Term, Option<NodeId>)>,
@@ -149,6 +150,7 @@ impl RunningGroup {
             diverged: None,
             duty: None,
             verifying: Vec::new(),
+            encoding: None,
         }
     }
 
@@ -549,7 +551,9 @@ impl RunningGroup {
                 group_name: None,
             });
         }
-        let members = (is_long(self.served) && !self.is_queued).then(|| self.awaited_members());
+        // Otherwise the calls wait for this host.
+        let is_ready = !self.is_queued && self.applied >= self.handed;
+        let members = (is_long(self.served) && is_ready).then(|| self.awaited_members());
         if let Some(members) = members.filter(|it| !it.is_empty()) {
             problems.push(Problem::CallsWait {
                 group,

@@ -367,11 +367,13 @@ impl Applier {
         &self,
         mut copy: Box<dyn Read + Send>,
         is_decoded: bool,
+        steps: &Steps,
     ) -> io::Result<Vec<u8>> {
         let (mut bytes, mut checksum) = (Vec::new(), crc32fast::Hasher::new());
         let mut piece = vec![0; 64 << 10];
         loop {
             self.check_running()?;
+            steps.add();
             match copy.read(&mut piece) {
                 Ok(0) if is_decoded => return Ok(bytes),
                 Ok(0) => return Ok(checksum.finalize().to_le_bytes().to_vec()),

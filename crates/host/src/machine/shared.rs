@@ -53,7 +53,7 @@ pub(crate) struct Findings {
     /// The results of the task. `None` if they are not compared, or if the task has restored a snapshot.
     pub(crate) results: Option<Items>,
     /// A copy of the state, if the last entry has requested a comparison.
-    pub(crate) copy: Option<io::Result<Box<dyn Read + Send>>>,
+    pub(crate) copy: Option<(io::Result<Box<dyn Read + Send>>, Arc<Inspection>)>,
     /// Only a service has one.
     pub(crate) agenda: Option<Box<Agenda>>,
     /// The command or the snapshot that the program does not know.
@@ -157,8 +157,9 @@ impl<M: Machine> Slot<M> {
             let results = replica.results.as_mut().filter(|_| has_results);
             findings.results = results.map(Items::take);
             if replica.verified.take() == Some(replica.last_applied().index) && is_compared {
-                let copy = guarded(|| replica.machine().save());
-                findings.copy = Some(copy.map(|it| Box::new(Guarded(it)) as _));
+                let inspection = Arc::<Inspection>::default();
+                let copy = guarded(|| replica.machine().save_inspected(Arc::clone(&inspection)));
+                findings.copy = Some((copy.map(|it| Box::new(Guarded(it)) as _), inspection));
             }
             findings.agenda = is_service.then(|| replica.machine().agenda().into());
             Ok(())

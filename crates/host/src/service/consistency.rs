@@ -30,7 +30,7 @@ use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
 pub(crate) use self::versions::{KindVersion, Progress};
 use super::value::Value;
 use crate::api::settings::{Divergence, Settings};
-use crate::machine::{CheckKind, IsSame, Items, Losses, Rules};
+use crate::machine::{Agenda, CheckKind, IsSame, Items, Losses, Rules};
 use crate::membership::Features;
 use crate::node::tuning::{
     BUSY_STANDING_TICKS, ELECTION_TICKS, FRESH_STANDING_TICKS, IDLE_STANDING_TICKS, RESULT_LIMITS,
@@ -170,7 +170,7 @@ impl DecodedCheck {
 #[derive(Clone, Copy)]
 pub(crate) struct Condition {
     pub(crate) is_idle: bool,
-    /// Whether it applies nothing, because it has paused, fails or hangs.
+    /// Whether it offers no further state, because it has paused, fails or hangs.
     pub(crate) is_paused: bool,
     /// Whether a call of `verify` waits.
     pub(crate) is_verifying: bool,
@@ -188,12 +188,28 @@ pub(crate) enum Likeness {
     Unknown,
 }
 
+/// The last agenda of a service. Other state machines need no memory for it.
+#[derive(Default)]
+struct Schedule {
+    agenda: Agenda,
+    /// The time of a timer that is still due after commands, and the ticks of the first and the last of them.
+    overdue: Option<(u64, u64, u64)>,
+    /// Only a placed group has this.
+    kind: Option<KindVersion>,
+    rise: Option<versions::Rise>,
+    /// The last tick at which a host may have run a newer program.
+    newer_seen: u64,
+    /// The tick since which this leader has asked the other replicas about their programs.
+    inquiry: Option<u64>,
+    lacks_clocks: bool,
+}
+
 pub(crate) struct Checks {
     me: NodeId,
     start: u32,
     /// `None` for a state machine that is not a service.
     rules: Option<Box<Rules>>,
-    schedule: Option<Box<stamps::Schedule>>,
+    schedule: Option<Box<Schedule>>,
     pub(crate) divergence: Divergence,
     /// False only in the simulator, for a host that stands for an earlier release.
     knows_versions: bool,

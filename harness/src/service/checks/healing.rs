@@ -96,7 +96,8 @@ pub(super) fn of_agenda(
         .as_ref()
         .is_some_and(|it| it.0 < cluster.true_time() - MAX_OFFSET)
     {
-        return Some("a timer stays due. Its command must remove or postpone it".to_owned());
+        let advice = "Its command must remove or postpone it, and `next_timer` must not put one before it that needs a higher version";
+        return Some(format!("a timer stays due. {advice}"));
     }
     // Hosts of an earlier release report no versions of kinds, so a new placed group can stay behind.
     let may_lag =

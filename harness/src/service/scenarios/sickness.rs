@@ -481,3 +481,15 @@ pub(super) fn the_catalog_leaves_a_host_whose_first_group_takes_no_entries(world
         !leads_catalog(it, leader)
     });
 }
+
+pub(super) fn verify_does_not_wait_for_a_hanging_snapshot(world: &mut World<'_>) {
+    let leader = world.calm();
+    let [sick, other] = [1, 2].map(|it| (leader + it) % 3);
+    hang(world, sick, Hook::Snapshot, FIRST);
+    let result = world.verify_now(leader, FIRST);
+    assert_eq!(
+        (result.same, result.unknown),
+        (vec![name(other)], vec![name(sick)])
+    );
+    assert_eq!(world.verify_now(sick, FIRST).unknown.len(), 2);
+}

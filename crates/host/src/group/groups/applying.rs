@@ -134,8 +134,9 @@ impl Groups {
             }
             GroupDone::State(key, index, state) => {
                 self.unpin(key.group);
-                self.touch_run(key)?
-                    .add_to_checks(CheckKind::States, state, index);
+                let group = self.touch_run(key)?;
+                group.end_encoding(index);
+                group.add_to_checks(CheckKind::States, state, index);
             }
         }
         None

@@ -159,11 +159,13 @@ impl Groups {
         checks.set_agenda(agenda, group.raft.now());
         self.timetable
             .set_timer(group, earlier, self.clocks.horizon());
-        let (copy, is_decoded) = (findings.copy?, group.is_service);
+        let ((copy, inspection), is_decoded) = (findings.copy?, group.is_service);
+        group.begin_encoding(last, Arc::clone(&inspection));
         let applier = Arc::clone(&group.applier);
         self.pin(id);
         self.jobs.push(TypedJob::background(move || {
-            let bytes = copy.and_then(|it| applier.bytes_to_compare(it, is_decoded));
+            let bytes =
+                copy.and_then(|it| applier.bytes_to_compare(it, is_decoded, &inspection.steps));
             let bytes = bytes.inspect_err(
                 |error| tracing::warn!(group = %id, %error, "the state cannot be verified"),
             );

@@ -1,6 +1,7 @@
 //! The pause of a replica, the commands that its leader adds by itself, and its calls of `verify`.
 
 use std::mem;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
@@ -12,9 +13,9 @@ use crate::api::problem::Problem;
 use crate::api::settings::{Divergence, Settings};
 use crate::api::status::Verification;
 use crate::jobs::reply;
-use crate::machine::{CheckKind, Items, Lacks};
+use crate::machine::{CheckKind, Inspection, Items, Lacks};
 use crate::membership::Liveness;
-use crate::node::tuning::MAX_TIMERS;
+use crate::node::tuning::{HANGING_TICKS, MAX_TIMERS};
 use crate::service::{Checks, Clocks, Condition, Due, Likeness, Moment, Progress};
 
 /// The reason why a replica applies nothing any more. It still stores entries, and votes.
@@ -42,7 +43,39 @@ pub(crate) struct Verifying {
     pub(crate) caller: Sender<Result<Verification, WriteError>>,
 }
 
+/// The job that reads the state for a comparison.
+pub(super) struct Encoding {
+    index: u64,
+    inspection: Arc<Inspection>,
+    steps: u64,
+    /// The ticks of its start and of its last step.
+    since: u64,
+    progressed: u64,
+}
+
 impl RunningGroup {
+    pub(crate) fn begin_encoding(&mut self, index: u64, inspection: Arc<Inspection>) {
+        let now = self.raft.now();
+        self.encoding = Some(Box::new(Encoding {
+            index,
+            inspection,
+            steps: 0,
+            since: now,
+            progressed: now,
+        }));
+    }
+
+    pub(crate) fn end_encoding(&mut self, index: u64) {
+        self.encoding.take_if(|it| it.index == index);
+    }
+
+    fn is_encoding_hanging(&self) -> bool {
+        self.encoding.as_ref().is_some_and(|it| {
+            // The decoding that follows an encoding shows no progress.
+            self.raft.now() - it.progressed > HANGING_TICKS + 2 * (it.progressed - it.since)
+        })
+    }
+
     /// Returns the checks if the state machine is a service.
     pub(crate) fn service(&self) -> Option<&Checks> {
         if self.is_service {
@@ -128,9 +161,15 @@ impl RunningGroup {
     }
 
     pub(crate) fn tick_checks(&mut self, clock: u64, may_be_quiet: bool, hosts: &Liveness) {
+        if let Some(encoding) = &mut self.encoding {
+            let steps = encoding.inspection.steps.get();
+            if mem::replace(&mut encoding.steps, steps) != steps {
+                encoding.progressed = self.raft.now();
+            }
+        }
         let own = Condition {
             is_idle: self.raft.is_idle(),
-            is_paused: self.is_machine_stuck(),
+            is_paused: self.is_machine_stuck() || self.is_encoding_hanging(),
             is_verifying: !self.verifying.is_empty(),
             may_be_quiet,
             has_read: self.has_read(),
@@ -190,7 +229,7 @@ impl RunningGroup {
     /// Returns `None` while the comparison at this index continues.
     fn verification(&self, index: u64) -> Option<Verification> {
         let node = self.raft.node();
-        let at_once = self.is_paused().then_some(Likeness::Unknown);
+        let at_once = (self.is_paused() || self.is_encoding_hanging()).then_some(Likeness::Unknown);
         let [mut same, mut different, mut unknown] = [const { Vec::new() }; 3];
         let members = node.membership().members();
         for id in members.into_iter().filter(|&it| it != node.id()) {

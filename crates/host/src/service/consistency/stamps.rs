@@ -3,26 +3,10 @@
 use almadia::Membership;
 use bytes::Bytes;
 
-use super::versions::{KindVersion, Progress, Rise};
+use super::versions::Progress;
 use super::{Checks, Clocks, Moment};
 use crate::machine::{Agenda, Stamp};
 use crate::node::tuning::OVERDUE_TICKS;
-
-/// The last agenda of a service. Other state machines need no memory for it.
-#[derive(Default)]
-pub(super) struct Schedule {
-    agenda: Agenda,
-    /// The time of a timer that is still due after commands, and the ticks of the first and the last of them.
-    overdue: Option<(u64, u64, u64)>,
-    /// Only a placed group has this.
-    pub(super) kind: Option<KindVersion>,
-    pub(super) rise: Option<Rise>,
-    /// The last tick at which a host may have run a newer program.
-    pub(super) newer_seen: u64,
-    /// The tick since which this leader has asked the other replicas about their programs.
-    pub(super) inquiry: Option<u64>,
-    lacks_clocks: bool,
-}
 
 /// A command that a leader has to add by itself.
 pub(crate) struct Due {

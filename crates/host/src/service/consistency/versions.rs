@@ -4,8 +4,7 @@
 
 use almadia::{Membership, NodeId};
 
-use super::stamps::Schedule;
-use super::{Checks, Clocks};
+use super::{Checks, Clocks, Schedule};
 use crate::node::tuning::{ELECTION_TICKS, FRESH_STANDING_TICKS, UNDONE_TICKS};
 
 /// What a host knows about the kind of a placed service.
