@@ -112,7 +112,7 @@ pub(crate) fn serve(
                     }
                 };
                 let count = if address == cluster[0] { number } else { 0 };
-                answer = writers::measure(writers::run((0..count).map(writer).collect()))?;
+                answer = measure(writers::run((0..count).map(writer).collect()))?;
             }
             _ => {
                 let writer = |_| {
@@ -120,10 +120,23 @@ pub(crate) fn serve(
                     async move || _ = host.call(Change::Use(NOTE)).await.expect("the host runs")
                 };
                 let count = if host.is_leader() { number } else { 0 };
-                answer = writers::measure(writers::run((0..count).map(writer).collect()))?;
+                answer = measure(writers::run((0..count).map(writer).collect()))?;
             }
         }
         println!("{answer}");
     }
     Ok(())
+}
+
+/// Runs a round, and returns its latencies as a line.
+fn measure(round: impl Future<Output = writers::Latencies>) -> io::Result<String> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()?;
+    Ok(runtime
+        .block_on(round)
+        .iter()
+        .map(u64::to_string)
+        .collect::<Vec<_>>()
+        .join(" "))
 }

@@ -1,6 +1,5 @@
 //! Writers that each wait for the result of their last write, and writes at a fixed rate.
 
-use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -68,17 +67,4 @@ async fn repeat(write: impl AsyncFn(), end: Instant) -> Latencies {
         latencies.push(start.elapsed().as_micros() as u64);
     }
     latencies
-}
-
-/// Runs a round, and returns its latencies as a line.
-pub(crate) fn measure(round: impl Future<Output = Latencies>) -> io::Result<String> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()?;
-    Ok(runtime
-        .block_on(round)
-        .iter()
-        .map(u64::to_string)
-        .collect::<Vec<_>>()
-        .join(" "))
 }
