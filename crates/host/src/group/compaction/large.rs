@@ -217,10 +217,10 @@ impl Compaction {
         })
     }
 
-    fn begin_turns(&mut self, groups: &Groups, storage: &Storage) {
+    pub(super) fn begin_turns(&mut self, groups: &Groups, storage: &Storage) {
         let now = groups.now();
-        let is_urgent =
-            storage.is_disk_full() || storage.size_bytes() > storage.max_bytes() / 4 * 5;
+        let is_urgent = storage.is_disk_full()
+            || storage.size_bytes() > (storage.max_bytes() / 4).saturating_mul(5);
         let mut due = Vec::new();
         self.large.waiting.retain(|&id, wait| {
             let Some(group) = groups.get(id).filter(|_| !self.saves.is_under_way(id)) else {

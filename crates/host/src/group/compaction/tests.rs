@@ -134,3 +134,16 @@ fn retentions_that_end_at_once_do_not_keep_entries_in_the_log() {
     assert!(compaction.retaining.is_empty());
     assert_eq!(compaction.stuck(STUCK_TICKS, true), [IDS[0]].into());
 }
+
+#[test]
+fn a_log_without_a_limit_lets_a_large_state_wait_for_its_turn() {
+    let folder = TempDir::new().unwrap();
+    let (mut parts, mut compaction) = start(&folder, &Arc::default());
+    parts.storage.grow(u64::MAX, true);
+    compaction.note_size(IDS[0], 1 << 40, None, &parts.storage);
+    clean(&mut parts, &mut compaction, &IDS[..1]);
+    assert_eq!(save(&mut parts, &mut compaction), 0);
+    parts.tick();
+    compaction.begin_turns(&parts.groups, &parts.storage);
+    assert_eq!(save(&mut parts, &mut compaction), 1);
+}
