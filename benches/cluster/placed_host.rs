@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::many::Counter;
 use crate::processes::HOSTS;
-use crate::service::all;
-use crate::writers::{self, Latencies, ROUND, measure};
+use crate::service::{all, measure};
+use crate::writers::{self, Latencies, ROUND};
 
 pub(crate) const GROUPS: usize = 1000;
 const COMMAND: Bytes = Bytes::from_static(&[7; 128]);

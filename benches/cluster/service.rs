@@ -154,3 +154,16 @@ pub(crate) fn all<T: 'static>(
         Ok(results)
     }))
 }
+
+/// Runs a round, and returns its latencies as a line.
+pub(crate) fn measure(round: impl Future<Output = writers::Latencies>) -> io::Result<String> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()?;
+    Ok(runtime
+        .block_on(round)
+        .iter()
+        .map(u64::to_string)
+        .collect::<Vec<_>>()
+        .join(" "))
+}

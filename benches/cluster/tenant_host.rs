@@ -9,7 +9,7 @@ use almadia_host::{Bytes, Context, Host, Placeable, Placed, Placement, Policy, S
 use pollster::block_on;
 use serde::{Deserialize, Serialize};
 
-use crate::service::all;
+use crate::service::{all, measure};
 use crate::writers;
 
 const NOTE: Bytes = Bytes::from_static(&[7; 16]);
@@ -126,17 +126,4 @@ pub(crate) fn serve(
         println!("{answer}");
     }
     Ok(())
-}
-
-/// Runs a round, and returns its latencies as a line.
-fn measure(round: impl Future<Output = writers::Latencies>) -> io::Result<String> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()?;
-    Ok(runtime
-        .block_on(round)
-        .iter()
-        .map(u64::to_string)
-        .collect::<Vec<_>>()
-        .join(" "))
 }
