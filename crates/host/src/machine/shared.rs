@@ -34,6 +34,9 @@ use crate::storage::snapshots::{Snapshots, is_permanent};
 /// A copy of a state: its position, and a reader for its content.
 pub(crate) type StateCopy = (Snapshot, Box<dyn Read + Send>);
 
+/// The reader of a copy that is to be compared, and the progress of its encoding.
+type ComparedCopy = (io::Result<Box<dyn Read + Send>>, Arc<Inspection>);
+
 /// What the engine needs to know about a state after a change.
 pub(crate) struct Summary {
     pub(crate) last_applied: LogId,
@@ -53,7 +56,7 @@ pub(crate) struct Findings {
     /// The results of the task. `None` if they are not compared, or if the task has restored a snapshot.
     pub(crate) results: Option<Items>,
     /// A copy of the state, if the last entry has requested a comparison.
-    pub(crate) copy: Option<(io::Result<Box<dyn Read + Send>>, Arc<Inspection>)>,
+    pub(crate) copy: Option<ComparedCopy>,
     /// Only a service has one.
     pub(crate) agenda: Option<Box<Agenda>>,
     /// The command or the snapshot that the program does not know.
