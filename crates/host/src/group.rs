@@ -22,6 +22,7 @@ pub(crate) mod raft;
 mod reads;
 mod running;
 mod scrubber;
+mod watchdog;
 mod writes;
 
 pub(crate) use self::compaction::{Compaction, CompactionDone};

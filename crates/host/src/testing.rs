@@ -69,6 +69,7 @@ pub(crate) fn run<R>(jobs: impl IntoIterator<Item = TypedJob<R>>) -> Vec<R> {
 pub(crate) fn directory(folder: &TempDir, seed: u64) -> (Settings, HostDirectory) {
     let mut settings = Settings::new(folder.path().into());
     (settings.seed, settings.max_log_bytes) = (seed, 1 << 20);
+    settings.limits.kept_bytes = 1 << 20;
     let files = AnyFiles::new(Directory::open(folder.path()).unwrap());
     let directory = start::open(&settings, files).unwrap();
     (settings, directory)

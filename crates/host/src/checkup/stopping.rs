@@ -137,7 +137,10 @@ fn standing(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Standing {
     Standing {
         group: group.id().0,
         replica: node.id().get(),
-        works: is_fit && group.makes_progress() && !group.raft.is_held(),
+        works: is_fit
+            && group.makes_progress()
+            && !group.is_machine_slow()
+            && !group.raft.is_held(),
         lead: group.is_leader().then(|| Box::new(lead())),
     }
 }

@@ -307,7 +307,7 @@ impl Compaction {
                 groups.unpin(id);
             }
             CompactionDone::Tried(results, queue, took) => {
-                self.trials.has_thread &= queue != Queue::Save;
+                self.trials.thread_since.take_if(|_| queue == Queue::Save);
                 self.tried(results, took, groups, storage)
             }
             CompactionDone::Space(space) => self.large.measured(space, groups.now()),

@@ -10,9 +10,12 @@ use almadia::{HardState, LogIndex, Message, NodeId, Ready};
 use bytes::Bytes;
 
 use crate::machine::Task;
+use crate::node::tuning::HANGING_TICKS;
 use crate::small::append;
 use crate::storage::group::write;
 use crate::storage::log::{Batch, GroupId};
+
+const MAX_UNWRITTEN: usize = 1024;
 
 /// The work that a host has to do for a group, in addition to writing the changes of the log.
 #[derive(Debug, Default)]
@@ -155,6 +158,14 @@ impl Pipeline {
     /// Returns whether all writes are durable.
     pub(crate) fn is_empty(&self) -> bool {
         self.unwritten.is_empty()
+    }
+
+    /// Returns whether so much output has waited for so long that the disk may never answer.
+    pub(crate) fn is_clogged(&self, now: u64) -> bool {
+        self.unwritten.len() >= MAX_UNWRITTEN
+            && self
+                .waits_since()
+                .is_some_and(|it| now - it > HANGING_TICKS)
     }
 
     /// Returns the tick at which the oldest unfinished write began, if there is one.

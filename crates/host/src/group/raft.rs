@@ -284,7 +284,7 @@ impl<F: Files> Group<F> {
     pub fn tick(&mut self, ticks: u32, hosts: &Liveness) -> Result<bool, Halted> {
         self.now += u64::from(ticks);
         self.is_leader_full = self.node.leader().is_some_and(|it| hosts.is_full(it));
-        if !self.is_due(hosts) {
+        if self.awaits_disk() || !self.is_due(hosts) {
             return Ok(false);
         }
         if self.now >= self.requested_until && !self.node.config().skip_commit_broadcast() {
@@ -369,7 +369,7 @@ impl<F: Files> Group<F> {
     ///
     /// If the storage cannot be read. A rejected message changes nothing, and is not an error.
     pub fn step(&mut self, message: Message) -> Result<(), Halted> {
-        if self.is_from_before_recovery(&message) {
+        if self.is_from_before_recovery(&message) || self.awaits_disk() {
             return Ok(());
         }
         self.note_news(&message);

@@ -481,6 +481,11 @@ impl RunningGroup {
             && !self.is_machine_stuck()
     }
 
+    /// Returns whether the state machine may have begun to hang.
+    pub(crate) const fn is_machine_slow(&self) -> bool {
+        self.raft.now() - self.progressed > ELECTION_TICKS
+    }
+
     /// Returns whether only a new replica can help, if this lasts. A replica that needs an upgrade gets one. A restore can be slow, and so
     /// can the snapshot that makes room in the log.
     pub(crate) fn is_broken(&self) -> bool {

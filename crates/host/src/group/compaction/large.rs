@@ -233,7 +233,7 @@ impl Compaction {
             let (node, members) = (group.raft.node(), group.raft.node().membership().members());
             let rank = members.into_iter().filter(|&it| it < node.id()).count() as u64;
             let is_due = is_urgent
-                || now - wait.free_from > rank * SAVE_RANK_TICKS && !self.trials.has_thread
+                || now - wait.free_from > rank * SAVE_RANK_TICKS && !self.trials.uses_thread(now)
                 || now - wait.since > MAX_SAVE_WAIT_TICKS;
             due.extend(is_due.then_some(group));
             !is_due

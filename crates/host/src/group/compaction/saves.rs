@@ -17,10 +17,11 @@ use crate::api::error::replica::ReplicaError;
 use crate::api::problem::Operation;
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
+use crate::group::watchdog::Watchdog;
 use crate::jobs::{Queue, TypedJob};
 use crate::machine::{Applier, Flaw, Inspection, Pace, Purpose, Saved, Saving, pause_after};
 use crate::membership::ReplicaKey;
-use crate::node::tuning::{HANGING_TICKS, MAX_HANGING_SAVES, MAX_SAVES, STUCK_TICKS};
+use crate::node::tuning::{MAX_HANGING_SAVES, MAX_SAVES, STUCK_TICKS};
 use crate::storage::log::GroupId;
 use crate::storage::{Replacement, Storage, Written};
 
@@ -30,22 +31,10 @@ struct Save {
     /// The place of its steps, except for those after a pause.
     queue: Queue,
     since: u64,
-    /// The tick at which the last step has ended.
-    progressed: u64,
+    watchdog: Watchdog,
     /// The number of fsyncs of the file, and the time of the steps since the last one.
     syncs: u64,
     work: Duration,
-    inspection: Arc<Inspection>,
-    /// The last number of steps of its encoding, and the number of ticks in which it has risen.
-    steps: u64,
-    encoding_ticks: u64,
-}
-
-impl Save {
-    const fn is_hanging(&self, now: u64) -> bool {
-        // The decoding that follows an encoding shows no progress.
-        now - self.progressed > HANGING_TICKS + 2 * self.encoding_ticks
-    }
 }
 
 #[derive(Default)]
@@ -74,7 +63,7 @@ impl Saves {
             .iter()
             .filter(|it| !it.1.applier.replica.has_disk());
         in_memory
-            .map(|(&id, it)| (id, it.inspection.written_bytes()))
+            .map(|(&id, it)| (id, it.watchdog.inspection.written_bytes()))
             .collect()
     }
 
@@ -86,7 +75,10 @@ impl Saves {
 
     /// Returns the groups whose saves are running, and do not hang.
     pub(super) fn working(&self, now: u64) -> impl Iterator<Item = GroupId> {
-        let working = self.running.iter().filter(move |it| !it.1.is_hanging(now));
+        let working = self
+            .running
+            .iter()
+            .filter(move |it| !it.1.watchdog.is_hanging(now));
         working.map(|it| *it.0)
     }
 
@@ -99,7 +91,10 @@ impl Saves {
     }
 
     pub(super) fn hanging(&self, now: u64) -> impl Iterator<Item = GroupId> {
-        let hanging = self.running.iter().filter(move |it| it.1.is_hanging(now));
+        let hanging = self
+            .running
+            .iter()
+            .filter(move |it| it.1.watchdog.is_hanging(now));
         hanging.map(|it| *it.0)
     }
 
@@ -129,19 +124,19 @@ impl Compaction {
     pub(super) fn tick_saves(&mut self, now: u64, storage: &Storage) {
         for (&id, save) in &self.saves.running {
             let yields = self.yields(id, storage);
-            save.inspection.yields.store(yields, Ordering::Relaxed);
+            save.watchdog
+                .inspection
+                .yields
+                .store(yields, Ordering::Relaxed);
         }
         for save in self.saves.running.values_mut() {
-            let steps = save.inspection.steps.get();
-            if mem::replace(&mut save.steps, steps) != steps {
-                (save.progressed, save.encoding_ticks) = (now, save.encoding_ticks + 1);
-            }
+            save.watchdog.look(now);
         }
     }
 
     /// Returns the place for a job that clones a service.
     pub(super) fn queue_for_copy(&self) -> Queue {
-        match self.trials.has_thread
+        match self.trials.thread_since.is_some()
             || self
                 .saves
                 .running
@@ -168,16 +163,17 @@ impl Compaction {
             return self.large.is_waiting(id);
         };
         match self.is_large(id) {
-            true => !save.is_hanging(now),
+            true => !save.watchdog.is_hanging(now),
             false => {
-                (save.syncs > 0 || save.encoding_ticks > 1) && now - save.progressed < STUCK_TICKS
+                (save.syncs > 0 || save.watchdog.encoding_ticks > 1)
+                    && now - save.watchdog.progressed < STUCK_TICKS
             }
         }
     }
 
     pub(crate) fn is_hanging(&self, id: GroupId, now: u64) -> bool {
         let save = self.saves.running.get(&id);
-        save.is_some_and(|it| it.is_hanging(now))
+        save.is_some_and(|it| it.watchdog.is_hanging(now))
     }
 
     /// Requests that a group saves its state, unless it pauses after a failure.
@@ -212,12 +208,9 @@ impl Compaction {
                     purpose,
                     queue,
                     since: now,
-                    progressed: now,
+                    watchdog: Watchdog::new(Arc::clone(&inspection), now),
                     syncs: 0,
                     work: Duration::ZERO,
-                    inspection: Arc::clone(&inspection),
-                    steps: 0,
-                    encoding_ticks: 0,
                 };
                 self.saves.running.insert(id, save);
                 groups.pin(id);
@@ -241,9 +234,9 @@ impl Compaction {
         let Some(save) = self.saves.running.get_mut(&key.group) else {
             return;
         };
-        (save.progressed, save.work) = (now, save.work + took);
+        (save.watchdog.progressed, save.work) = (now, save.work + took);
         let (tick, mut queue) = (self.settings.tick(), save.queue);
-        let syncs = save.inspection.written_bytes() / self.settings.limits.step_bytes;
+        let syncs = save.watchdog.inspection.written_bytes() / self.settings.limits.step_bytes;
         if mem::replace(&mut save.syncs, syncs) < syncs {
             let pause = pause_after(mem::take(&mut save.work), tick);
             if yields {
@@ -276,10 +269,10 @@ impl Compaction {
             .filter(|it| saved.is_ok() && !it.applier.replica.has_disk())
         {
             let ticks = Some((save.since, groups.now()));
-            self.note_size(id, save.inspection.written_bytes(), ticks, storage);
+            self.note_size(id, save.watchdog.inspection.written_bytes(), ticks, storage);
         }
         let (purpose, flaw) = save.map_or((Purpose::Log, None), |it| {
-            (it.purpose, it.inspection.flaw())
+            (it.purpose, it.watchdog.inspection.flaw())
         });
         let is_unsavable = matches!(flaw, Some(Flaw::Unsavable));
         if saved.is_ok() {

@@ -14,8 +14,8 @@ use crate::jobs::{Queue, TypedJob};
 use crate::machine::{Flaw, Purpose, Trial};
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{
-    BUSY_ENTRIES, BUSY_TRIAL_PAUSE_FACTOR, LOST_TRIAL_TICKS, MAX_GROUP_PROBLEMS, MAX_TRIALS,
-    TRIAL_PAUSE_FACTOR, TRIAL_TICKS,
+    BUSY_ENTRIES, BUSY_TRIAL_PAUSE_FACTOR, HANGING_TICKS, LOST_TRIAL_TICKS, MAX_GROUP_PROBLEMS,
+    MAX_TRIALS, TRIAL_PAUSE_FACTOR, TRIAL_TICKS,
 };
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
@@ -26,13 +26,19 @@ pub(super) struct Trials {
     next: u64,
     /// The busy ticks that have to pass before a job may begin in such a tick. Idle ones do not count, so a burst of writes ends first.
     busy_ticks_left: u64,
-    /// Whether a job occupies [`Queue::Save`].
-    pub(super) has_thread: bool,
+    /// The tick since which a job occupies [`Queue::Save`].
+    pub(super) thread_since: Option<u64>,
     /// The replicas whose last encoding has changed their state, with the description.
     mismatches: BTreeMap<GroupId, (ReplicaKey, String)>,
 }
 
 impl Trials {
+    /// Returns whether a job that does not hang occupies [`Queue::Save`].
+    pub(super) fn uses_thread(&self, now: u64) -> bool {
+        self.thread_since
+            .is_some_and(|since| now - since <= HANGING_TICKS)
+    }
+
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
         let first = self.mismatches.iter().take(MAX_GROUP_PROBLEMS);
         first.map(|(id, it)| Problem::Encoding {
@@ -87,7 +93,9 @@ impl Compaction {
         // The code of a user may never return.
         self.trials.next = groups.now() + LOST_TRIAL_TICKS;
         let queue = self.queue_for_copy();
-        self.trials.has_thread |= queue == Queue::Save;
+        if queue == Queue::Save {
+            self.trials.thread_since = Some(now);
+        }
         self.jobs.push(TypedJob::new(queue, move |worker| {
             let start = (worker.now)();
             let results = appliers

@@ -72,6 +72,11 @@ impl<F: Files> Group<F> {
         since.is_some_and(|since| self.now - since >= limit)
     }
 
+    /// Returns whether the Raft node gets no messages and ticks until the disk answers, because its output would fill the memory.
+    pub(super) fn awaits_disk(&self) -> bool {
+        self.pipeline.is_clogged(self.now) && self.node.role() != RoleKind::Leader
+    }
+
     /// Records whether this replica cannot work. Such a replica passes its leadership on.
     pub(crate) const fn set_unfit(&mut self, is_unfit: bool) {
         self.is_unfit = is_unfit;

@@ -12,10 +12,11 @@ use crate::api::error::{ReadError, WriteError};
 use crate::api::problem::Problem;
 use crate::api::settings::{Divergence, Settings};
 use crate::api::status::Verification;
+use crate::group::watchdog::Watchdog;
 use crate::jobs::reply;
 use crate::machine::{CheckKind, Inspection, Items, Lacks};
 use crate::membership::Liveness;
-use crate::node::tuning::{HANGING_TICKS, MAX_TIMERS};
+use crate::node::tuning::MAX_TIMERS;
 use crate::service::{Checks, Clocks, Condition, Due, Likeness, Moment, Progress};
 
 /// The reason why a replica applies nothing any more. It still stores entries, and votes.
@@ -46,23 +47,13 @@ pub(crate) struct Verifying {
 /// The job that reads the state for a comparison.
 pub(super) struct Encoding {
     index: u64,
-    inspection: Arc<Inspection>,
-    steps: u64,
-    /// The ticks of its start and of its last step.
-    since: u64,
-    progressed: u64,
+    watchdog: Watchdog,
 }
 
 impl RunningGroup {
     pub(crate) fn begin_encoding(&mut self, index: u64, inspection: Arc<Inspection>) {
-        let now = self.raft.now();
-        self.encoding = Some(Box::new(Encoding {
-            index,
-            inspection,
-            steps: 0,
-            since: now,
-            progressed: now,
-        }));
+        let watchdog = Watchdog::new(inspection, self.raft.now());
+        self.encoding = Some(Box::new(Encoding { index, watchdog }));
     }
 
     pub(crate) fn end_encoding(&mut self, index: u64) {
@@ -70,10 +61,8 @@ impl RunningGroup {
     }
 
     fn is_encoding_hanging(&self) -> bool {
-        self.encoding.as_ref().is_some_and(|it| {
-            // The decoding that follows an encoding shows no progress.
-            self.raft.now() - it.progressed > HANGING_TICKS + 2 * (it.progressed - it.since)
-        })
+        let encoding = self.encoding.as_ref();
+        encoding.is_some_and(|it| it.watchdog.is_hanging(self.raft.now()))
     }
 
     /// Returns the checks if the state machine is a service.
@@ -162,10 +151,7 @@ impl RunningGroup {
 
     pub(crate) fn tick_checks(&mut self, clock: u64, may_be_quiet: bool, hosts: &Liveness) {
         if let Some(encoding) = &mut self.encoding {
-            let steps = encoding.inspection.steps.get();
-            if mem::replace(&mut encoding.steps, steps) != steps {
-                encoding.progressed = self.raft.now();
-            }
+            encoding.watchdog.look(self.raft.now());
         }
         let own = Condition {
             is_idle: self.raft.is_idle(),

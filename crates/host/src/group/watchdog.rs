@@ -1,0 +1,47 @@
+//! Whether a job that encodes a state hangs.
+
+use std::mem;
+use std::sync::Arc;
+
+use crate::machine::Inspection;
+use crate::node::tuning::HANGING_TICKS;
+
+pub(super) struct Watchdog {
+    pub(super) inspection: Arc<Inspection>,
+    /// The number of the steps of the encoding, and the tick at which it was read.
+    steps: u64,
+    looked: u64,
+    /// The last tick with progress.
+    pub(super) progressed: u64,
+    /// The number of ticks in which the encoding has made steps.
+    pub(super) encoding_ticks: u64,
+}
+
+impl Watchdog {
+    pub(super) const fn new(inspection: Arc<Inspection>, now: u64) -> Self {
+        Self {
+            inspection,
+            steps: 0,
+            looked: now,
+            progressed: now,
+            encoding_ticks: 0,
+        }
+    }
+
+    /// Call this regularly while the job runs.
+    pub(super) fn look(&mut self, now: u64) {
+        let (steps, last) = (
+            self.inspection.steps.get(),
+            mem::replace(&mut self.looked, now),
+        );
+        if mem::replace(&mut self.steps, steps) != steps {
+            self.progressed = now;
+            self.encoding_ticks += now - last;
+        }
+    }
+
+    pub(super) const fn is_hanging(&self, now: u64) -> bool {
+        // The decoding that follows an encoding shows no progress.
+        now - self.progressed > HANGING_TICKS + 2 * self.encoding_ticks
+    }
+}
