@@ -36,20 +36,20 @@ struct Sort {
     name: &'static str,
     /// The first argument of its processes.
     program: &'static str,
-    /// The command that creates the groups, and the number of the hosts that get it.
-    creation: (&'static str, usize),
+    /// The commands that create the groups, each with the number of the hosts that get it. Afterwards, all hosts have opened all replicas.
+    creation: &'static [(&'static str, usize)],
 }
 
 const SORTS: [Sort; 2] = [
     Sort {
         name: "plain groups",
         program: "many-groups",
-        creation: ("open", HOSTS),
+        creation: &[("open", HOSTS)],
     },
     Sort {
         name: "placed services",
         program: "tenant-host",
-        creation: ("create", 1),
+        creation: &[("create", 1), ("replicas", HOSTS)],
     },
 ];
 /// A step that takes longer has no result.
@@ -178,15 +178,22 @@ fn column(
     let (everyone, first, last) = (0..HOSTS, 0..1, HOSTS - 1..HOSTS);
     let seconds = |start: Instant| start.elapsed().as_secs_f64();
     // The formation of the cluster does not count.
-    let is_formed = hosts.ask(everyone, "read 0", PATIENCE)?;
-    let create = format!("{} {count}", sort.creation.0);
-    for (asked, line) in [(0..sort.creation.1, &*create), (first.clone(), "write")] {
-        let start = Instant::now();
-        if !is_formed || !hosts.ask(asked, line, PATIENCE)? {
+    if !hosts.ask(everyone, "read 0", PATIENCE)? {
+        return Ok(());
+    }
+    let start = Instant::now();
+    for &(command, asked) in sort.creation {
+        if !hosts.ask(0..asked, &format!("{command} {count}"), PATIENCE)? {
             return Ok(());
         }
-        add(seconds(start));
     }
+    add(seconds(start));
+
+    let start = Instant::now();
+    if !hosts.ask(first.clone(), "write", PATIENCE)? {
+        return Ok(());
+    }
+    add(seconds(start));
 
     sleep(crate::CALM);
     let before = hosts.cpu_seconds()?;

@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::io;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime};
 
 use almadia_host::{Bytes, Context, Host, Placeable, Placed, Placement, Policy, Served, Service};
 use pollster::block_on;
@@ -65,9 +66,20 @@ fn open(placement: &Placement, count: usize, creates: bool) -> Result<Tenants, B
     Ok(opened.into_iter().collect::<Result<_, _>>()?)
 }
 
+fn wait_for_replicas(placement: &Placement, count: usize) {
+    let mut start = Instant::now();
+    while block_on(placement.local_replicas()).len() < count {
+        // A long list takes the time of the host.
+        sleep((10 * start.elapsed()).clamp(Duration::from_millis(10), Duration::from_secs(1)));
+        start = Instant::now();
+    }
+}
+
 /// Answers each line of the input with one line. It knows the commands of [`many::serve`](crate::many::serve), and these:
 ///
-/// * `create N` enables placement, and creates N tenants. `open N` only finds them, and waits until this host has their replicas.
+/// * `create N` enables placement, and creates N tenants. `open N` only finds them, and continues like `replicas N`.
+/// * `replicas N` waits until this host has opened N replicas, as the creation of plain groups does.
+/// * `read N` also waits until these replicas have caught up, because a query needs only the leader.
 /// * `spread N` lets N writers choose tenants at random, on the first host.
 /// * `first N` lets N writers write to the first group, on its leader.
 pub(crate) fn serve(
@@ -91,13 +103,15 @@ pub(crate) fn serve(
             }
             "open" => {
                 tenants = open(&placement, number, false)?;
-                block_on(host.ready_all())?;
+                wait_for_replicas(&placement, number);
             }
+            "replicas" => wait_for_replicas(&placement, number),
             "read" => {
                 block_on(host.ready())?;
                 for uses in all(each.map(|it| async move { it.query(()).await }))? {
                     assert_eq!(uses?, number as u64, "a write is lost or repeated");
                 }
+                block_on(host.ready_all())?;
             }
             "write" => {
                 let uses = all(each.map(|it| async move { it.call(Change::Use(NOTE)).await }))?;

@@ -66,6 +66,8 @@ pub(crate) struct Groups {
     running: BTreeMap<GroupId, Box<RunningGroup>>,
     touched: BTreeSet<GroupId>,
     timetable: Timetable,
+    /// The metrics of all groups except the first one, until one of them has output.
+    further_leaders: Option<status::Leaders>,
     pub(crate) clocks: Clocks,
     /// Whether this host has opened a service, and so needs a correct clock.
     has_services: bool,
@@ -109,6 +111,7 @@ impl Groups {
             running: BTreeMap::new(),
             touched: BTreeSet::new(),
             timetable: Timetable::default(),
+            further_leaders: None,
             collected: Collected::default(),
             fetching: Fetching::default(),
             wanted: Wanted::default(),
@@ -288,6 +291,7 @@ impl Groups {
     pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<RunningGroup>> {
         let group = self.running.remove(&id)?;
         self.timetable.forget(&group);
+        self.forget_leaders(id);
         Some(group)
     }
 

@@ -19,6 +19,8 @@ pub(crate) struct Peers {
     candidates: BTreeMap<ReplicaId, (Member, u64)>,
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,
+    /// Whether the leader has slept for longer than these ticks. Its commit index has not changed meanwhile.
+    has_slept: bool,
 }
 
 impl Peers {
@@ -56,11 +58,20 @@ impl Peers {
     pub(crate) fn forget(&mut self) {
         self.heard.clear();
         self.commits.clear();
+        self.has_slept = false;
+    }
+
+    /// Records that the leader has slept for this number of ticks.
+    pub(super) fn slept(&mut self, ticks: u64) {
+        if !self.are_known() && ticks > CAUGHT_UP_TICKS as u64 {
+            self.commits.drain(..self.commits.len().saturating_sub(1));
+            self.has_slept = !self.commits.is_empty();
+        }
     }
 
     /// Returns whether this node has been the leader for long enough to know which members are running.
     pub(super) fn are_known(&self) -> bool {
-        self.commits.len() > CAUGHT_UP_TICKS
+        self.has_slept || self.commits.len() > CAUGHT_UP_TICKS
     }
 
     /// Returns whether a message from this member has arrived within the last `ticks` ticks. Right after an election, the new

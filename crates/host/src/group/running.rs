@@ -50,6 +50,8 @@ pub(crate) struct RunningGroup {
     /// The last tick of the engine that the group has not had.
     rested: u64,
     pub(super) activity: Activity,
+    /// The number of ticks that the group can still do without, because it has slept until now.
+    spare_ticks: u8,
     /// Whether `checks` needs ticks.
     pub(crate) is_checking: bool,
     pub(crate) is_service: bool,
@@ -143,6 +145,7 @@ impl RunningGroup {
             ticked: 0,
             rested: 0,
             activity: Activity::Asleep,
+            spare_ticks: 0,
             is_checking: false,
             is_service: false,
             has_near_timer: false,

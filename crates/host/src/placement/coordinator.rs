@@ -45,6 +45,8 @@ pub(crate) struct Coordinator {
     observations: Observations,
     /// The groups that lack replicas, and some of those that the planner cannot repair.
     problems: Vec<Problem>,
+    /// What they follow from while no group moves: the index of the catalog, the health of the hosts, and whether this one is isolated.
+    recorded: Option<(u64, Health, bool)>,
     pub(crate) jobs: Jobs<CoordinatorDone>,
 }
 
@@ -125,6 +127,7 @@ impl Coordinator {
                 Some(CoordinatorDone::Space(snapshots.space_bytes()))
             }));
         }
+        self.recorded.take_if(|_| !catalog.is_usable());
         if now % PLAN_TICKS != 0 || !catalog.is_usable() {
             return Vec::new();
         }
@@ -250,6 +253,12 @@ impl Coordinator {
 
     /// A host that hears no majority of the cluster may be the one that is cut off. So it calls no group lost.
     fn record_placement(&mut self, view: &ClusterView, groups: &Groups, is_isolated: bool) {
+        let input = (view.catalog.head.index, view.health.clone(), is_isolated);
+        let input = view.catalog.moving.is_empty().then_some(input);
+        if input.is_some() && self.recorded == input {
+            return;
+        }
+        self.recorded = input;
         let own =
             |id, record: &Record| record.moving.as_ref().and_then(|_| groups.get(GroupId(id)));
         let stranded = view

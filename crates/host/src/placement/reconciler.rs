@@ -125,7 +125,7 @@ struct Failure {
 pub(crate) struct Reconciler {
     pub(crate) kinds: Kinds,
     versions: Versions,
-    incarnations: BTreeMap<GroupId, Incarnation>,
+    incarnations: BTreeMap<GroupId, Box<Incarnation>>,
     failures: BTreeMap<GroupId, Failure>,
     /// The replicas that have just begun to work after a failure: the tick of that failure, and the tick from which it is forgotten.
     on_probation: BTreeMap<GroupId, (u64, u64)>,
@@ -165,7 +165,7 @@ impl Reconciler {
             parent: None,
             blocks_since: None,
         };
-        self.incarnations.insert(id, incarnation);
+        self.incarnations.insert(id, Box::new(incarnation));
     }
 
     fn enter(&mut self, id: GroupId, stage: Stage) {
@@ -283,7 +283,8 @@ impl Reconciler {
         let record = local.catalog.view.catalog.records.get(&id.0).cloned();
         let (record, now) = (record.as_deref(), local.groups.now());
         let assigned = record.and_then(|it| Some((it.replica_on(local.storage.me())?, it)));
-        let Some(Incarnation { mark, stage, .. }) = self.incarnations.get(&id) else {
+        let Some(Incarnation { mark, stage, .. }) = self.incarnations.get(&id).map(Box::as_ref)
+        else {
             let adopted = record.filter(|_| !RESERVED.contains(&id.0));
             let waits = adopted.and_then(|it| self.take_over(id, it, local));
             return waits.unwrap_or_else(|| {

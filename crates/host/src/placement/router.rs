@@ -22,7 +22,7 @@ use crate::storage::log::GroupId;
 
 pub(crate) struct Router {
     origin: Origin,
-    routes: BTreeMap<GroupId, Route>,
+    routes: BTreeMap<GroupId, Box<Route>>,
     /// The routes that may have messages.
     touched: BTreeSet<GroupId>,
     /// The routes that may have calls, in the order of their next ticks.
@@ -55,7 +55,7 @@ impl Router {
             let record = catalog.record(id).filter(is_led);
             let leader = record.and_then(|it| it.replica_on(it.leader));
             let first = self.calls * u64::from(!planted!(PlacedNumbers));
-            Route::new(Writes::new(self.origin, first), leader, now)
+            Box::new(Route::new(Writes::new(self.origin, first), leader, now))
         });
         self.active.extend(route.resume(now).then_some(id));
         route
@@ -100,7 +100,10 @@ impl Router {
     ) {
         while let Some(id) = self.touched.pop_first() {
             let Some(record) = catalog.record(id) else {
-                self.routes.remove(&id).into_iter().for_each(Route::deleted);
+                self.routes
+                    .remove(&id)
+                    .into_iter()
+                    .for_each(|it| it.deleted());
                 continue;
             };
             if let Some(route) = self.routes.get_mut(&id) {

@@ -23,6 +23,7 @@ use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::machine::{Applied, Delivery};
 use crate::membership::{host_of, is_route};
 use crate::node::tuning::{ELECTION_TICKS, GUEST_TICKS};
+use crate::small::grow_map;
 use crate::storage::log::GroupId;
 use crate::transport::in_parts;
 
@@ -138,7 +139,7 @@ impl Server {
                 ..Guests::default()
             });
             guests.replica = replica;
-            guests.hosts.insert(from, groups.now());
+            grow_map(&mut guests.hosts, from).insert(from, groups.now());
         }
         if commands.is_empty() && questions.is_empty() {
             outbox.extend(term.map(|_| (from, id, Relay::Leads(replica))));

@@ -98,6 +98,11 @@ impl Groups {
             }
             needs_plan |= (is_earlier || !group.is_checking) && group.activity == Activity::Dozing;
         }
+        // The group is in the cache of the processor now, and its next tick would only do the same.
+        if group.activity == Activity::Awake && !group.is_checking && group.is_at_rest() {
+            needs_plan = true;
+            self.publish(id);
+        }
         self.conclude(id, storage, transport);
         if needs_plan {
             self.plan_next_tick(id, hosts);

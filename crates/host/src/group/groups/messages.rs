@@ -119,7 +119,13 @@ impl Groups {
         }
         group.stamp(&self.settings, &self.clocks, self.instant);
         let is_done = may_sleep && group.raft.has_woken_briefly() && !group.is_retaining();
-        let lull = is_done.then(|| group.raft.sleep_as_leader(hosts)).flatten();
+        let lull = is_done
+            .then(|| {
+                group
+                    .raft
+                    .sleep_as_leader(hosts, self.timetable.may_be_quiet(id))
+            })
+            .flatten();
         let reserved = self
             .catalog_room
             .filter(|_| id == CATALOG && group.is_leader());
@@ -148,6 +154,9 @@ impl Groups {
             .review(group, hosts, self.settings.limits.turns);
         let mut snapshots = Vec::new();
         for message in work.messages {
+            if group.raft.is_needless(&message) {
+                continue;
+            }
             if !matches!(message.body, Body::InstallSnapshot(_)) {
                 transport.send(message.to, Frame::Message(id, message));
             } else if group.has_bad_snapshot || group.is_sealed() {
@@ -168,6 +177,7 @@ impl Groups {
         if is_busy {
             self.note_busy(id);
         }
+        self.forget_leaders(id);
         self.charge(id, (storage.batch.size_bytes() - before) as u64);
         Some(GroupOutput {
             has_reads: !work.reads.is_empty(),

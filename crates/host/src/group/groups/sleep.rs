@@ -29,10 +29,11 @@ impl Groups {
         let (may_sleep, from) = (self.timetable.may_sleep(id), raft.replica_on(from));
         let has_work = match sign {
             Sign::Sleep(_, lull) => {
+                let stepped = raft.heartbeat_in(from, lull).map(|it| raft.step(it));
                 if may_sleep {
                     raft.sleep_as_follower(from, lull);
                 }
-                false
+                stepped.is_some_and(|it| self.check(id, it).is_some())
             }
             // A leader never sends this sign.
             Sign::Awake => {

@@ -14,6 +14,26 @@ use crate::membership::FIRST_GROUP;
 use crate::node::tuning::ADVICE_TICKS;
 use crate::storage::log::GroupId;
 
+/// The number of groups that this host leads, and the number of their entries that each member lacks.
+#[derive(Clone)]
+pub(super) struct Leaders {
+    led: u32,
+    lags: BTreeMap<NodeId, u64>,
+}
+
+impl Leaders {
+    fn add(&mut self, group: &RunningGroup) {
+        if group.is_leader() {
+            let (node, last) = (group.raft.node(), group.raft.node().last_log().index.0);
+            self.led += 1;
+            for (&id, lag) in &mut self.lags {
+                let progress = node.progress(group.raft.replica_on(id));
+                *lag += progress.map_or(0, |it| last.saturating_sub(it.match_index().0));
+            }
+        }
+    }
+}
+
 fn state_of(group: &RunningGroup, advice: Option<&String>) -> State {
     let (members, me) = (group.raft.node().membership(), group.raft.node().id());
     let describe = |it: Problem| format!("{it}. {}", it.remedy());
@@ -108,19 +128,30 @@ impl Groups {
         gauge!("almadia_waiting_reads").set(reads as f64);
     }
 
+    /// Call this when a group may have changed its role or its followers.
+    pub(super) fn forget_leaders(&mut self, id: GroupId) {
+        self.further_leaders.take_if(|_| id != FIRST_GROUP);
+    }
+
     /// Records the metrics for which sleeping groups count too.
-    pub(crate) fn record_leaders(&self) {
-        let mut led = 0_u32;
-        let mut lags: BTreeMap<NodeId, u64> =
-            self.member_ids().into_iter().map(|id| (id, 0)).collect();
-        for group in self.all().filter(|it| it.is_leader()) {
-            let (node, last) = (group.raft.node(), group.raft.node().last_log().index.0);
-            led += 1;
-            for (&id, lag) in &mut lags {
-                let progress = node.progress(group.raft.replica_on(id));
-                *lag += progress.map_or(0, |it| last.saturating_sub(it.match_index().0));
-            }
-        }
+    pub(crate) fn record_leaders(&mut self) {
+        let hosts = self.member_ids();
+        let known = self
+            .further_leaders
+            .take()
+            .filter(|it| it.lags.keys().eq(&hosts));
+        let mut all = known.unwrap_or_else(|| {
+            let mut further = Leaders {
+                led: 0,
+                lags: hosts.iter().map(|&id| (id, 0)).collect(),
+            };
+            let groups = self.running.iter().filter(|it| *it.0 != FIRST_GROUP);
+            groups.for_each(|it| further.add(it.1));
+            further
+        });
+        self.further_leaders = Some(all.clone());
+        self.get(FIRST_GROUP).into_iter().for_each(|it| all.add(it));
+        let Leaders { led, lags } = all;
         gauge!("almadia_groups_led").set(led);
         let Some(first) = self.first() else {
             return;

@@ -5,6 +5,7 @@ use almadia::NodeId;
 use super::Groups;
 use super::applying::apply_job;
 use super::timetable::{Conditions, Timetable};
+use super::turns::Load;
 use crate::group::raft::Group;
 use crate::group::running::{Activity, Line, RunningGroup};
 use crate::machine::Purpose;
@@ -14,6 +15,9 @@ use crate::service::Moment;
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
 use crate::transport::{Frame, Lull, Transport};
+
+/// While many groups are awake, each one updates its status only once in this number of ticks.
+const CROWDED_STATUS_TICKS: u64 = 4;
 
 /// What has to happen after a group has had its tick.
 pub(crate) struct Ticked {
@@ -74,13 +78,21 @@ impl Groups {
         }
     }
 
+    fn load(&self) -> Load {
+        Load {
+            turns: self.settings.limits.turns,
+            awake: self.timetable.awake.len(),
+        }
+    }
+
     pub(crate) fn has_due_turns(&self) -> bool {
-        self.timetable.turns.is_due(self.settings.limits.turns)
+        self.timetable.turns.is_due(self.load())
     }
 
     pub(crate) fn begin_turns(&mut self) {
+        let load = self.load();
         let Timetable { turns, awake, .. } = &mut self.timetable;
-        turns.begin(self.settings.limits.turns, self.now, |id| {
+        turns.begin(load, self.now, |id| {
             let waiting = self.running.get_mut(&id);
             let Some(group) = waiting.filter(|it| matches!(it.activity, Activity::InLine(_)))
             else {
@@ -120,7 +132,11 @@ impl Groups {
             self.wake_all();
         }
         self.tick_clocks();
-        self.timetable.turns.tick(self.now);
+        let lingers = |id| {
+            let group = self.running.get(&id);
+            group.is_some_and(|it| it.activity == Activity::Awake && !it.has_just_woken())
+        };
+        self.timetable.turns.tick(self.now, lingers);
         let mut due = self.timetable.resting.remove(&self.now).unwrap_or_default();
         let activity = |id| self.get(id).map(|it| it.activity);
         due.retain(|&id| matches!(activity(id), Some(Activity::Resting | Activity::Dozing)));
@@ -137,7 +153,11 @@ impl Groups {
         storage: &mut Storage,
         transport: &mut Transport,
     ) -> Option<Ticked> {
+        let load = self.load();
         let mut group = self.running.get_mut(&id)?;
+        if load.can_spare_ticks() && group.spares_tick() {
+            return None;
+        }
         group.begin_tick(self.now).then_some(())?;
         let is_removed = self.timetable.conditions.is_removed;
         if is_removed && !group.raft.was_member() && !group.raft.is_placed() {
@@ -172,7 +192,11 @@ impl Groups {
         }
         let tries_sleep = has_work && may_sleep && !group.is_retaining();
         let lull = tries_sleep
-            .then(|| group.raft.sleep_as_leader(hosts))
+            .then(|| {
+                group
+                    .raft
+                    .sleep_as_leader(hosts, self.timetable.may_be_quiet(id))
+            })
             .flatten();
         Some(Ticked {
             unsaved: group.unsaved(),
@@ -185,7 +209,10 @@ impl Groups {
     /// Plans the next tick of a group. Returns whether to collect its output at once, like [`step`](Self::step).
     pub(crate) fn end_tick(&mut self, id: GroupId, ticked: &Ticked, hosts: &Liveness) -> bool {
         let is_resting = self.plan_next_tick(id, hosts);
-        if ticked.shows {
+        let can_wait = !is_resting
+            && self.load().is_crowded()
+            && self.now.wrapping_add(id.0) % CROWDED_STATUS_TICKS != 0;
+        if ticked.shows && !can_wait {
             self.publish(id);
         }
         self.touched

@@ -152,7 +152,7 @@ impl Timetable {
                 }
             }
             Some(Rest::Sleep) => {
-                group.shrink_to_fit();
+                group.fall_asleep();
                 Activity::Asleep
             }
         };

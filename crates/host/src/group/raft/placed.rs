@@ -86,9 +86,14 @@ impl<F: Files> Group<F> {
         if !self.is_placed() {
             return host;
         }
-        let members = self.node.membership().members();
-        let mut replicas = self.node.leader().into_iter().chain(members);
-        replicas.find(|&it| host_node(it) == host).unwrap_or(host)
+        let (members, is_there) = (self.node.membership(), |it: &NodeId| host_node(*it) == host);
+        let all = [members.incoming(), members.outgoing(), members.learners()];
+        let first = || all.into_iter().flatten().copied().filter(is_there).min();
+        self.node
+            .leader()
+            .filter(is_there)
+            .or_else(first)
+            .unwrap_or(host)
     }
 
     fn has_only(&self, target: &Target) -> bool {

@@ -13,6 +13,7 @@ use crate::group::pipeline::Work;
 use crate::machine::{Decoded, LogCommand, RequestId, Stamp, is_routed, is_thaw, is_write};
 use crate::membership::{ClusterChange, NamesChange};
 use crate::node::tuning::MAX_FORWARDED_BYTES;
+use crate::small::grow_queue;
 use crate::storage::GroupStorage;
 use crate::storage::log::{Files, GroupId};
 
@@ -20,7 +21,8 @@ use crate::storage::log::{Files, GroupId};
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
     commands: VecDeque<(RequestId, Bytes)>,
-    /// Hosts repeat the writes that wait for long. Their copies would make all later writes wait even longer.
+    /// Hosts repeat the writes that wait for long. Their copies would make all later writes wait even longer. This can lack
+    /// the first command, which is usually the only one.
     ids: BTreeSet<RequestId>,
     bytes: usize,
     /// Whether these writes come before those of this host. This alternates, so that both get a share of the room.
@@ -33,9 +35,12 @@ impl Forwarded {
     }
 
     fn push(&mut self, id: RequestId, command: Bytes) {
-        if self.bytes < MAX_FORWARDED_BYTES && self.ids.insert(id) {
+        let first = self.commands.front().map(|it| it.0);
+        if self.bytes < MAX_FORWARDED_BYTES
+            && first.is_none_or(|it| it != id && self.ids.insert(id))
+        {
             self.bytes += command.len();
-            self.commands.push_back((id, command));
+            grow_queue(&mut self.commands).push_back((id, command));
         }
     }
 
@@ -49,12 +54,15 @@ impl Forwarded {
 
 /// The stamp that the leader of a service puts on its next write.
 #[derive(Debug, Default)]
-pub(super) struct Stamping(Option<Box<Stamps>>);
+pub(super) struct Stamping {
+    /// Whether writes wait, because the stamp is not known.
+    waits: bool,
+    /// Only a leader has these.
+    stamps: Option<Box<Stamps>>,
+}
 
 #[derive(Debug, Default)]
 struct Stamps {
-    /// Whether writes wait, because the stamp is not known.
-    waits: bool,
     next: Option<Stamp>,
     /// The state that the first stamp of this leader has to carry, and the term in which one has carried it.
     first_state: Option<Bytes>,
@@ -64,13 +72,9 @@ struct Stamps {
 }
 
 impl Stamping {
-    fn waits(&self) -> bool {
-        self.0.as_ref().is_some_and(|it| it.waits)
-    }
-
     /// Lets the next stamp carry the first state again, because the last one may have been skipped.
     pub(super) fn begin_again(&mut self) {
-        self.0.iter_mut().for_each(|it| it.carried = None);
+        self.stamps.iter_mut().for_each(|it| it.carried = None);
     }
 
     /// Appends a command. Returns false if the node refuses it.
@@ -79,7 +83,7 @@ impl Stamping {
         node: &mut RawNode<GroupStorage<F>>,
         command: &Bytes,
     ) -> bool {
-        let Some(stamps) = &mut self.0 else {
+        let Some(stamps) = &mut self.stamps else {
             return node.propose(Bytes::new(), command.clone()).is_ok();
         };
         let takes_stamp = is_write(command) || is_thaw(command);
@@ -107,7 +111,8 @@ impl<F: Files> Group<F> {
         now: Instant,
     ) {
         let term = self.node.current_term();
-        let stamps = self.stamping.0.get_or_insert_default();
+        self.stamping.waits = stamp.is_none();
+        let stamps = self.stamping.stamps.get_or_insert_default();
         // Other leaders have counted the time before this election.
         let counted = stamps.counted.filter(|it| it.0 == term);
         let counted = counted.or(stamp.map(|_| (term, now)));
@@ -115,12 +120,17 @@ impl<F: Files> Group<F> {
             now.saturating_duration_since(it.1).as_millis() as u64
         });
         **stamps = Stamps {
-            waits: stamp.is_none(),
             next: stamp.map(|it| Stamp { passed, ..it }),
             first_state: first_state.filter(|_| stamps.carried != Some(term)),
             carried: stamps.carried,
             counted,
         };
+    }
+
+    /// Lets the writes wait for a stamp, in case this replica becomes the leader. Returns whether it has led until now.
+    pub(crate) fn stop_stamping(&mut self) -> bool {
+        self.stamping.waits = true;
+        self.stamping.stamps.take().is_some()
     }
 
     /// Adds a request to compare the states, and returns its number. The result is the index of its entry.
@@ -275,10 +285,10 @@ impl<F: Files> Group<F> {
             self.writes.begin_again(self.now);
         }
         if leader == self.node.id() {
-            if !self.stamping.waits() {
+            if !self.stamping.waits {
                 self.append_thaw();
             }
-            let is_blocked = self.is_disk_full || self.stamping.waits() || self.frozen().is_some();
+            let is_blocked = self.is_disk_full || self.stamping.waits || self.frozen().is_some();
             let room = if is_blocked { &mut 0 } else { room };
             let had_room = *room > 0;
             if self.forwarded.as_ref().is_some_and(|it| it.goes_first) {

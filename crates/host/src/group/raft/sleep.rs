@@ -4,7 +4,7 @@
 //! *supporters*, to sleep too. A follower never falls asleep by itself. So a replica that has missed something keeps its ticks, and
 //! asks for news. Every request and every message wakes a replica, except for late answers to heartbeats.
 
-use almadia::{Body, Message, NodeId, RoleKind, Token};
+use almadia::{Body, Heartbeat, LogId, Message, NodeId, RoleKind, Token};
 use bytes::BytesMut;
 
 use super::Group;
@@ -36,6 +36,9 @@ impl<F: Files> Group<F> {
 
     /// Lets the Raft node get ticks again.
     pub(super) fn end_sleep(&mut self) {
+        if self.is_asleep() {
+            self.peers.slept(self.now - self.slept_at);
+        }
         for supporter in self.supporters.take().into_iter().flatten() {
             self.peers.doubt(supporter, self.now.saturating_sub(MOMENT));
         }
@@ -63,8 +66,12 @@ impl<F: Files> Group<F> {
     }
 
     /// Makes this node sleep if it leads, and needs no ticks. Returns what its [supporters](Self::supporters) have to learn after its
-    /// last heartbeats, which contain the commit index.
-    pub(crate) fn sleep_as_leader(&mut self, hosts: &Liveness) -> Option<Lull> {
+    /// last heartbeats, which contain the commit index. If `is_lull_enough`, they take that index from the lull instead.
+    pub(crate) fn sleep_as_leader(
+        &mut self,
+        hosts: &Liveness,
+        is_lull_enough: bool,
+    ) -> Option<Lull> {
         let is_calm = self.node.role() == RoleKind::Leader
             && !self.is_asleep()
             && self.now >= self.awake_until
@@ -90,9 +97,28 @@ impl<F: Files> Group<F> {
         if self.awaits_successor(&supporters, hosts) || self.better_leader(hosts).is_some() {
             return None;
         }
-        self.node.ping();
+        let are_all = supporters.len() + 1 == members.incoming().len() + members.learners().len();
+        if !(is_lull_enough && are_all) {
+            self.node.ping();
+        }
         self.sleep(supporters);
         Some(lull)
+    }
+
+    /// Returns the heartbeat for which a lull of the leader stands, if this follower has all its entries and has not committed them.
+    pub(crate) fn heartbeat_in(&self, from: NodeId, lull: Lull) -> Option<Message> {
+        let (term, index) = (lull.term, lull.last);
+        let has_all = self.node.last_log() == LogId { term, index };
+        let is_news = self.node.leader() == Some(from) && self.node.commit_index() < index;
+        (has_all && is_news).then(|| Message {
+            to: self.node.id(),
+            from,
+            term,
+            body: Body::Heartbeat(Heartbeat {
+                leader_commit: index,
+                token: Token::None,
+            }),
+        })
     }
 
     /// Makes this node sleep if `from` is its leader, and has the same state.
@@ -134,10 +160,11 @@ impl<F: Files> Group<F> {
             && message.term == self.node.current_term()
     }
 
-    /// Returns whether this is the answer to the last heartbeat of a sleeping leader, and no read waits for it.
+    /// Returns whether this is the answer to the last heartbeat of a sleeping leader, and no read waits for it. A follower that sleeps
+    /// does not send it, and the leader ignores it.
     pub(crate) fn is_needless(&self, message: &Message) -> bool {
         matches!(&message.body, Body::HeartbeatResponse(it) if it.token == Token::None)
-            && self.is_late_answer(message)
+            && (self.is_late_answer(message) || self.is_asleep() && message.from == self.node.id())
     }
 
     /// Notes a message before the Raft node gets it.
@@ -182,9 +209,13 @@ impl<F: Files> Group<F> {
         askees
     }
 
-    /// Returns whether this replica has unfinished work, or waits for a sign of the others.
+    /// Returns whether this replica has unfinished work, or waits for a sign of the others. A leader waits for all its entries: no caller
+    /// of its host may do so, and it would otherwise begin with the next groups faster than its followers can answer.
     pub(crate) fn is_occupied(&self) -> bool {
-        self.is_busy() || self.news != News::Known
+        let leads = self.node.role() == RoleKind::Leader;
+        self.is_busy()
+            || self.news != News::Known
+            || leads && self.applied < self.node.last_log().index
     }
 
     /// Notes that another replica is awake, and waits for a leader. Returns whether this replica has to act.

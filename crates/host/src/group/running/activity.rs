@@ -7,6 +7,8 @@ use crate::membership::Liveness;
 use crate::node::tuning::WOKEN_TICKS;
 use crate::service::Checks;
 
+const SPARE_TICKS: u8 = 3;
+
 /// The place of a group in the timetable of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Activity {
@@ -99,8 +101,16 @@ impl RunningGroup {
         self.applier.callers.shrink_to_fit();
     }
 
+    /// Returns whether the group can do without this tick, as if it had woken later. A single write needs none.
+    pub(crate) const fn spares_tick(&mut self) -> bool {
+        let spares = self.spare_ticks > 0 && matches!(self.activity, Activity::Awake);
+        self.spare_ticks -= spares as u8;
+        spares
+    }
+
     /// Frees the memory that a sleeping group does not need.
-    pub(crate) fn shrink_to_fit(&mut self) {
+    pub(crate) fn fall_asleep(&mut self) {
+        self.spare_ticks = SPARE_TICKS;
         self.free_buffers();
         self.readers = BTreeMap::new();
         if let Some(checks) = &mut self.checks {
@@ -125,6 +135,7 @@ impl RunningGroup {
     /// Returns false if the group has had this tick of the engine.
     pub(crate) fn begin_tick(&mut self, tick: u64) -> bool {
         self.catch_up(tick - 1);
+        self.spare_ticks = 0;
         std::mem::replace(&mut self.ticked, tick) < tick
     }
 }

@@ -109,11 +109,17 @@ impl RunningGroup {
 
     /// Gives a leader the stamp for its next writes, and the commands that are its own duty.
     pub(crate) fn stamp(&mut self, settings: &Settings, clocks: &Clocks, now: Instant) {
+        if self.is_service && !self.is_leader() {
+            if self.raft.stop_stamping() {
+                self.checks.iter_mut().for_each(|it| it.stop_stamping());
+            }
+            return;
+        }
         let Some(is_ahead) = self.service().map(Checks::is_ahead) else {
             return;
         };
-        let (is_leader, tick) = (self.is_leader(), self.raft.now());
-        let own = (is_ahead && is_leader).then(|| Progress {
+        let tick = self.raft.now();
+        let own = is_ahead.then(|| Progress {
             is_complete: self.raft.is_complete(),
             has_read: self.has_read(),
             applied: self.applied.0,
@@ -122,10 +128,6 @@ impl RunningGroup {
         let Some(checks) = &mut self.checks else {
             return;
         };
-        if !is_leader {
-            checks.stop_stamping();
-            return self.raft.set_stamp(None, None, now);
-        }
         let time = (clocks, Moment::of(settings, now), tick);
         let stamp = checks.stamp(self.raft.node().membership(), time, own);
         let (due, first_state) = (
