@@ -74,8 +74,9 @@ pub use self::served::Served;
 /// * A `Vec<u8>` is encoded byte by byte. [`Bytes`](crate::Bytes) and `String` are much faster.
 ///
 /// A snapshot clones the state while commands wait, and another thread encodes the clone. So clones must not share memory that `apply`
-/// changes in place. Persistent collections make the clone free. The host also tries this soon after changes. It reports a state that [cannot be saved](crate::Problem::Machine) or that
-/// [does not come back equal](crate::Problem::Encoding). A call whose reply does not come back equal returns an error.
+/// changes in place. Persistent collections make the clone free. The host also tries this soon after changes. It reports a state that
+/// [cannot be saved](crate::Problem::Machine) or that [does not come back equal](crate::Problem::Encoding). A call whose reply does not
+/// come back equal returns an error.
 ///
 /// Commands have no `PartialEq`. So the host cannot see if `skip`, `untagged`, `flatten` on an `Option`, or `skip_serializing_if` with
 /// another default changes one. `apply` then receives the changed command, on all hosts.

@@ -50,8 +50,9 @@ impl<M: Machine> Replicated<M> {
     /// Returns which groups would lose their majority if the members with these names stopped now. Pass one name before the restart of
     /// a host, or all names of a zone.
     ///
-    /// A replica counts only if it works, and has caught up with its leader. The call asks all hosts, but wakes no group. It waits for at
-    /// most two election timeouts for those that do not answer. It reserves nothing, so stop only the members of one call at a time.
+    /// A replica counts only if it works, has not spent the last election timeout on one command, and has caught up with its leader. The
+    /// call asks all hosts, but wakes no group. It waits for at most two election timeouts for those that do not answer. It reserves
+    /// nothing, so stop only the members of one call at a time.
     ///
     /// # Errors
     ///

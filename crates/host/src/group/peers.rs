@@ -100,3 +100,26 @@ impl Peers {
         recent.map(|(&id, it)| (id, it.0.clone())).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sleep_of_a_leader_counts_as_time_to_know_its_peers() {
+        let replicas = ConfState::of_voters([1, 2].into_iter().filter_map(NodeId::new));
+        let mut peers = Peers::default();
+        peers.tick(&replicas, LogIndex(4), 1);
+        peers.tick(&replicas, LogIndex(5), 2);
+        peers.slept(CAUGHT_UP_TICKS as u64);
+        assert!(!peers.are_known());
+        peers.slept(CAUGHT_UP_TICKS as u64 + 1);
+        assert_eq!(
+            [4, 5].map(|it| peers.has_caught_up(LogIndex(it))),
+            [false, true]
+        );
+        peers.forget();
+        peers.slept(100);
+        assert!(!peers.are_known());
+    }
+}

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use almadia::NodeId;
+use almadia::{Membership, NodeId};
 
 use super::{Compaction, CompactionDone};
 use crate::group::groups::Groups;
@@ -84,9 +84,8 @@ impl Large {
 }
 
 /// Returns the largest allowance that a majority has. `saving` contains the hosts that have reported theirs.
-fn allowance_of_majority(group: &RunningGroup, saving: &BTreeMap<NodeId, (u64, u64)>) -> u64 {
+fn allowance_of_majority(members: &Membership, saving: &BTreeMap<NodeId, (u64, u64)>) -> u64 {
     let of = |id| saving.get(&host_node(id)).map_or(u64::MAX, |it| it.1);
-    let members = group.raft.node().membership();
     let all = saving.values().map(|it| it.1).chain([u64::MAX]);
     let possible = all.filter(|&it| members.has_quorum(|id| of(id) >= it));
     possible.max().unwrap_or(u64::MAX)
@@ -264,9 +263,29 @@ impl Compaction {
             large.braked_ticks = 0;
         }
         let of_group = |(&id, saving): (&GroupId, _)| {
-            let allowance = allowance_of_majority(groups.get(id)?, saving);
+            let allowance = allowance_of_majority(groups.get(id)?.raft.node().membership(), saving);
             (allowance < u64::MAX).then_some((id, allowance))
         };
         large.group_allowances = large.others.iter().filter_map(of_group).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use almadia::ConfState;
+
+    use super::*;
+
+    #[test]
+    fn only_a_majority_that_saves_slows_the_writers() {
+        let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+        let members = Membership::try_from(&ConfState::of_voters(ids)).unwrap();
+        let with = |allowances: &[u64]| {
+            let saving = ids.into_iter().zip(allowances.iter().map(|&it| (0, it)));
+            allowance_of_majority(&members, &saving.collect())
+        };
+        assert_eq!(with(&[10]), u64::MAX);
+        assert_eq!(with(&[10, 20]), 20);
+        assert_eq!(with(&[10, 30, 20]), 20);
     }
 }

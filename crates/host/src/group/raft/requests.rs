@@ -318,3 +318,30 @@ impl<F: Files> Group<F> {
         !self.writes.is_empty() || self.forwarded.as_ref().is_some_and(|it| !it.is_empty())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::Origin;
+
+    #[test]
+    fn a_forwarded_write_waits_only_once() {
+        let (mut forwarded, origin) = (
+            Forwarded::default(),
+            Origin {
+                replica: 1,
+                start: 1,
+            },
+        );
+        let mut add = |numbers: &[u64]| {
+            for &number in numbers {
+                forwarded.push(RequestId { origin, number }, Bytes::new());
+            }
+            let waiting = Vec::from_iter(forwarded.commands.iter().map(|it| it.0.number));
+            forwarded.pop();
+            waiting
+        };
+        assert_eq!(add(&[1, 1, 2, 1, 2]), [1, 2]);
+        assert_eq!(add(&[2, 1]), [2, 1]);
+    }
+}

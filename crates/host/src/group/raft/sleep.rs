@@ -4,6 +4,9 @@
 //! *supporters*, to sleep too. A follower never falls asleep by itself. So a replica that has missed something keeps its ticks, and
 //! asks for news. Every request and every message wakes a replica, except for late answers to heartbeats.
 
+#[cfg(test)]
+mod tests;
+
 use almadia::{Body, Heartbeat, LogId, Message, NodeId, RoleKind, Token};
 use bytes::BytesMut;
 
@@ -293,107 +296,5 @@ impl<F: Files> Group<F> {
     pub(crate) fn replace_lost_leader(&mut self, hosts: &Liveness) -> bool {
         let lost = self.node.leader().filter(|&it| hosts.is_lost(it));
         lost.is_some_and(|it| self.replace_leader(it, hosts))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use almadia::{ConfState, Config};
-
-    use super::*;
-    use crate::machine::results::Origin;
-    use crate::storage::group::GroupStorage;
-    use crate::storage::log::{Batch, Directory, GroupId, Log, Options};
-
-    fn open(me: NodeId, members: ConfState) -> Group {
-        let directory = tempfile::tempdir().unwrap();
-        let log = Log::open(
-            Directory::open(directory.path()).unwrap(),
-            Options::default(),
-        )
-        .unwrap();
-        let storage = GroupStorage::new(log.group(GroupId(2)), members);
-        let origin = Origin {
-            replica: me.get(),
-            start: 1,
-        };
-        Group::open(
-            Config::builder(me).build().unwrap(),
-            storage,
-            origin,
-            Arc::default(),
-            100,
-        )
-        .unwrap()
-    }
-
-    #[test]
-    fn a_chosen_successor_does_not_split_the_votes() {
-        let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
-        let [mut chosen, mut rival] = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
-        chosen.precedence = PRECEDENCE;
-        chosen.campaign();
-        rival.campaign();
-        let sent = |group: &mut Group, to| {
-            let mut messages = group.work(&mut Batch::default()).unwrap().messages;
-            messages.retain(|it| it.to == to);
-            messages
-        };
-        for _ in 0..2 {
-            let (there, back) = (sent(&mut chosen, ids[1]), sent(&mut rival, ids[0]));
-            there.into_iter().for_each(|it| rival.step(it).unwrap());
-            back.into_iter().for_each(|it| chosen.step(it).unwrap());
-        }
-        assert_eq!(
-            [chosen, rival].map(|it| it.node.role()),
-            [RoleKind::Candidate, RoleKind::PreCandidate]
-        );
-    }
-
-    #[test]
-    fn a_sign_from_before_an_election_does_not_replace_the_winner() {
-        let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
-        let mut groups = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
-        groups[0].campaign();
-        for from in [0, 1].repeat(8) {
-            let work = groups[from].work(&mut Batch::default()).unwrap();
-            work.written
-                .into_iter()
-                .for_each(|it| groups[from].written(it).unwrap());
-            let messages = work.messages.into_iter().filter(|it| it.to != ids[2]);
-            messages.for_each(|it| groups[1 - from].step(it).unwrap());
-            if groups[1].node.leader().is_some() {
-                break;
-            }
-        }
-        let mut hosts = Liveness::default();
-        hosts.heard(ids[0]);
-        for expected in [Some(ids[0]), None] {
-            assert!(groups[1].replace_leader(ids[0], &hosts));
-            assert_eq!(groups[1].node.leader(), expected);
-            groups[1].skip(OVERTAKEN_TICKS);
-        }
-    }
-
-    /// Its membership is outdated: it has become a voter, and the leader is a replica that it does not know.
-    #[test]
-    fn a_replica_that_cannot_campaign_keeps_asking_all_hosts() {
-        let [me, former, leader] = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
-        let members = ConfState {
-            voters: vec![former],
-            learners: vec![me],
-            ..ConfState::default()
-        };
-        let mut group = open(me, members);
-        let mut hosts = Liveness::default();
-        hosts.heard(leader);
-        let mut asked = group.take_askees(&hosts);
-        for _ in 0..2 * SEARCH_TICKS {
-            group.tick(1, &hosts).unwrap();
-            asked.extend(group.take_askees(&hosts));
-        }
-        assert_eq!(asked, [former, leader, leader]);
     }
 }

@@ -1,0 +1,175 @@
+//! Groups whose messages and writes the tests pass on by hand.
+
+use std::sync::Arc;
+
+use almadia::{ConfState, Config};
+
+use super::*;
+use crate::machine::results::Origin;
+use crate::storage::group::GroupStorage;
+use crate::storage::log::{Batch, Directory, GroupId, Log, Options};
+
+fn open(me: NodeId, members: ConfState) -> Group {
+    let directory = tempfile::tempdir().unwrap();
+    let log = Log::open(
+        Directory::open(directory.path()).unwrap(),
+        Options::default(),
+    )
+    .unwrap();
+    let storage = GroupStorage::new(log.group(GroupId(2)), members);
+    let origin = Origin {
+        replica: me.get(),
+        start: 1,
+    };
+    Group::open(
+        Config::builder(me).build().unwrap(),
+        storage,
+        origin,
+        Arc::default(),
+        100,
+    )
+    .unwrap()
+}
+
+#[test]
+fn a_chosen_successor_does_not_split_the_votes() {
+    let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+    let [mut chosen, mut rival] = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
+    chosen.precedence = PRECEDENCE;
+    chosen.campaign();
+    rival.campaign();
+    let sent = |group: &mut Group, to| {
+        let mut messages = group.work(&mut Batch::default()).unwrap().messages;
+        messages.retain(|it| it.to == to);
+        messages
+    };
+    for _ in 0..2 {
+        let (there, back) = (sent(&mut chosen, ids[1]), sent(&mut rival, ids[0]));
+        there.into_iter().for_each(|it| rival.step(it).unwrap());
+        back.into_iter().for_each(|it| chosen.step(it).unwrap());
+    }
+    assert_eq!(
+        [chosen, rival].map(|it| it.node.role()),
+        [RoleKind::Candidate, RoleKind::PreCandidate]
+    );
+}
+
+#[test]
+fn a_sign_from_before_an_election_does_not_replace_the_winner() {
+    let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+    let mut groups = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
+    groups[0].campaign();
+    for from in [0, 1].repeat(8) {
+        let work = groups[from].work(&mut Batch::default()).unwrap();
+        work.written
+            .into_iter()
+            .for_each(|it| groups[from].written(it).unwrap());
+        let messages = work.messages.into_iter().filter(|it| it.to != ids[2]);
+        messages.for_each(|it| groups[1 - from].step(it).unwrap());
+        if groups[1].node.leader().is_some() {
+            break;
+        }
+    }
+    let mut hosts = Liveness::default();
+    hosts.heard(ids[0]);
+    for expected in [Some(ids[0]), None] {
+        assert!(groups[1].replace_leader(ids[0], &hosts));
+        assert_eq!(groups[1].node.leader(), expected);
+        groups[1].skip(OVERTAKEN_TICKS);
+    }
+}
+
+/// Its membership is outdated: it has become a voter, and the leader is a replica that it does not know.
+#[test]
+fn a_replica_that_cannot_campaign_keeps_asking_all_hosts() {
+    let [me, former, leader] = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+    let members = ConfState {
+        voters: vec![former],
+        learners: vec![me],
+        ..ConfState::default()
+    };
+    let mut group = open(me, members);
+    let mut hosts = Liveness::default();
+    hosts.heard(leader);
+    let mut asked = group.take_askees(&hosts);
+    for _ in 0..2 * SEARCH_TICKS {
+        group.tick(1, &hosts).unwrap();
+        asked.extend(group.take_askees(&hosts));
+    }
+    assert_eq!(asked, [former, leader, leader]);
+}
+
+/// Lets a replica work, and passes its messages to the other one. The third replica is absent.
+fn pass(groups: &mut [Group; 2], from: usize) {
+    let work = groups[from].work(&mut Batch::default()).unwrap();
+    let written = work.written.into_iter();
+    written.for_each(|it| groups[from].written(it).unwrap());
+    let to = groups[1 - from].node.id();
+    let messages = work.messages.into_iter().filter(|it| it.to == to);
+    messages.for_each(|it| groups[1 - from].step(it).unwrap());
+}
+
+fn settle(groups: &mut [Group; 2]) {
+    [0, 1]
+        .repeat(12)
+        .into_iter()
+        .for_each(|it| pass(groups, it));
+    let (index, members) = (groups[0].node.commit_index(), Arc::default());
+    groups[0].applied(index, Vec::new(), &members).unwrap();
+}
+
+fn leader_and_follower() -> [Group; 2] {
+    let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
+    let mut groups = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
+    groups[0].campaign();
+    settle(&mut groups);
+    groups
+}
+
+#[test]
+fn a_leader_is_occupied_until_it_has_applied_the_entries_of_other_hosts() {
+    let mut groups = leader_and_follower();
+    assert!(!groups[0].is_occupied());
+    groups[0].node.propose("", "").unwrap();
+    pass(&mut groups, 0);
+    assert!(!groups[0].is_busy() && groups[0].is_occupied());
+    settle(&mut groups);
+    assert!(!groups[0].is_occupied());
+}
+
+#[test]
+fn a_lull_commits_only_the_log_of_its_leader() {
+    let mut groups = leader_and_follower();
+    groups[0].node.propose("", "").unwrap();
+    settle(&mut groups);
+    let (leader, lull) = (groups[0].node.id(), groups[0].lull().unwrap());
+    let (follower, term, last) = (&mut groups[1], lull.term.next(), lull.last.next());
+    for other in [Lull { term, ..lull }, Lull { last, ..lull }] {
+        assert_eq!(follower.heartbeat_in(leader, other), None);
+    }
+    assert_eq!(follower.heartbeat_in(NodeId::new(3).unwrap(), lull), None);
+    let heartbeat = follower.heartbeat_in(leader, lull).unwrap();
+    follower.step(heartbeat).unwrap();
+    follower.sleep_as_follower(leader, lull);
+    assert!(follower.is_asleep());
+}
+
+#[test]
+fn the_output_of_a_follower_whose_disk_hangs_stops_growing() {
+    let (mut groups, hosts) = (leader_and_follower(), Liveness::default());
+    let mut unwritten = Vec::new();
+    for _ in 0..2000 {
+        groups[0].node.propose("", "").unwrap();
+        groups[0].node.ping();
+        pass(&mut groups, 0);
+        groups[1].tick(1, &hosts).unwrap();
+        unwritten.extend(groups[1].work(&mut Batch::default()).unwrap().written);
+    }
+    assert!(
+        (1000..1100).contains(&unwritten.len()),
+        "{}",
+        unwritten.len()
+    );
+    groups[1].written(unwritten.pop().unwrap()).unwrap();
+    assert!(!groups[1].awaits_disk());
+}
