@@ -7,7 +7,7 @@ use bytes::Bytes;
 use metrics::counter;
 
 use super::{Groups, current};
-use crate::group::running::Activity;
+use crate::group::running::{Activity, RunningGroup};
 use crate::membership::{CATALOG, FIRST_GROUP, Liveness, ReplicaKey};
 use crate::storage::log::GroupId;
 use crate::storage::{Storage, Written};
@@ -23,6 +23,29 @@ pub(crate) struct GroupOutput {
     pub(crate) is_out_of_room: bool,
     /// The `InstallSnapshot` messages, which were not sent yet.
     pub(crate) snapshots: Vec<Message>,
+}
+
+/// Sends the messages of a group, except for the `InstallSnapshot` messages, which it returns.
+fn send(
+    (id, group): (GroupId, &mut RunningGroup),
+    messages: Vec<Message>,
+    transport: &mut Transport,
+) -> Vec<Message> {
+    let mut snapshots = Vec::new();
+    for message in messages {
+        if group.raft.is_needless(&message) {
+            continue;
+        }
+        if !matches!(message.body, Body::InstallSnapshot(_)) {
+            transport.send(message.to, Frame::Message(id, message));
+        } else if group.has_bad_snapshot || group.is_sealed() {
+            // The Raft node asks again, until the file is replaced.
+            group.raft.snapshot_sent(message.to, SnapshotStatus::Failed);
+        } else {
+            snapshots.push(message);
+        }
+    }
+    snapshots
 }
 
 impl Groups {
@@ -152,20 +175,7 @@ impl Groups {
         }
         self.timetable
             .review(group, hosts, self.settings.limits.turns);
-        let mut snapshots = Vec::new();
-        for message in work.messages {
-            if group.raft.is_needless(&message) {
-                continue;
-            }
-            if !matches!(message.body, Body::InstallSnapshot(_)) {
-                transport.send(message.to, Frame::Message(id, message));
-            } else if group.has_bad_snapshot || group.is_sealed() {
-                // The Raft node asks again, until the file is replaced.
-                group.raft.snapshot_sent(message.to, SnapshotStatus::Failed);
-            } else {
-                snapshots.push(message);
-            }
-        }
+        let snapshots = send((id, group), work.messages, transport);
         for (leader, commands) in work.forwarded {
             for part in in_parts(commands, self.settings.max_message_bytes(), Bytes::len) {
                 transport.send(leader, Frame::Commands(id, part));
