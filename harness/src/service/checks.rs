@@ -161,7 +161,7 @@ impl Checks {
             Record::JobEnded => self.check_history(view),
             Record::Wiped | Record::Called(..) => {}
             Record::Began(ticket) => {
-                self.moments.begin(ticket);
+                self.moments.begin(ticket.number);
                 calls.begin(view, ticket, recoveries.is_former(view, ticket.at))
             }
             Record::Wrote(ticket, Ok(result), is_reused) => {
@@ -180,7 +180,10 @@ impl Checks {
             Record::BackedUp(ticket, point) => calls.read(view, ticket, point),
             Record::UnreadableBackup(error) => panic!("a host cannot read a backup: {error}"),
             Record::Copied(ticket, group) => calls.copied(view, ticket, group),
-            Record::Splitting(split) => calls.split_begins(view, split),
+            Record::Splitting(split) => {
+                self.moments.begin(split.numbers[1]);
+                calls.split_begins(view, split)
+            }
             Record::Split(groups, number) => calls::check_split_returned(view, groups, number),
             Record::Verified(group, result) => hosts.verified(view, group, result, totals),
             Record::VerifiedAll(group, result) => hosts.check_same(view, group, &result),

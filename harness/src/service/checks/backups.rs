@@ -16,8 +16,9 @@ pub(super) struct Moments {
 }
 
 impl Moments {
-    pub(super) fn begin(&mut self, ticket: Ticket) {
-        self.last_begun = self.last_begun.max(ticket.number);
+    /// Call this for each call, and for the commands of a split.
+    pub(super) fn begin(&mut self, number: u64) {
+        self.last_begun = self.last_begun.max(number);
     }
 
     pub(super) fn wrote(&mut self, ticket: Ticket) {
