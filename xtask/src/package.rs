@@ -114,7 +114,12 @@ fn write_user(
     let programs = folder.join("src/bin");
     fs::create_dir_all(&programs)?;
     let package = "[package]\nname = \"uses-packages\"\nedition = \"2024\"\npublish = false\n";
-    fs::write(folder.join("Cargo.toml"), format!("{package}\n{manifest}"))?;
+    // The README lets users add this for a service. Each manifest ends with its dependencies.
+    let serde = "serde = { version = \"1\", features = [\"derive\"] }\n";
+    fs::write(
+        folder.join("Cargo.toml"),
+        format!("{package}\n{manifest}{serde}"),
+    )?;
     // With the same versions, dependencies that are already built can be used.
     fs::copy(root.join("Cargo.lock"), folder.join("Cargo.lock"))?;
     for package in packages {
