@@ -1,0 +1,66 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  linux:
+    name: All checks
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The checks build the released commits.
+          fetch-depth: 0
+      - run: sudo apt-get update && sudo apt-get install --yes xz-utils protobuf-compiler
+      # Each new version of clippy has new lints.
+      - run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt --target wasm32-unknown-unknown
+      - run: .ci/run
+        env:
+          RUSTUP_TOOLCHAIN: 1.95.0
+
+  minimum:
+    name: Rust ${{ matrix.rust }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      matrix:
+        include:
+          - rust: "1.85"
+            packages: -p almadia -p almadia-proto -p almadia-host -p almadia-raft -p almadia-harness
+          - rust: "1.90"
+            packages: -p almadia-store
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install ${{ matrix.rust }} --profile minimal
+      - run: cargo +${{ matrix.rust }} check --locked ${{ matrix.packages }}
+
+  macos:
+    name: macOS
+    runs-on: macos-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - run: brew install xz protobuf
+      - run: cargo test --workspace --locked
+
+  dependencies:
+    name: Advisories and licenses
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - run: cargo install --locked cargo-deny
+      - run: cargo deny --workspace check
