@@ -214,8 +214,11 @@ impl Groups {
         let group = current(&mut self.running, id, self.now)
             .filter(|it| target.is_none_or(|key| it.key() == key))?;
         match group.activity {
-            Activity::Awake | Activity::Resting | Activity::Dozing => drop(self.touched.insert(id)),
-            Activity::Asleep | Activity::InLine(_) => self.timetable.line_up(group, Line::Callers),
+            Activity::Awake | Activity::Resting => drop(self.touched.insert(id)),
+            // After the restart of a host, nearly all groups doze.
+            Activity::Dozing | Activity::Asleep | Activity::InLine(_) => {
+                self.timetable.line_up(group, Line::Callers)
+            }
         }
         Some(group)
     }
