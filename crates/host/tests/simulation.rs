@@ -119,6 +119,13 @@ fn a_leader_that_keeps_its_entries_does_not_outrun_its_followers() {
     assert!(totals.programs_changed > 0, "{totals}");
 }
 
+/// In this run, a leader is awake without work when the version of its kind rises.
+#[test]
+fn a_leader_does_not_sleep_before_its_version_has_risen() {
+    let (totals, _) = check_world(2074, &Selection::default().with_permanent_faults());
+    assert!(totals.programs_changed > 0, "{totals}");
+}
+
 #[test]
 fn overlaps_of_faults_and_operations_are_counted() {
     let (totals, pairs) = check_world(0, &Selection::default());

@@ -50,6 +50,8 @@ impl Groups {
         let group = current(&mut self.running, id, self.now)?;
         let is_news = group.checks.as_mut()?.set_kind(kind, group.raft.now());
         if is_news && group.is_leader() {
+            // A group that is awake gets no turn, and its next tick could otherwise let it sleep.
+            group.is_checking = true;
             self.timetable.line_up(group, Line::Host);
         }
         Some(())
