@@ -22,7 +22,10 @@ pub(crate) fn shortfall(view: View<'_, '_>, replicas: &Replicas, hits: &[Hit]) -
             let homes = Vec::from_iter(voters.iter().map(|it| home(it.get())));
             has_majority(view, hits, group, &homes)
         };
-        replicas.quorums(group).all(has_majority).then_some(())?;
+        replicas
+            .quorums(view, group)
+            .all(|it| has_majority(&it))
+            .then_some(())?;
         of_placed_group(
             view,
             hits,

@@ -113,9 +113,20 @@ impl Replicas {
     }
 
     /// Returns the sets of voters of which a group needs a majority. A joint membership has two.
-    pub(super) fn quorums(&self, group: u64) -> impl Iterator<Item = &[NodeId]> {
+    ///
+    /// A leader can stop right after it has committed the end of a joint membership. The running replicas then still need the former voters.
+    pub(super) fn quorums(
+        &self,
+        view: View<'_, '_>,
+        group: u64,
+    ) -> impl Iterator<Item = Vec<NodeId>> {
+        let running = running_replicas(view.cluster, Some(group)).into_iter();
+        let known = running.map(|it| it.1).max_by_key(|it| it.handed);
+        let joint = known.map(|it| it.members.voters_outgoing);
         let members = self.newest.get(&group).into_iter();
-        let sets = members.flat_map(|it| [&it.1.voters[..], &it.1.voters_outgoing[..]]);
+        let sets = members
+            .flat_map(|it| [it.1.voters.clone(), it.1.voters_outgoing.clone()])
+            .chain(joint);
         sets.filter(|it| !it.is_empty())
     }
 
