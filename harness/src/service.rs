@@ -180,7 +180,8 @@ pub fn simulate_upgrade<Old: Service<Command: Debug>, New: Service<Command: Debu
     (old, old_command): (impl Fn() -> Old, impl Fn(&Old, &mut Dice) -> Old::Command),
     (new, new_command): (impl Fn() -> New, impl Fn(&New, &mut Dice) -> New::Command),
 ) -> Totals {
-    let programs = Code::Service([&(old, old_command), &(new, new_command)]);
+    let (old, new) = ((old, old_command), (new, new_command));
+    let programs = Code::Service([&old, &new]);
     run_service(seeds, upgrade_of(Old::VERSION, New::VERSION), programs)
 }
 
