@@ -112,6 +112,9 @@ impl Transport {
         if let Some(refusal) = self.refusal(cluster, to) {
             return refusal;
         }
+        if self.are_both_new(hello) {
+            return Answer::Other;
+        }
         let verdict = self.starts.admit(hello.from, hello.start);
         if verdict == Verdict::Outdated {
             tracing::warn!(

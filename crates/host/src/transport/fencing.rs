@@ -17,6 +17,16 @@ impl Transport {
         }
     }
 
+    /// Returns whether this host and a caller both wait to join their cluster, and have heard nothing from it.
+    ///
+    /// Such a caller has nothing to send. If it were admitted, this directory would no longer be blank, and would still lack the fence.
+    pub(super) fn are_both_new(&self, hello: &Hello) -> bool {
+        let (identity, own) = (self.identity(), self.standing());
+        let is_founder = |id| identity.plan.iter().any(|it| it.members.contains_key(&id));
+        let is_new = own.is_blank && own.fence.is_none() && !is_founder(identity.replica);
+        is_new && hello.is_blank && hello.fence.is_none() && !is_founder(hello.from)
+    }
+
     /// Refuses the hosts that a fence excludes from now on. The caller has to store it.
     pub(crate) fn set_fence(&mut self, fence: Fence) {
         for (&link, role) in &self.roles {

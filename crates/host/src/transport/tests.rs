@@ -168,6 +168,16 @@ fn a_host_that_a_recovery_has_excluded_is_refused_and_learns_it() {
 }
 
 #[test]
+fn a_new_directory_stays_blank_if_another_new_one_calls() {
+    let mut pair = Pair::new([1, 1], [Features::ALL; 2]);
+    for end in &mut pair.ends {
+        end.greeting.identity.plan.as_mut().unwrap().members.clear();
+    }
+    assert_eq!(pair.send(&commands()), []);
+    assert!(pair.ends.iter().all(|it| it.standing().is_blank));
+}
+
+#[test]
 fn a_host_gets_only_the_frames_that_it_knows() {
     let sign = [Frame::Sign(GroupId(2), Sign::Awake)];
     for (features, expected) in [(Features::ALL, &sign[..]), (Features::NONE, &[])] {
