@@ -3,6 +3,7 @@
 //! The manual calls a host healthy if it runs, has a leader and no problems, and has updated its status recently. No change of the
 //! members may be pending either.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use almadia_host::State;
@@ -143,7 +144,13 @@ pub(super) fn check_replacement(view: View<'_, '_>, at: usize, replicas: &Replic
             name(at)
         );
     };
-    for (group, voters) in replicas.lasting(view) {
+    // The founders of a group that is younger than the report may still be opening their replicas.
+    let report = view.operator.placed.current_report();
+    let is_young = |group, voters: &BTreeSet<u64>| {
+        report.is_none_or(|it| it.groups.iter().all(|it| it.id != group))
+            && voters.iter().any(|&id| !replicas.was_opened((group, id)))
+    };
+    for (group, voters) in replicas.lasting(view).filter(|it| !is_young(it.0, &it.1)) {
         check(
             group,
             voters

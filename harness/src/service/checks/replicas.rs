@@ -75,6 +75,10 @@ impl Replicas {
             .then_some(at)
     }
 
+    pub(super) fn was_opened(&self, key: Key) -> bool {
+        self.homes.contains_key(&key)
+    }
+
     /// Returns each group and machine for which the data of a state machine exists.
     pub(super) fn existing_data(&self, view: View<'_, '_>) -> BTreeSet<(u64, usize)> {
         let all = self.incarnations.iter();
@@ -122,9 +126,12 @@ impl Replicas {
     ) -> impl Iterator<Item = Vec<NodeId>> {
         let running = running_replicas(view.cluster, Some(group)).into_iter();
         let known = running.map(|it| it.1).max_by_key(|it| it.handed);
-        let joint = known.map(|it| it.members.voters_outgoing);
-        let members = self.newest.get(&group).into_iter();
+        let members = self.newest.get(&group);
+        let has_ended = |joint: &ConfState| members.is_some_and(|it| it.1.voters == joint.voters);
+        let joint = known.map(|it| it.members).filter(has_ended);
+        let joint = joint.map(|it| it.voters_outgoing);
         let sets = members
+            .into_iter()
             .flat_map(|it| [it.1.voters.clone(), it.1.voters_outgoing.clone()])
             .chain(joint);
         sets.filter(|it| !it.is_empty())
