@@ -30,7 +30,7 @@ use crate::service::Checks;
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
 
-pub(crate) use self::activity::{Activity, Line, Rest};
+pub(crate) use self::activity::{Activity, Line, Rest, SPARE_TICKS};
 pub(crate) use self::services::Pause;
 
 /// An operation of the state machine that has failed, and will be tried again.

@@ -28,7 +28,8 @@ impl Features {
     pub(crate) const VERSIONS: Self = Self(256);
     /// `Frame::Checkup`, and the commands that keep a number of voters.
     pub(crate) const CHECKUP: Self = Self(512);
-    /// `Frame::Clock`, `Frame::Saving`, the notes that settle results, and a lull without a heartbeat. A service sends standings only while it needs answers.
+    /// `Frame::Clock`, `Frame::Saving`, the notes that settle results, and a lull without a heartbeat.
+    /// A service sends standings only while it needs answers.
     pub(crate) const QUIET: Self = Self(1024);
     /// All features of this release.
     pub const ALL: Self = Self(2047);

@@ -33,7 +33,7 @@ fn send(
 ) -> Vec<Message> {
     let mut snapshots = Vec::new();
     for message in messages {
-        if group.raft.is_needless(&message) {
+        if group.raft.withholds(&message) {
             continue;
         }
         if !matches!(message.body, Body::InstallSnapshot(_)) {
@@ -57,7 +57,7 @@ impl Groups {
         };
         let is_for_other_incarnation =
             group.raft.is_placed() && message.to != group.raft.node().id();
-        if is_for_other_incarnation || group.raft.is_needless(&message) {
+        if is_for_other_incarnation || group.raft.ignores(&message) {
             return false;
         }
         group.catch_up(self.now);
@@ -128,8 +128,7 @@ impl Groups {
         transport: &mut Transport,
     ) -> Option<GroupOutput> {
         let mut group = current(&mut self.running, id, self.now)?;
-        let may_sleep = self.timetable.may_sleep(id);
-        if may_sleep {
+        if self.timetable.may_sleep(id) {
             group.raft.replace_lost_leader(hosts);
         }
         if id != FIRST_GROUP {
@@ -141,14 +140,9 @@ impl Groups {
             room = transport.room(leader);
         }
         group.stamp(&self.settings, &self.clocks, self.instant);
-        let is_done = may_sleep && group.raft.has_woken_briefly() && !group.is_retaining();
-        let lull = is_done
-            .then(|| {
-                group
-                    .raft
-                    .sleep_as_leader(hosts, self.timetable.may_be_quiet(id))
-            })
-            .flatten();
+        let is_brief = group.raft.has_woken_briefly();
+        let lull = is_brief.then(|| self.timetable.try_sleep(group, hosts));
+        let lull = lull.flatten();
         let reserved = self
             .catalog_room
             .filter(|_| id == CATALOG && group.is_leader());

@@ -79,10 +79,7 @@ impl Groups {
     }
 
     fn load(&self) -> Load {
-        Load {
-            turns: self.settings.limits.turns,
-            awake: self.timetable.awake.len(),
-        }
+        self.timetable.load(self.settings.limits.turns)
     }
 
     pub(crate) fn has_due_turns(&self) -> bool {
@@ -166,8 +163,7 @@ impl Groups {
         }
         group.supervise(may_lead, hosts.cuts());
         self.timetable.check_members(group);
-        let may_sleep = self.timetable.may_sleep(id);
-        if !may_sleep && group.raft.is_asleep() {
+        if !self.timetable.may_sleep(id) && group.raft.is_asleep() {
             group.raft.wake();
         }
         let has_work = match group.raft.tick(ticks, hosts) {
@@ -190,14 +186,8 @@ impl Groups {
         } else if group.has_near_timer && group.has_duty() {
             self.touched.insert(id);
         }
-        let tries_sleep = has_work && may_sleep && !group.is_retaining();
-        let lull = tries_sleep
-            .then(|| {
-                group
-                    .raft
-                    .sleep_as_leader(hosts, self.timetable.may_be_quiet(id))
-            })
-            .flatten();
+        let lull = has_work.then(|| self.timetable.try_sleep(group, hosts));
+        let lull = lull.flatten();
         Some(Ticked {
             unsaved: group.unsaved(),
             lull,

@@ -8,11 +8,12 @@ use std::mem;
 
 use almadia::{Membership, NodeId};
 
-use super::turns::Turns;
+use super::turns::{Load, Turns};
 use crate::group::running::{Activity, Line, Rest, RunningGroup};
 use crate::membership::{FIRST_GROUP, Liveness, host_node};
 use crate::service::Checks;
 use crate::storage::log::GroupId;
+use crate::transport::Lull;
 
 #[derive(Default)]
 pub(super) struct Timetable {
@@ -44,6 +45,11 @@ pub(super) struct Conditions {
 }
 
 impl Timetable {
+    pub(super) fn load(&self, turns: usize) -> Load {
+        let awake = self.awake.len();
+        Load { turns, awake }
+    }
+
     pub(super) fn wake(&mut self, group: &mut RunningGroup) {
         if mem::replace(&mut group.activity, Activity::Awake) != Activity::Awake {
             self.awake.insert(group.id());
@@ -118,8 +124,15 @@ impl Timetable {
         id != FIRST_GROUP && self.conditions.can_be_quiet
     }
 
+    /// Lets the Raft node of a leader sleep, if nothing needs its ticks. Returns what its supporters have to learn.
+    pub(super) fn try_sleep(&self, group: &mut RunningGroup, hosts: &Liveness) -> Option<Lull> {
+        let id = group.id();
+        (self.may_sleep(id) && !group.is_retaining()).then_some(())?;
+        group.raft.sleep_as_leader(hosts, self.may_be_quiet(id))
+    }
+
     /// Wakes a group that has got work, and ends its turn when the work is done.
-    pub(super) fn review(&mut self, group: &mut RunningGroup, hosts: &Liveness, max_turns: usize) {
+    pub(super) fn review(&mut self, group: &mut RunningGroup, hosts: &Liveness, turns: usize) {
         let stays = match group.activity {
             Activity::Awake => true,
             Activity::Dozing | Activity::Asleep => group.may_stay_asleep(),
@@ -131,7 +144,7 @@ impl Timetable {
         if !group.raft.is_occupied() && !self.irregular.contains(&group.id()) {
             self.turns.end(group.id());
             // Most of these groups only wait until they can sleep again.
-            if self.awake.len() > 2 * max_turns && group.has_just_woken() {
+            if self.load(turns).is_overcrowded() && group.has_just_woken() {
                 group.free_buffers();
             }
         }

@@ -11,12 +11,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
-use crate::group::running::Line;
-use crate::node::tuning::TURN_TICKS;
+use crate::group::running::{Line, SPARE_TICKS};
+use crate::node::tuning::{TURN_TICKS, WOKEN_TICKS};
 use crate::storage::log::GroupId;
 
 /// On a host that keeps up, most groups sleep again within this number of ticks after the start of their turn.
-const LINGERING_TICKS: usize = 9;
+const LINGERING_TICKS: usize = SPARE_TICKS as usize + WOKEN_TICKS as usize + 2;
 /// The number of turns in a tick for which this is checked.
 const SAMPLES: usize = 32;
 
@@ -54,8 +54,12 @@ impl Load {
         self.awake > self.turns / 4 + 1
     }
 
+    pub(crate) const fn is_overcrowded(self) -> bool {
+        self.awake > 2 * self.turns
+    }
+
     const fn open_turns(self) -> usize {
-        match self.awake > 2 * self.turns {
+        match self.is_overcrowded() {
             true => self.turns.div_ceil(4),
             false => self.turns,
         }

@@ -28,6 +28,11 @@ pub(super) enum News {
     Asked,
 }
 
+/// Returns whether this is the answer to a heartbeat for which no read waits.
+fn is_mere_answer(message: &Message) -> bool {
+    matches!(&message.body, Body::HeartbeatResponse(it) if it.token == Token::None)
+}
+
 impl<F: Files> Group<F> {
     pub(crate) const fn is_asleep(&self) -> bool {
         self.supporters.is_some()
@@ -163,11 +168,14 @@ impl<F: Files> Group<F> {
             && message.term == self.node.current_term()
     }
 
-    /// Returns whether this is the answer to the last heartbeat of a sleeping leader, and no read waits for it. A follower that sleeps
-    /// does not send it, and the leader ignores it.
-    pub(crate) fn is_needless(&self, message: &Message) -> bool {
-        matches!(&message.body, Body::HeartbeatResponse(it) if it.token == Token::None)
-            && (self.is_late_answer(message) || self.is_asleep() && message.from == self.node.id())
+    /// Returns whether this sleeping leader has no use for a message that has arrived.
+    pub(crate) fn ignores(&self, message: &Message) -> bool {
+        is_mere_answer(message) && self.is_late_answer(message)
+    }
+
+    /// Returns whether this sleeping follower does not send a message, which its leader would ignore.
+    pub(crate) fn withholds(&self, message: &Message) -> bool {
+        is_mere_answer(message) && self.is_asleep()
     }
 
     /// Notes a message before the Raft node gets it.

@@ -7,7 +7,8 @@ use crate::membership::Liveness;
 use crate::node::tuning::WOKEN_TICKS;
 use crate::service::Checks;
 
-const SPARE_TICKS: u8 = 3;
+/// The number of ticks that a group can do without after its sleep.
+pub(crate) const SPARE_TICKS: u8 = 3;
 
 /// The place of a group in the timetable of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

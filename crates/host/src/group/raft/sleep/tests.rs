@@ -60,12 +60,7 @@ fn a_sign_from_before_an_election_does_not_replace_the_winner() {
     let mut groups = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
     groups[0].campaign();
     for from in [0, 1].repeat(8) {
-        let work = groups[from].work(&mut Batch::default()).unwrap();
-        work.written
-            .into_iter()
-            .for_each(|it| groups[from].written(it).unwrap());
-        let messages = work.messages.into_iter().filter(|it| it.to != ids[2]);
-        messages.for_each(|it| groups[1 - from].step(it).unwrap());
+        pass(&mut groups, from);
         if groups[1].node.leader().is_some() {
             break;
         }
