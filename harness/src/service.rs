@@ -61,6 +61,7 @@ mod history;
 mod operator;
 mod pairs;
 mod plan;
+mod residents;
 mod scenarios;
 mod totals;
 mod world;

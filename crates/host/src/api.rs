@@ -3,6 +3,7 @@
 //! `builder` collects the settings, and starts the engine and its runtime. `founding` and `recovery` add the other ways to start.
 //! `replicated`, `service`, `writing`, `waiting`, `members` and `groups` pass calls to the engine, and wait for their results.
 //! `placement` and `placed` do the same for placed groups, with the steps in `client`. They decide nothing.
+//! `watch` follows the answer to a question, and `effects` runs the handlers of a service.
 //! `checkup` answers the questions of operators about a whole host.
 //! `recovery`, `cluster_backup` and `cluster_restore` run the procedures for the whole cluster.
 
@@ -13,6 +14,7 @@ mod client;
 mod cluster_backup;
 mod cluster_restore;
 mod config;
+pub(crate) mod effects;
 pub(crate) mod error;
 mod founding;
 mod groups;
@@ -29,6 +31,7 @@ pub(crate) mod status;
 mod stopwatch;
 mod timeout;
 mod waiting;
+mod watch;
 mod writing;
 
 use std::fmt;
@@ -42,12 +45,14 @@ pub use self::builder::HostBuilder;
 pub use self::cluster_backup::{BackupFile, ClusterBackup, check_backup};
 pub use self::cluster_restore::ClusterRestore;
 pub use self::config::Config;
+pub use self::effects::EffectRunner;
 pub use self::founding::FirstMember;
 pub use self::placed::Placed;
 pub use self::placement::{LocalReplica, Placement};
 pub use self::replicated::Replicated;
 pub use self::service::ServiceHandle;
 use self::status::published::Published;
+pub use self::watch::Watch;
 use crate::node::event::{Call, Event, Request};
 use crate::placement::Kinds;
 use crate::runtime::mailbox::Address;

@@ -1,6 +1,7 @@
 //! What the simulator in `almadia-harness` needs to drive the engine in place of the runtime. **This module is not part of the
 //! API**, and can change in any release.
 
+pub use crate::api::effects::Errands;
 pub use crate::api::settings::{Divergence, Limits, Settings, WallClock};
 pub use crate::backup::archive::{Archive, Source};
 pub use crate::cluster::inquiry::{Conversation, Network};

@@ -39,8 +39,8 @@ pub use api::status::{
     PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification,
 };
 pub use api::{
-    BackupFile, ClusterBackup, ClusterRestore, Config, FirstMember, Host, HostBuilder,
-    LocalReplica, Placed, Placement, Replicated, ServiceHandle, check_backup,
+    BackupFile, ClusterBackup, ClusterRestore, Config, EffectRunner, FirstMember, Host,
+    HostBuilder, LocalReplica, Placed, Placement, Replicated, ServiceHandle, Watch, check_backup,
 };
 pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;
@@ -55,5 +55,5 @@ pub use placement::report::{GroupReport, HostReport, MoveReport, PlacementReport
 pub use placement::{GroupInfo, MoveReason, Placeable, PlacementError, Policy};
 pub use recovery::offline::RecoveredGroup;
 pub use recovery::plan::{GroupRecovery, RecoveryOutcome, RecoveryPlan};
-pub use service::{Context, Served, Service};
+pub use service::{Context, EffectId, Effects, Served, Service, Work};
 pub use storage::{log, snapshots};

@@ -13,9 +13,11 @@
 //! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader.
 //! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
 //! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
+//! * The `announcer` passes the groups that have changed to the runners of effects.
 //! * A recovery tells the catalog its result with an [`Amendment`].
 //! * `surveys` asks all hosts about their replicas, and `sizes` measures them.
 
+mod announcer;
 mod catalog;
 mod choice;
 mod coordinator;
@@ -42,6 +44,7 @@ use std::{fmt, io};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::announcer::{Announcer, Inbox, Source};
 pub(crate) use self::catalog::{Amendment, Orphan};
 pub(crate) use self::catalog::{Catalog, Change};
 pub(crate) use self::coordinator::{Coordinator, CoordinatorDone};
@@ -55,12 +58,14 @@ pub(crate) use self::relay::{Outbox, Question, Relay};
 pub(crate) use self::report::PlacementReport;
 pub(crate) use self::request::{Orderer, Outlook, PlacedReplica, PlacementRequest};
 pub(crate) use self::router::Router;
-pub(crate) use self::server::{Answered, Server, send_results};
+pub(crate) use self::server::{Answered, Server, decode_verification, send_results};
 pub(crate) use self::surveys::{SurveyDone, Surveys, local_replicas};
 use crate::machine::OnDisk;
 use crate::service::{Served, Service};
 
 /// A state machine of a placed group. It answers typed questions, because a closure cannot travel to another host.
+///
+/// Other groups can implement it too, for [`Replicated::query`](crate::Replicated::query) and [`Replicated::watch`](crate::Replicated::watch).
 ///
 /// Implement this in addition to [`Service`], [`StateMachine`](crate::StateMachine) or [`DiskStateMachine`](crate::DiskStateMachine).
 /// Questions and answers have the [format and the limits](Service#types) of the commands of a service.

@@ -10,9 +10,11 @@
 //! 5. `consistency` compares the replies with those of the other replicas, with the help of `equality`. It also provides the stamps.
 //!
 //! `snapshot` encodes the whole state, and checks that it comes back. For a large one, it compares only a `fingerprint`.
+//! `effects` is the work that follows a command outside of the state.
 
 pub(crate) mod consistency;
 mod depth;
+pub(crate) mod effects;
 mod envelope;
 mod equality;
 mod fingerprint;
@@ -33,6 +35,7 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::consistency::{
     CheckResult, Checks, Clocks, Condition, Due, KindVersion, Likeness, Moment, Progress,
 };
+pub use self::effects::{EffectId, Effects, Work};
 pub use self::envelope::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
 pub use self::served::Served;
 
@@ -144,6 +147,7 @@ pub struct Context {
     pub time: SystemTime,
     /// The version of the group. It is at most the [`VERSION`](Service::VERSION) of each program that applies the command.
     pub version: u32,
+    lineage: u64,
 }
 
 impl Context {
@@ -154,8 +158,25 @@ impl Context {
             index,
             time,
             version,
+            lineage: 0,
         }
     }
+
+    /// Returns the id for a new [effect](Effects). If one command creates several, give each one another `number`.
+    #[must_use]
+    pub fn effect_id(&self, number: u32) -> EffectId {
+        EffectId {
+            time: milliseconds_of(self.time),
+            index: self.index.0,
+            number,
+            lineage: self.lineage,
+        }
+    }
+}
+
+/// Returns a hash of an encoded value. It is the same in all releases, and does not depend on the order of maps.
+pub(crate) fn digest_of(encoded: &[u8]) -> u64 {
+    value::Value::split(encoded).map_or(0, |it| it.0.digest())
 }
 
 fn time_of(milliseconds: u64) -> SystemTime {

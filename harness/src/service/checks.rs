@@ -34,7 +34,7 @@ use bytes::Bytes;
 use self::calls::Calls;
 pub(crate) use self::calls::Split;
 pub(crate) use self::endurance::shortfall;
-pub(crate) use self::healing::{MAX_OFFSET, check_states, describe, illness};
+pub(crate) use self::healing::{MAX_OFFSET, check_states, describe, illness, illness_of_residents};
 use self::health::Health;
 use self::hosts::Hosts;
 use self::recoveries::Recoveries;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub(crate) use self::breakdown::{Breakdown, Crashing, Defect, Hook, Mishap, PANIC};
 pub(crate) use self::chain::Disks;
 use self::ledger::{Declared, First, Ledger, Undeclared};
-pub(crate) use self::ledger::{LIST_BYTES, Skew};
+pub(crate) use self::ledger::{LIST_BYTES, Skew, confirmation, outbox_of};
 pub(crate) use self::observed::{Observed, Subject, Wrapped, encode, mark_of};
 pub(crate) use self::typed::{Placeably, PlacedProgram, Program};
 pub(crate) use self::workshop::{COPY, Visit, Workshop};

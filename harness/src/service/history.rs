@@ -10,6 +10,7 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use almadia_host::EffectId;
 use almadia_host::host_engine::{CheckKind, IsSame, NOTHING, REFUSED};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,10 @@ pub(crate) struct Facts {
     pub(crate) splitting: BTreeSet<u64>,
     /// The number of timers that have fired.
     pub(crate) duties: u64,
+    /// The id of the command of each effect that a handler has received.
+    pub(crate) effects: BTreeMap<EffectId, u64>,
+    /// The number of the answers of all watches.
+    pub(crate) answers: u64,
 }
 
 /// A state of a group: the number of its commands, and a hash of them.

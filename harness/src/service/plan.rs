@@ -244,6 +244,7 @@ impl Plan {
             let count = 2 + dice.below(2);
             self.permanent = (0..count).map(|_| self.any_lasting(dice)).collect();
         }
+        self.climate.has_residents = dice.chance(300) && !self.climate.lacks_features();
     }
 
     fn any_lasting(&self, dice: &mut Dice) -> Fault {

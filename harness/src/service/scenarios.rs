@@ -6,6 +6,7 @@
 
 mod checkups;
 mod damage;
+mod following;
 mod groups;
 mod keys;
 mod large;
@@ -98,6 +99,10 @@ scenarios! {
     checkups::a_drained_voter_is_missed_and_then_replaced: Placement, BOTH;
     checkups::an_isolated_host_calls_no_group_lost: Placement, MEMORY;
     checkups::a_fault_of_the_program_is_reported_and_moves_nothing: Placement, ALL;
+    following::watches_and_effects_follow_their_group: Placement, ALL;
+    following::idle_watches_send_nothing_and_stay: Placement, IN_MEMORY;
+    following::effects_of_two_groups_have_other_ids: Placement, SERVICE;
+    following::a_placed_group_answers_operators_on_any_host: Placement, SERVICE;
     groups::a_cancelled_opening_ends: Hosts(2), BOTH;
     groups::an_opening_can_be_given_up_at_any_time: Hosts(3), BOTH;
     groups::wrong_calls_change_nothing: Hosts(2), BOTH;

@@ -57,6 +57,8 @@ totals! {
     repeated: "writes repeated",
     /// The number of reads that were answered.
     reads: "reads answered",
+    /// The number of answers that watches have delivered.
+    answers: "answers of watches",
     /// The number of writes that have returned a result.
     writes: "writes answered",
     /// The number of bytes that the connections have delivered.
@@ -138,6 +140,8 @@ totals! {
     stuck_timers: "reported timers",
     /// The number of commands that leaders have added by themselves.
     timers: "timers and rises of the version",
+    /// The number of effects that a handler has received.
+    effects: "effects",
     /// The number of times that the clock of one host was set to a wrong time.
     wrong_clocks: "wrong clocks",
     /// The number of times that a host has started with another version of its service.

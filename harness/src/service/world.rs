@@ -22,6 +22,7 @@ use super::faults::Faults;
 use super::operator::{Operator, Rollout};
 use super::pairs::{Home, Pairs};
 use super::plan::Plan;
+use super::residents;
 use super::totals::Totals;
 use crate::Dice;
 
@@ -75,6 +76,8 @@ impl<'a> World<'a> {
     pub(crate) fn totals(&self) -> Totals {
         let mut totals = self.cluster.totals;
         totals.add(self.checks.totals);
+        let facts = self.cluster.history.lock();
+        (totals.answers, totals.effects) = (facts.answers, facts.effects.len() as u64);
         totals
     }
 
@@ -154,6 +157,9 @@ impl<'a> World<'a> {
         self.cluster.repair();
         self.check(|checks, view| checks.look(view));
         self.operate(Operator::look);
+        if self.cluster.climate.has_residents {
+            self.operate(|operator, console| residents::start(operator, console));
+        }
         self.whole_since = self
             .view()
             .is_whole()

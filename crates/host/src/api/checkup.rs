@@ -11,7 +11,7 @@ use super::error::WriteError;
 use super::replicated::Replicated;
 use super::status::Verification;
 use super::timeout::within;
-use super::waiting::{has_ended, race};
+use super::waiting::race;
 use crate::checkup::CheckupRequest;
 use crate::checkup::local::{GroupVerification, HostVerification, Inspected, NotReady, Scope};
 use crate::checkup::stopping::StopCheck;
@@ -146,7 +146,7 @@ impl<M: Machine> Replicated<M> {
             } else {
                 waited + 1
             };
-            if !waiting.is_empty() && has_ended(&published.first.lock().state) {
+            if !waiting.is_empty() && published.first.lock().state.has_ended() {
                 return Err(WriteError::Stopped);
             } else if waited > ticks {
                 return Err(WriteError::TimedOut);

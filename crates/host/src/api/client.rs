@@ -13,8 +13,9 @@ use crate::machine::Backup;
 use crate::node::event::Request;
 use crate::node::tuning::ELECTION_TICKS;
 use crate::placement::{
-    Description, Order, Orderer, Outlook, PlacementError, PlacementRequest, Record,
+    Description, Order, Orderer, Outlook, PlacementError, PlacementReport, PlacementRequest, Record,
 };
+use crate::storage::log::GroupId;
 
 pub(super) type Outcome<T> = Result<T, PlacementError>;
 
@@ -101,6 +102,13 @@ impl Client {
             (it.is_enabled && (!it.has_leader || it.waited > ELECTION_TICKS)).then_some(false)
         });
         race(async { self.read().await.map(|()| true) }, gives_up).await
+    }
+
+    /// Asks the hosts about one placed group. For the catalog, asks about all.
+    pub(super) async fn report(&self, of: GroupId, is_current: bool) -> Outcome<PlacementReport> {
+        let findings = self.ask(|it| PlacementRequest::Survey(of, it)).await?;
+        let request = |caller| PlacementRequest::Report((of, findings, is_current), caller);
+        self.ask(request).await
     }
 
     /// Gives an order once. Returns `None` if it has to be given again.

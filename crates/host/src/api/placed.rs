@@ -9,18 +9,19 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use metrics::{counter, histogram};
-use tokio::sync::Semaphore;
 
 use super::backup;
 use super::client::{Client, Outcome};
 use super::error::{CallError, WriteError};
+use super::status::Verification;
 use super::stopwatch::Stopwatch;
 use super::writing::WritePath;
-use crate::machine::{Machine, QUEUE_BYTES};
-use crate::node::event::Destination;
+use crate::machine::Machine;
+use crate::node::event::Request;
+use crate::placement::report::GroupReport;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, decode_answer,
-    encode_limited,
+    decode_verification, encode_limited,
 };
 use crate::runtime::block_on;
 use crate::service::{Served, Service, decode_reply, encode_call};
@@ -57,16 +58,21 @@ impl<M> fmt::Debug for Placed<M> {
     }
 }
 
+impl<M> Placed<M> {
+    /// Lets the router look for callers that have given up.
+    pub(super) fn quit(&self) {
+        let request = Box::new(PlacementRequest::Quit(self.id));
+        self.client.host.send(Request::Place(request));
+    }
+}
+
 impl<M: Machine + Placeable> Placed<M> {
     pub(super) fn new(client: &Client, id: u64, name: &str) -> Self {
         Self {
             client: client.clone(),
             id: GroupId(id),
             name: name.into(),
-            writes: WritePath {
-                to: Destination::Placed(GroupId(id)),
-                room: Arc::new(Semaphore::new(QUEUE_BYTES)),
-            },
+            writes: WritePath::placed(GroupId(id)),
             machine: PhantomData,
         }
     }
@@ -106,6 +112,15 @@ impl<M: Machine + Placeable> Placed<M> {
         self.write_bytes(command.into()).await
     }
 
+    /// Like [`write`](Self::write), but blocks the thread. Use this in programs without `async`.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`write`](Self::write).
+    pub fn write_blocking(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
+        block_on(self.write(command))
+    }
+
     async fn write_bytes(&self, command: Bytes) -> Result<M::Output, WriteError> {
         let host = (&*self.client.host, self.client.timeout);
         self.writes.write::<M>(host, command, true).await
@@ -120,6 +135,15 @@ impl<M: Machine + Placeable> Placed<M> {
     /// program that does not know a field of the question.
     pub async fn query(&self, question: M::Question) -> Result<M::Answer, PlacementError> {
         self.query_as(Question::Query, question).await
+    }
+
+    /// Like [`query`](Self::query), but blocks the thread. Use this in programs without `async`.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`query`](Self::query).
+    pub fn query_blocking(&self, question: M::Question) -> Result<M::Answer, PlacementError> {
+        block_on(self.query(question))
     }
 
     /// Like [`query`](Self::query), but the leader asks a majority even with [`lease_reads`](crate::HostBuilder::lease_reads).
@@ -147,11 +171,50 @@ impl<M: Machine + Placeable> Placed<M> {
         decode_answer::<M>(&answer?).map_err(PlacementError::Machine)
     }
 
-    async fn ask(&self, question: Question) -> Outcome<Bytes> {
+    pub(super) async fn ask(&self, question: Question) -> Outcome<Bytes> {
         let request = |caller| PlacementRequest::Ask(self.id, question, caller);
         let answer = self.client.in_time(self.client.ask(request)).await?;
         let answer = answer.ok_or_else(|| PlacementError::NoSuchGroup(self.name().to_owned()))?;
         answer.map_err(PlacementError::Machine)
+    }
+
+    /// Returns where the group lives, which host leads it, whether it lacks replicas, and its current move.
+    ///
+    /// The call asks only the hosts of the group, needs no leader, and does not wake the group. It waits for at most three election timeouts
+    /// for hosts that do not answer. [`LocalReplica::status`](crate::LocalReplica::status) has the details of one replica.
+    ///
+    /// # Errors
+    ///
+    /// If the group is deleted, or this host stops.
+    pub async fn status(&self) -> Result<GroupReport, PlacementError> {
+        let report = async {
+            let is_current = self.client.try_read().await?;
+            self.client.report(self.id, is_current).await
+        };
+        let own = self.client.in_time(report).await?.groups.pop();
+        own.ok_or_else(|| PlacementError::NoSuchGroup(self.name().to_owned()))
+    }
+
+    /// Waits until this host reaches a leader of the group that has a majority, and has applied everything that was committed before the
+    /// call. It also waits while the leader runs a release without this call.
+    ///
+    /// # Errors
+    ///
+    /// If the group is deleted, or this host stops.
+    pub async fn ready(&self) -> Result<(), PlacementError> {
+        self.ask(Question::Ready).await.map(drop)
+    }
+
+    /// Like [`Replicated::verify`](crate::Replicated::verify). The leader compares its state with those of the other replicas, and is the first
+    /// member in [`same`](Verification::same). The call waits while the leader runs a release without it.
+    ///
+    /// # Errors
+    ///
+    /// If the leader does not compare replicas, the group is deleted, or this host stops.
+    pub async fn verify(&self) -> Result<Verification, PlacementError> {
+        let answer = self.ask_patiently(Question::Verify).await?;
+        let unknown = || PlacementError::Machine("the result has an unknown format".to_owned());
+        decode_verification(&answer).ok_or_else(unknown)
     }
 
     /// Splits the group. The new group `name` begins with a copy of the state, and has the same kind and policy. Then this group applies the
@@ -245,6 +308,15 @@ impl<S: Service + Placeable> Placed<Served<S>> {
     pub async fn call(&self, command: S::Command) -> Result<S::Reply, CallError> {
         let command = encode_call::<S>(&command, None)?;
         decode_reply::<S>(&self.write_bytes(command).await?)
+    }
+
+    /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call`](Self::call).
+    pub fn call_blocking(&self, command: S::Command) -> Result<S::Reply, CallError> {
+        block_on(self.call(command))
     }
 
     /// Like [`Replicated::call_once`](crate::Replicated::call_once). After a split, both groups know the earlier keys.

@@ -15,7 +15,7 @@ use super::replicated::Replicated;
 use super::status::Status;
 use super::status::published::{GroupStatus, Published};
 use crate::machine::{AnyReplica, Backup, Machine};
-use crate::membership::host_of;
+use crate::membership::{CATALOG, host_of};
 use crate::node::tuning::RISE_TICKS;
 use crate::placement::{
     Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
@@ -68,7 +68,7 @@ use crate::recovery::recover_group;
 /// # }).unwrap();
 /// ```
 #[derive(Clone, Debug)]
-pub struct Placement(Client);
+pub struct Placement(pub(super) Client);
 
 /// A replica of a placed group on this host. See [`Placement::local_replicas`].
 pub struct LocalReplica {
@@ -444,9 +444,7 @@ impl Placement {
     pub async fn report(&self) -> Result<PlacementReport, PlacementError> {
         let report = async {
             let is_current = self.0.try_read().await?;
-            let findings = self.0.ask(PlacementRequest::Survey).await?;
-            let request = |caller| PlacementRequest::Report(findings, is_current, caller);
-            self.0.ask(request).await
+            self.0.report(CATALOG, is_current).await
         };
         self.0.in_time(report).await
     }

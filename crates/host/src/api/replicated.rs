@@ -34,8 +34,8 @@ use crate::runtime::{block_on, with_large_stack};
 pub struct Replicated<M> {
     pub(super) host: Arc<Host>,
     pub(super) target: CallTarget,
-    writes: WritePath,
-    status: Arc<Mutex<GroupStatus>>,
+    pub(super) writes: WritePath,
+    pub(super) status: Arc<Mutex<GroupStatus>>,
     pub(super) replica: Arc<SharedReplica<M>>,
     pub(super) timeout: Option<Duration>,
 }

@@ -78,7 +78,8 @@ pub struct Status {
     pub notices: Vec<Notice>,
 }
 
-/// The result of [`verify`](crate::Replicated::verify). It lists the names of all members except this one.
+/// The result of [`verify`](crate::Replicated::verify). It lists the names of all members except this one. For a
+/// [placed group](crate::Placed::verify), it lists all, and "this host" is the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Verification {
@@ -173,6 +174,16 @@ pub enum State {
     /// The replica applies no commands, for this reason: it [needs an upgrade](Problem::NeedsUpgrade), or has
     /// [diverged](Problem::Diverged). It still stores entries and votes, but passes on its leadership. Writes and reads return an error.
     Paused(String),
+}
+
+impl State {
+    /// Returns whether a group has ended for good on this host.
+    pub(crate) const fn has_ended(&self) -> bool {
+        match self {
+            Self::Waiting(_) | Self::Running | Self::Paused(_) => false,
+            Self::Removed | Self::Outdated | Self::Failed(_) | Self::Closed => true,
+        }
+    }
 }
 
 impl fmt::Display for State {

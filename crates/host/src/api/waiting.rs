@@ -21,14 +21,6 @@ pub(super) async fn race<T>(first: impl Future<Output = T>, second: impl Future<
     .await
 }
 
-/// Returns whether a group has ended for good on this host.
-pub(super) const fn has_ended(state: &State) -> bool {
-    match state {
-        State::Waiting(_) | State::Running | State::Paused(_) => false,
-        State::Removed | State::Outdated | State::Failed(_) | State::Closed => true,
-    }
-}
-
 impl<M: Machine> Replicated<M> {
     /// Returns a handle whose calls end with an error after this time. This needs no particular runtime.
     ///
@@ -67,17 +59,16 @@ impl<M: Machine> Replicated<M> {
         let wait = async {
             self.confirm(false).await?;
             loop {
-                let applied = self.replica.changed.notified();
-                let ticked = self.host.published.ticked.notified();
+                let changed = self.replica.changed.notified();
                 let found = self.replica.read_async(&mut condition).await;
                 if let Some(found) = found.ok_or_else(|| self.unreadable())? {
                     return Ok(found);
                 }
-                if self.status_is(|it| has_ended(&it.state) || matches!(it.state, State::Paused(_)))
+                if self.status_is(|it| it.state.has_ended() || matches!(it.state, State::Paused(_)))
                 {
                     return Err(self.unreadable());
                 }
-                race(applied, ticked).await;
+                changed.await;
             }
         };
         self.in_time(pin!(wait), ReadError::TIMED_OUT).await
@@ -93,17 +84,20 @@ impl<M: Machine> Replicated<M> {
         &self,
         condition: impl FnMut(&Status) -> bool,
     ) -> Result<Status, ReadError> {
-        self.in_time(pin!(self.watch(condition)), ReadError::TIMED_OUT)
+        self.in_time(pin!(self.follow_status(condition)), ReadError::TIMED_OUT)
             .await
     }
 
-    async fn watch(&self, mut condition: impl FnMut(&Status) -> bool) -> Result<Status, ReadError> {
+    async fn follow_status(
+        &self,
+        mut condition: impl FnMut(&Status) -> bool,
+    ) -> Result<Status, ReadError> {
         loop {
             let (ticked, status) = (self.host.published.ticked.notified(), self.status());
             if condition(&status) {
                 return Ok(status);
             }
-            if has_ended(&status.state) {
+            if status.state.has_ended() {
                 return Err(ReadError::STOPPED);
             }
             ticked.await;
@@ -118,7 +112,7 @@ impl<M: Machine> Replicated<M> {
     /// The same errors as [`read`](Self::read).
     pub async fn ready(&self) -> Result<(), ReadError> {
         let wait = async {
-            self.watch(|it| !matches!(it.state, State::Waiting(_)))
+            self.follow_status(|it| !matches!(it.state, State::Waiting(_)))
                 .await?;
             self.confirm(false).await
         };
@@ -128,7 +122,7 @@ impl<M: Machine> Replicated<M> {
     /// Waits until the group has ended on this host, and returns the reason. A [paused](State::Paused) replica has not ended, because it
     /// still votes.
     pub async fn stopped(&self) -> State {
-        let ended = self.watch(|it| has_ended(&it.state)).await;
+        let ended = self.follow_status(|it| it.state.has_ended()).await;
         ended.map_or(State::Closed, |it| it.state)
     }
 }

@@ -17,8 +17,9 @@ use super::Host;
 use super::error::{MAX_WRITE_BYTES, WriteError};
 use super::stopwatch::Stopwatch;
 use super::timeout::within;
-use crate::machine::{Caller, Delivery, Machine, Output, WRITE_BYTES};
+use crate::machine::{Caller, Delivery, Machine, Output, QUEUE_BYTES, WRITE_BYTES};
 use crate::node::event::{Destination, Request};
+use crate::storage::log::GroupId;
 
 type Written = Result<Option<Bytes>, WriteError>;
 
@@ -61,6 +62,13 @@ pub(super) struct WritePath {
 }
 
 impl WritePath {
+    pub(super) fn placed(id: GroupId) -> Self {
+        Self {
+            to: Destination::Placed(id),
+            room: Arc::new(Semaphore::new(QUEUE_BYTES)),
+        }
+    }
+
     fn begin<'a>(&'a self, host: &'a Host, command: Bytes, may_wait: bool) -> Stage<'a> {
         if command.len() > MAX_WRITE_BYTES {
             return Stage::Refused(WriteError::TooLarge(command.len()));

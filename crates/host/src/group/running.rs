@@ -184,6 +184,11 @@ impl RunningGroup {
             .filter(|&it| it != self.id())
     }
 
+    /// Returns whether this is the new group of a split that its parent may still give up.
+    pub(crate) fn is_unborn(&self) -> bool {
+        self.raft.frozen().is_some_and(|it| it.child == self.id().0)
+    }
+
     /// Returns whether the status has the current term and leader.
     pub(crate) fn shows_leader(&self) -> bool {
         let node = self.raft.node();
@@ -327,6 +332,7 @@ impl RunningGroup {
     pub(crate) fn end(self, state: State) -> Arc<Applier> {
         self.applier.stop();
         self.status.lock().end(state);
+        self.applier.replica.changes().notify_waiters();
         self.applier.callers.fail(WriteError::Stopped);
         self.applier
     }

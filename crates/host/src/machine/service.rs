@@ -10,10 +10,12 @@ use parking_lot::Mutex;
 use super::losses::Losses;
 
 const STAMP_BYTES: usize = 8 + 4 + 8;
+/// Precedes the lineage. No first state begins so, because its version is at least 1.
+const LINEAGE: &[u8] = &[0; 4];
 
 /// The time and the version of a group. The leader puts them into the context of an entry, and they apply from this entry on.
 ///
-/// In the first such entry, the [first state](Agenda::first_state) follows the stamp. Earlier releases ignore it.
+/// In the first such entry, the [first state](Agenda::first_state) follows the stamp. Earlier releases ignore it, and the lineage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     /// The milliseconds since 1970.
@@ -23,21 +25,34 @@ pub struct Stamp {
     /// The milliseconds that the monotonic clock of the leader has counted since its last stamp, or since its election. The sum of all
     /// stamps measures the age of keys, because a wall clock can stand still and then jump.
     pub passed: u64,
+    /// A random number of the leader, for this group and this term. A recovery or a restore can repeat an index and a time, but not this.
+    pub lineage: u64,
 }
 
 impl Stamp {
     pub(crate) fn encode(self, first_state: &[u8]) -> Bytes {
         let (time, passed) = (self.time.to_le_bytes(), self.passed.to_le_bytes());
-        let version = self.version.to_le_bytes();
-        [&time[..], &version, &passed, first_state].concat().into()
+        let (version, lineage) = (self.version.to_le_bytes(), self.lineage.to_le_bytes());
+        let parts = [&time, &version[..], &passed, LINEAGE, &lineage, first_state];
+        parts.concat().into()
+    }
+
+    /// Returns the lineage in a context, or 0, and the bytes after it.
+    fn extras_in(context: &[u8]) -> (u64, &[u8]) {
+        let extras = context.get(STAMP_BYTES..).unwrap_or_default();
+        let split = extras
+            .strip_prefix(LINEAGE)
+            .and_then(<[u8]>::split_first_chunk);
+        split.map_or((0, extras), |it| (u64::from_le_bytes(*it.0), it.1))
     }
 
     pub(crate) fn first_state_in(context: &[u8]) -> Option<&[u8]> {
-        context.get(STAMP_BYTES..).filter(|it| !it.is_empty())
+        Some(Self::extras_in(context).1).filter(|it| !it.is_empty())
     }
 
     pub(crate) fn decode(mut context: &[u8]) -> Option<Self> {
         Some(Self {
+            lineage: Self::extras_in(context).0,
             time: context.try_get_u64_le().ok()?,
             version: context.try_get_u32_le().ok()?,
             passed: context.try_get_u64_le().unwrap_or(0),

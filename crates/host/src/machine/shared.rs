@@ -99,7 +99,9 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn frozen(&self) -> Option<Split>;
     /// Calls `read` with the state machine, unless the group has stopped.
     fn inspect(&self, read: &mut dyn FnMut(&dyn Any));
-
+    fn into_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
+    /// Returns what wakes the callers that wait for a change of the state, or for its end.
+    fn changes(&self) -> &Notify;
     /// Makes all further reads and copies fail, because the state has diverged.
     fn seal(&self);
     /// Drops the state machine, so that the user can open its data again.
@@ -386,6 +388,14 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
 
     fn inspect(&self, read: &mut dyn FnMut(&dyn Any)) {
         self.read(|machine| read(machine));
+    }
+
+    fn into_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {
+        self
+    }
+
+    fn changes(&self) -> &Notify {
+        &self.changed
     }
 
     fn seal(&self) {

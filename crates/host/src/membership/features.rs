@@ -31,8 +31,10 @@ impl Features {
     /// `Frame::Clock`, `Frame::Saving`, the notes that settle results, and a lull without a heartbeat.
     /// A service sends standings only while it needs answers.
     pub(crate) const QUIET: Self = Self(1024);
+    /// The questions that a leader holds, and the survey of one placed group.
+    pub(crate) const WATCHES: Self = Self(2048);
     /// All features of this release.
-    pub const ALL: Self = Self(2047);
+    pub const ALL: Self = Self(4095);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release: the commits 2f2ccf8 and 9f77f3f.

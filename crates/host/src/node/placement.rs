@@ -14,7 +14,7 @@ use crate::jobs::reply;
 use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
 use crate::placement::{
-    CatalogCopy, Coordinator, Kinds, Local, Outbox, PlacedReplica, PlacementError,
+    Announcer, CatalogCopy, Coordinator, Kinds, Local, Outbox, PlacedReplica, PlacementError,
     PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, surveys,
 };
 use crate::storage::Storage;
@@ -28,6 +28,7 @@ pub(super) struct PlacementParts {
     pub(super) router: Router,
     pub(super) server: Server,
     pub(super) surveys: Surveys,
+    pub(super) announcer: Announcer,
     /// The messages of these parts. Between two events, it contains only those of this host to itself.
     pub(super) outbox: Outbox,
     loopback: VecDeque<(GroupId, Relay)>,
@@ -42,6 +43,7 @@ impl PlacementParts {
             router: Router::new(storage.me(), storage.about.starts),
             server: Server::default(),
             surveys: Surveys::new(storage.about.starts),
+            announcer: Announcer::default(),
             outbox: Outbox::new(),
             loopback: VecDeque::new(),
         }
@@ -112,10 +114,13 @@ impl Engine {
                     catalog.adopt(about, group, caller);
                 }
             }
-            PlacementRequest::Survey(caller) => surveys.begin(caller, catalog, now, outbox),
-            PlacementRequest::Report(findings, is_current, caller) => {
-                surveys.report(findings, is_current, caller, catalog)
+            PlacementRequest::Survey(of, caller) => {
+                let is_known = groups.all_members_have(Features::WATCHES, &self.transport);
+                surveys.begin((of, is_known, caller), catalog, now, outbox)
             }
+            PlacementRequest::Report(about, caller) => surveys.report(about, caller, catalog),
+            PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
+            PlacementRequest::Quit(id) => router.quit(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
             PlacementRequest::Ask(id, question, caller) => {
@@ -133,32 +138,31 @@ impl Engine {
     fn relayed(&mut self, from: u64, id: GroupId, relay: Relay) {
         let (parts, groups, hosts) = (&mut self.placement, &mut self.groups, &self.neighbors.hosts);
         let (reconciler, surveys) = (&parts.reconciler, &mut parts.surveys);
+        let (server, outbox) = (&mut parts.server, &mut parts.outbox);
+        if let Relay::Survey(ticket) | Relay::Describe(ticket) = relay {
+            let found = reconciler.stalled((id, ticket), &parts.catalog, groups, &self.life_cycle);
+            outbox.extend(found.map(|it| (from, id, it)));
+        }
         match relay {
             Relay::Calls(replica, commands, questions) => {
-                let (to, calls, server) = (
-                    (from, id, replica),
-                    (commands, questions),
-                    &mut parts.server,
-                );
-                server.serve(to, calls, reconciler, groups, &mut parts.outbox);
+                let calls = (commands, questions);
+                server.serve((from, id, replica), calls, reconciler, groups, outbox);
             }
+            Relay::Quit(tickets) => server.quit((from, id), &tickets),
             Relay::Survey(ticket) => {
-                let stalled = reconciler.stalled(&parts.catalog, groups, &self.life_cycle);
-                if !stalled.is_empty() {
-                    parts
-                        .outbox
-                        .push_back((from, id, Relay::Stalled(ticket, stalled)));
-                }
                 let survey = (from, ticket, self.storage.log(id));
                 surveys.answer(survey, reconciler, groups, hosts, &self.transport);
+            }
+            Relay::Describe(ticket) => {
+                let others = (hosts, &self.transport);
+                surveys.describe((from, ticket, id), reconciler, groups, others, outbox);
             }
             Relay::Sightings(ticket, sightings) => surveys.receive(from, ticket, sightings),
             Relay::Stalled(ticket, replicas) => surveys.receive_stalled(ticket, replicas),
             Relay::Via(origin, to, content) if to == self.storage.me() => {
-                let relay = decode(&content).filter(|it| !matches!(it, Relay::Via(..)));
-                relay
-                    .into_iter()
-                    .for_each(|it| self.relayed(origin, id, it));
+                if let Some(relay) = decode(&content).filter(|it| !matches!(it, Relay::Via(..))) {
+                    self.relayed(origin, id, relay);
+                }
             }
             Relay::Via(origin, to, _) => {
                 if let Some(to) = NodeId::new(to).filter(|_| origin == from) {
@@ -166,9 +170,11 @@ impl Engine {
                         .send(to, Frame::Relay(id, encode(&relay).into()));
                 }
             }
-            Relay::Leads(_) | Relay::Dropped(_) | Relay::Results(_) | Relay::Answer(..) => {
-                parts.router.receive(id, relay, groups.now())
-            }
+            Relay::Leads(_)
+            | Relay::Dropped(_)
+            | Relay::Results(_)
+            | Relay::Answer(..)
+            | Relay::Held(..) => parts.router.receive(id, relay, groups.now()),
         }
     }
 
@@ -251,7 +257,7 @@ impl Engine {
                 false => NodeId::new(host).is_some_and(|it| hosts.is_full(it)),
             };
             parts.router.tick(catalog, is_full, now);
-            parts.server.tick(groups);
+            parts.server.tick(groups, &mut parts.outbox);
             parts
                 .surveys
                 .tick(&parts.reconciler, groups, &mut parts.outbox);

@@ -20,36 +20,25 @@ use crate::transport::{Frame, Sign};
 impl Engine {
     pub(super) fn done(&mut self, outcome: Outcome) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
+        let parts = &mut self.placement;
+        let (reconciler, outbox) = (&mut parts.reconciler, &mut parts.outbox);
         match outcome {
             Outcome::Log(report) => self.log_done(*report),
             Outcome::Transport(result) => self.transport.finished(*result),
             Outcome::Group(done) => self.group_done(*done),
             Outcome::LifeCycle(done) => {
-                self.placement.reconciler.note(&done);
+                reconciler.note(&done);
                 self.life_cycle.done(*done, groups, storage);
             }
             Outcome::Compaction(done) => self.compaction.done(*done, groups, storage),
             Outcome::Scrubber(done) => self.scrubber.done(*done, groups, storage),
             Outcome::Coordinator(done) => {
-                let (parts, settings) = (&mut self.placement, &self.settings);
-                parts
-                    .coordinator
-                    .done(*done, &mut parts.catalog, settings, groups.now());
+                let (coordinator, catalog) = (&mut parts.coordinator, &mut parts.catalog);
+                coordinator.done(*done, catalog, &self.settings, groups.now());
             }
             Outcome::Agent(done) => self.with_agent(|agent, host| agent.done(*done, host)),
-            Outcome::Answer(answered) => {
-                let (outgoing, is_last) = *answered;
-                if let Some(group) = is_last.then(|| groups.get_mut(outgoing.1)).flatten() {
-                    group.note_answers();
-                }
-                self.placement.outbox.push_back(outgoing);
-            }
-            Outcome::Survey(done) => {
-                let parts = &mut self.placement;
-                parts
-                    .surveys
-                    .done(*done, &parts.reconciler, groups, &mut parts.outbox);
-            }
+            Outcome::Answer(done) => _ = parts.server.done(*done, reconciler, groups, outbox),
+            Outcome::Survey(done) => parts.surveys.done(*done, reconciler, groups, outbox),
         }
     }
 
@@ -115,6 +104,8 @@ impl Engine {
             placement.reconciler.split_changed(id, groups);
             placement.server.dismiss(id, groups, &mut placement.outbox);
         }
+        placement.server.applied(id, &placement.reconciler, groups);
+        (placement.announcer).applied(id, &placement.reconciler, groups);
         self.linger.answered(results.len(), groups.instant);
         if id == FIRST_GROUP {
             self.learn(finished.summary);

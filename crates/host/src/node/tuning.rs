@@ -449,6 +449,9 @@ pub(crate) const ROUTE_WINDOW: u64 = 16;
 /// A replica forgets a calling host or a copy after this number of ticks without a call. This is longer than the patience of a route.
 pub(crate) const GUEST_TICKS: u64 = 30 * ELECTION_TICKS;
 
+/// A route renews the questions that a leader holds after this number of ticks. This wakes no group.
+pub(crate) const RENEWAL_TICKS: u64 = 120 * ELECTION_TICKS;
+
 /// A survey waits for this number of ticks for the answers of all hosts.
 pub(crate) const SURVEY_TICKS: u64 = 2 * ELECTION_TICKS;
 

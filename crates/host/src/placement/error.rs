@@ -2,6 +2,7 @@
 
 use thiserror::Error;
 
+use crate::api::error::ReadError;
 use crate::api::error::recovery::RecoveryError;
 
 /// The maximum size of the name of a group, in bytes.
@@ -99,4 +100,7 @@ pub enum PlacementError {
     /// [`Placement::recover`](crate::Placement::recover) was interrupted for this reason. The group waits until you repeat the call.
     #[error(transparent)]
     Recovery(RecoveryError),
+    /// A [`Watch`](crate::Watch) of a group that is not placed cannot read its replica.
+    #[error(transparent)]
+    Read(ReadError),
 }

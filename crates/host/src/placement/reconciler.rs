@@ -215,13 +215,16 @@ impl Reconciler {
         of: GroupId,
         groups: &'a Groups,
     ) -> impl Iterator<Item = (&'a Mark, &'a RunningGroup)> {
+        let all = self.incarnations_of(of);
+        all.filter_map(|(&id, it)| Some((&it.mark, groups.get(id)?)))
+    }
+
+    fn incarnations_of(&self, of: GroupId) -> impl Iterator<Item = (&GroupId, &Incarnation)> {
         let ids = match of {
             CATALOG => GroupId(0)..=GroupId(u64::MAX),
             _ => of..=of,
         };
-        self.incarnations
-            .range(ids)
-            .filter_map(|(&id, it)| Some((&it.mark, groups.get(id)?)))
+        self.incarnations.range(ids).map(|it| (it.0, &**it.1))
     }
 
     /// Records that a replica does not work. Without an error, it runs and reports its problem itself.

@@ -31,6 +31,12 @@ pub(crate) enum Relay {
     Stalled(Ticket, Vec<(u64, u64)>),
     /// A message from the first host for the second one, which a third one passes on.
     Via(u64, u64, Bytes),
+    /// This replica holds a question. Unless it sends `Dropped`, it will answer.
+    Held(u64, Ticket),
+    /// The callers of these held questions have given up.
+    Quit(Vec<Ticket>),
+    /// Like `Survey` for the catalog, but only about this group.
+    Describe(Ticket),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,9 +51,31 @@ pub(crate) enum Question {
     Piece(u64, u64),
     /// Like `Query`, but the leader does not rely on its lease.
     Confirmed(Bytes),
+    /// Like `Confirmed`, but the leader holds the question while the answer has this digest.
+    Watch(Bytes, Option<u64>),
+    /// Like `Confirmed`, with an empty answer.
+    Ready,
+    /// The leader holds this question until it has compared the replicas.
+    Verify,
 }
 
 impl Question {
+    /// Returns whether a release without [watches](crate::membership::Features::WATCHES) drops a whole message with this question.
+    pub(super) const fn needs_watches(&self) -> bool {
+        matches!(self, Self::Watch(..) | Self::Ready | Self::Verify)
+    }
+
+    pub(super) const fn needs_majority(&self) -> bool {
+        matches!(self, Self::Confirmed(_) | Self::Watch(..) | Self::Ready)
+    }
+
+    pub(super) fn size_bytes(&self) -> u64 {
+        32 + match self {
+            Self::Query(it) | Self::Confirmed(it) | Self::Watch(it, _) => it.len() as u64,
+            Self::Piece(..) | Self::Ready | Self::Verify => 0,
+        }
+    }
+
     /// Returns the number of the [piece](Self::Piece) after the one with this number and this answer.
     pub(crate) fn next_piece(number: u64, answer: &[u8]) -> u64 {
         let checksum = match answer.last() {

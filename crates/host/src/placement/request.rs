@@ -1,12 +1,13 @@
 //! The inputs of the engine that concern placement.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
+use super::announcer::Inbox;
 use super::orders::Order;
 use super::record::Description;
 use super::relay::Question;
@@ -57,13 +58,17 @@ pub(crate) enum PlacementRequest {
         Orderer,
     ),
     Adopt(Description, GroupId, Orderer),
-    Survey(Sender<Findings>),
-    Report(Findings, bool, Sender<PlacementReport>),
+    /// These two concern one placed group, or all for the catalog. The flag is true if the copy of the catalog is current.
+    Survey(GroupId, Sender<Findings>),
+    Report((GroupId, Findings, bool), Sender<PlacementReport>),
     Locals(Sender<Vec<LocalParts>>),
     /// Returns a number that no other call receives.
     Number(Sender<u64>),
-
     Ask(GroupId, Question, Asker),
+    /// A caller of this group has given up.
+    Quit(GroupId),
+    /// Adds a runner for the effects of a kind.
+    Announce((String, Weak<Inbox>)),
 }
 
 /// A running replica of a placed group, for the checks of the simulator.

@@ -86,6 +86,13 @@ impl Router {
         self.route(id, catalog, now).ask(number, question, caller);
     }
 
+    pub(crate) fn quit(&mut self, id: GroupId, now: u64) {
+        if let Some(route) = self.routes.get_mut(&id).filter(|it| it.has_held()) {
+            route.has_quitters = true;
+            self.active.extend(route.resume(now).then_some(id));
+        }
+    }
+
     pub(crate) fn record_changed(&mut self, id: GroupId) {
         self.touched
             .extend(self.routes.contains_key(&id).then_some(id));
@@ -109,6 +116,9 @@ impl Router {
             if let Some(route) = self.routes.get_mut(&id) {
                 let send = |to, relay| outbox.push_back((host_of(to), id, relay));
                 route.send(&record.replicas, message_bytes, now, send);
+                // The route may have recalled its held questions.
+                let resumes = !route.is_empty() && route.resume(now);
+                self.active.extend(resumes.then_some(id));
             }
         }
     }
@@ -126,14 +136,18 @@ impl Router {
                 route.finish(own.map(|((_, number), result)| (number, result)));
             }
             Relay::Answer(ticket, answer) if ticket.0 == start => route.answer(ticket.1, answer),
+            Relay::Held(replica, ticket) if ticket.0 == start => route.hold(replica, ticket.1, now),
             Relay::Answer(..)
+            | Relay::Held(..)
+            | Relay::Quit(_)
+            | Relay::Describe(_)
             | Relay::Calls(..)
             | Relay::Survey(_)
             | Relay::Sightings(..)
             | Relay::Stalled(..)
             | Relay::Via(..) => {}
         }
-        self.touched.extend((!route.is_empty()).then_some(id));
+        self.touched.extend(route.may_send().then_some(id));
     }
 
     /// Looks for the leaders again that are on this host, because frames from it or to it may be lost.
@@ -161,15 +175,15 @@ impl Router {
                 route.fail_writes(WriteError::DiskHasFilled);
             }
             route.is_active = !route.is_empty();
-            if route.is_active {
-                self.touched.insert(id);
-                self.active.push_back(id);
-            }
+            self.touched.extend(route.may_send().then_some(id));
+            self.active.extend(route.is_active.then_some(id));
         }
         if catalog.is_lost() || now % ROUTE_IDLE_TICKS == 0 {
-            let is_used = |it: &Route| it.is_active || now - it.used < ROUTE_IDLE_TICKS;
-            self.routes
-                .retain(|_, it| !catalog.is_lost() && is_used(it));
+            self.routes.retain(|&id, it| {
+                let is_used = it.is_active || it.may_send() || now - it.used < ROUTE_IDLE_TICKS;
+                self.touched.extend(it.renew(now).then_some(id));
+                is_used && !catalog.is_lost()
+            });
         }
     }
 

@@ -1,6 +1,10 @@
 //! The server answers the calls that reach a placed replica from the router of any host, including its own.
 //!
 //! Only the leader serves them. It keeps nothing that matters: whenever it drops calls, it informs their hosts, which send them again.
+//! It holds `watches` and `verifications` until they have an answer.
+
+mod verifications;
+mod watches;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -14,9 +18,12 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
+use self::verifications::Verifications;
+pub(crate) use self::verifications::decode_verification;
+use self::watches::{Asked, Changes, Watched, Watches};
 use super::kinds::Kind;
 use super::reconciler::Reconciler;
-use super::relay::{CHECKS_PIECES, Outbox, Outgoing, Question, Relay, Ticket};
+use super::relay::{CHECKS_PIECES, Outbox, Question, Relay, Ticket};
 use crate::api::error::{MAX_WRITE_BYTES, ReadError};
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
@@ -64,14 +71,23 @@ struct Guests {
     hosts: LiteMap<u64, u64>,
     copies: BTreeMap<u64, (Arc<Mutex<Fetch>>, u64)>,
     waiting: Vec<Waiting>,
+    watches: Option<Box<Watches>>,
 }
 
-/// An answer, and whether it is the last one of a job with queries.
-pub(crate) type Answered = (Outgoing, bool);
+/// A result of a job, and whether it is the last one of a job with queries.
+pub(crate) struct Answered(GroupId, Finding, bool);
+
+enum Finding {
+    Reply(u64, Relay),
+    /// A replica that has led in this term has found the answer that the watcher has.
+    Unchanged((u64, Term), Asked, Watched),
+    Reviewed(Changes),
+}
 
 #[derive(Default)]
 pub(crate) struct Server {
     guests: BTreeMap<GroupId, Guests>,
+    verifications: Verifications,
     pub(crate) jobs: Jobs<Answered>,
 }
 
@@ -96,6 +112,11 @@ impl Fetch {
         self.reader = (!is_last).then_some(reader);
         Ok(self.last.insert((number, piece.into())).1.clone())
     }
+}
+
+/// Without an answer, the replica has ended.
+fn reply_of(replica: u64, ticket: Ticket, answer: Option<Result<Bytes, String>>) -> Relay {
+    answer.map_or(Relay::Dropped(replica), |it| Relay::Answer(ticket, it))
 }
 
 fn leading_term(id: GroupId, groups: &Groups) -> Option<Term> {
@@ -126,7 +147,7 @@ impl Server {
     pub(crate) fn serve(
         &mut self,
         (from, id, replica): (u64, GroupId, u64),
-        (commands, questions): (Vec<Bytes>, Vec<(Ticket, Question)>),
+        (commands, mut questions): (Vec<Bytes>, Vec<(Ticket, Question)>),
         reconciler: &Reconciler,
         groups: &mut Groups,
         outbox: &mut Outbox,
@@ -149,23 +170,107 @@ impl Server {
             outbox.push_back((from, id, Relay::Dropped(replica)));
             return None;
         }
+        let (guests, now) = (self.guests.get_mut(&id)?, groups.now());
+        let mut held = |ticket| outbox.push_back((from, id, Relay::Held(replica, ticket)));
+        if let Some(watches) = &mut guests.watches {
+            let mut renew = |ticket| watches.renew((from, ticket), now).then(|| held(ticket));
+            questions.retain(|it| renew(it.0).is_none());
+        }
+        (commands.len() + questions.len() > 0).then_some(())?;
         let group = groups.touch_target(Some(groups.get(id)?.key()))?;
+        for (ticket, _) in questions
+            .iter()
+            .filter(|it| matches!(it.1, Question::Verify))
+        {
+            self.verifications.begin((from, *ticket), group);
+            held(*ticket);
+        }
+        questions.retain(|it| !matches!(it.1, Question::Verify));
         if !commands.is_empty() {
             group.raft.forward(commands);
         }
         if !questions.is_empty() {
             let ((reader, read), kind) = (oneshot::channel(), reconciler.kind_of(mark?)?);
-            let needs_majority = questions
-                .iter()
-                .any(|it| matches!(it.1, Question::Confirmed(_)));
+            let needs_majority = questions.iter().any(|it| it.1.needs_majority());
             group.has_guests = true;
             group.read(needs_majority, reader);
-            self.guests.get_mut(&id)?.waiting.push(Waiting {
+            guests.waiting.push(Waiting {
                 read,
                 from,
                 questions,
                 kind,
             });
+        }
+        Some(())
+    }
+
+    /// Drops the held questions whose callers have given up.
+    pub(crate) fn quit(&mut self, (from, id): (u64, GroupId), tickets: &[Ticket]) {
+        let mut watches = self.guests.get_mut(&id).and_then(|it| it.watches.as_mut());
+        for &ticket in tickets {
+            watches.iter_mut().for_each(|it| it.release((from, ticket)));
+            self.verifications.release(id, (from, ticket));
+        }
+    }
+
+    /// Reacts to a change of the state of a group.
+    pub(crate) fn applied(&mut self, id: GroupId, reconciler: &Reconciler, groups: &mut Groups) {
+        if let Some(watches) = self.watches(id) {
+            watches.note_change();
+            self.review(id, reconciler, groups);
+        }
+    }
+
+    fn watches(&mut self, id: GroupId) -> Option<&mut Watches> {
+        self.guests.get_mut(&id)?.watches.as_deref_mut()
+    }
+
+    /// Lets a job look for the watches whose answers have changed, if that is due.
+    fn review(&mut self, id: GroupId, reconciler: &Reconciler, groups: &mut Groups) -> Option<()> {
+        let (kind, group) = (
+            reconciler.kind_of(reconciler.mark_of(id)?)?,
+            groups.get_mut(id)?,
+        );
+        let watches = self.watches(id)?.begin_review()?;
+        let replica = Arc::clone(&group.applier.replica);
+        group.queries += 1;
+        self.jobs
+            .push(TypedJob::new(Queue::Apply(id.0), move |worker| {
+                let changes = watches::review(watches, &kind, &*replica);
+                (worker.report)(Answered(id, Finding::Reviewed(changes), true));
+            }));
+        Some(())
+    }
+
+    /// Processes the result of a job. These results and those of the commands arrive in the order in which they have seen the state.
+    pub(crate) fn done(
+        &mut self,
+        Answered(id, finding, is_last): Answered,
+        reconciler: &Reconciler,
+        groups: &mut Groups,
+        outbox: &mut Outbox,
+    ) -> Option<()> {
+        if let Some(group) = is_last.then(|| groups.get_mut(id)).flatten() {
+            group.note_answers();
+        }
+        match finding {
+            Finding::Reply(to, relay) => outbox.push_back((to, id, relay)),
+            Finding::Unchanged((replica, term), asked, watched) => {
+                let guests = self.guests.get_mut(&id);
+                // Otherwise the host was dismissed.
+                let guests = guests.filter(|it| (it.replica, it.term) == (replica, Some(term)))?;
+                let watches = guests.watches.get_or_insert_default();
+                watches.hold(asked, watched, groups.now());
+                outbox.push_back((asked.0, id, Relay::Held(replica, asked.1)));
+            }
+            Finding::Reviewed(changes) => {
+                self.watches(id)?.end_review(&changes);
+                let own = self.guests.get(&id)?.replica;
+                for ((to, ticket), answer) in changes {
+                    outbox.push_back((to, id, reply_of(own, ticket, answer)));
+                }
+                self.review(id, reconciler, groups);
+            }
         }
         Some(())
     }
@@ -192,6 +297,8 @@ impl Server {
         if let Some(guests) = self.guests.get_mut(&id) {
             guests.term = leading_term(id, groups);
             guests.waiting.clear();
+            guests.watches.iter_mut().for_each(|it| it.release_all());
+            self.verifications.release_all(id);
             guests.copies.retain(|_, _| guests.term.is_some());
             for &host in guests.hosts.keys() {
                 outbox.push_back((host, id, Relay::Dropped(guests.replica)));
@@ -207,7 +314,7 @@ impl Server {
             return;
         };
         // The parent may still abort the split, and the copy would then be outdated.
-        let is_unborn = group.raft.frozen().is_some_and(|it| it.child == id.0);
+        let is_unborn = group.is_unborn();
         let mut queries = 0;
         for mut waiting in mem::take(&mut guests.waiting) {
             match waiting.read.try_recv() {
@@ -224,11 +331,17 @@ impl Server {
         }
     }
 
-    pub(crate) fn tick(&mut self, groups: &Groups) {
+    pub(crate) fn tick(&mut self, groups: &Groups, outbox: &mut Outbox) {
+        self.verifications.tick(groups, outbox);
         let (now, limits) = (groups.now(), &groups.settings.limits);
         if limits.is_time_for(self.guests.len(), ELECTION_TICKS, now) {
-            self.guests.retain(|_, guests| {
-                guests.hosts.retain(|_, used| now - *used < GUEST_TICKS);
+            self.guests.retain(|&id, guests| {
+                guests.watches.take_if(|it| it.expire(now));
+                guests.hosts.retain(|&host, used| {
+                    now - *used < GUEST_TICKS
+                        || guests.watches.as_ref().is_some_and(|it| it.has_host(host))
+                        || self.verifications.has_host(id, host)
+                });
                 guests
                     .copies
                     .retain(|_, (_, used)| now - *used < GUEST_TICKS);
@@ -252,27 +365,43 @@ impl Guests {
         }
         let (id, replica) = (group.id(), Arc::clone(&group.applier.replica));
         let (copies, own) = (self.copies.clone(), self.replica);
-        let size = groups.settings.max_message_bytes();
+        let (size, term) = (
+            groups.settings.max_message_bytes(),
+            group.raft.node().current_term(),
+        );
         // The state machine is dropped in the same queue, and so only afterwards.
         TypedJob::new(Queue::Apply(id.0), move |worker| {
             let last = waiting
                 .has_only_queries()
                 .then_some(waiting.questions.len());
             for (number, (ticket, question)) in (1..).zip(waiting.questions) {
-                let answer = match question {
-                    Question::Query(it) | Question::Confirmed(it) => {
-                        waiting.kind.answer(&*replica, &it)
+                let answer = match &question {
+                    Question::Query(it) | Question::Confirmed(it) | Question::Watch(it, _) => {
+                        waiting.kind.answer(&*replica, it)
                     }
-                    Question::Piece(copy, number) => {
+                    &Question::Piece(copy, number) => {
                         let piece = copies[&copy]
                             .0
                             .lock()
                             .piece(|| replica.backup(), number, size);
                         Some(piece.map_err(|it| it.to_string()))
                     }
+                    Question::Ready | Question::Verify => Some(Ok(Bytes::new())),
                 };
-                let relay = answer.map_or(Relay::Dropped(own), |it| Relay::Answer(ticket, it));
-                (worker.report)(((waiting.from, id, relay), Some(number) == last));
+                let finding = match question {
+                    Question::Watch(it, Some(seen)) if watches::is_unchanged(&answer, seen) => {
+                        Finding::Unchanged((own, term), (waiting.from, ticket), (it, seen))
+                    }
+                    Question::Query(_)
+                    | Question::Piece(..)
+                    | Question::Confirmed(_)
+                    | Question::Watch(..)
+                    | Question::Ready
+                    | Question::Verify => {
+                        Finding::Reply(waiting.from, reply_of(own, ticket, answer))
+                    }
+                };
+                (worker.report)(Answered(id, finding, Some(number) == last));
             }
         })
     }

@@ -17,7 +17,7 @@ use super::view::{Findings, Sighting};
 use crate::api::status::State;
 use crate::api::status::published::GroupStatus;
 use crate::group::{Groups, RunningGroup};
-use crate::jobs::{Jobs, TypedJob, reply};
+use crate::jobs::{Jobs, Queue, TypedJob, reply};
 use crate::membership::{CATALOG, Liveness};
 use crate::node::tuning::SURVEY_TICKS;
 use crate::storage::files::AnyFiles;
@@ -96,19 +96,26 @@ impl Surveys {
         }
     }
 
+    /// Asks the hosts of one placed group about it, if they all know this question. Otherwise asks all hosts about all groups.
     pub(crate) fn begin(
         &mut self,
-        caller: Sender<Findings>,
+        (of, is_known, caller): (GroupId, bool, Sender<Findings>),
         catalog: &CatalogCopy,
         now: u64,
         outbox: &mut Outbox,
     ) {
         self.last.1 += 1;
+        let record = catalog.record(of).filter(|_| is_known);
+        let (of, question) = match record {
+            Some(_) => (of, Relay::Describe(self.last)),
+            None => (CATALOG, Relay::Survey(self.last)),
+        };
+        let is_asked = |&host: &u64| {
+            catalog.view.is_running(host) && record.is_none_or(|it| it.replica_on(host).is_some())
+        };
         let members = catalog.view.catalog.head.roster.names.keys().copied();
-        let awaited: BTreeSet<u64> = members.filter(|&it| catalog.view.is_running(it)).collect();
-        for &host in &awaited {
-            outbox.push_back((host, CATALOG, Relay::Survey(self.last)));
-        }
+        let awaited: BTreeSet<u64> = members.filter(is_asked).collect();
+        outbox.extend(awaited.iter().map(|&host| (host, of, question.clone())));
         let survey = Survey {
             awaited,
             findings: Findings::default(),
@@ -151,6 +158,33 @@ impl Surveys {
         let answers = self.sizes.tick(groups.now()).into_iter();
         outbox.extend(answers.map(|it| it.with(&BTreeMap::new())));
         self.measure(reconciler, groups);
+    }
+
+    /// Informs the host `from` about the replica of a group if it leads, and else about nothing.
+    pub(crate) fn describe(
+        &mut self,
+        (from, ticket, id): (u64, Ticket, GroupId),
+        reconciler: &Reconciler,
+        groups: &Groups,
+        (hosts, transport): (&Liveness, &Transport),
+        outbox: &mut Outbox,
+    ) {
+        let leader = reconciler.running(id, groups).find(|it| it.1.is_leader());
+        let sightings = leader.map(|it| sighting(it.1, hosts, transport));
+        let answer = Answer(from, ticket, sightings.into_iter().collect());
+        let working = leader.filter(|it| !it.1.is_machine_slow() && !it.1.is_machine_stuck());
+        let Some((kind, group)) = working.and_then(|it| Some((reconciler.kind_of(it.0)?, it.1)))
+        else {
+            return outbox.push_back(answer.with(&BTreeMap::new()));
+        };
+        let replica = Arc::clone(&group.applier.replica);
+        self.jobs
+            .push(TypedJob::new(Queue::Apply(id.0), move |worker| {
+                let size = kind.size_bytes(&*replica).map(|it| (id.0, it));
+                (worker.report)(SurveyDone::Answered(
+                    answer.with(&size.into_iter().collect()),
+                ));
+            }));
     }
 
     /// Answers the survey of the host `from` about the group whose log this is. For the catalog, describes all leaders.
@@ -214,12 +248,14 @@ impl Surveys {
 
     pub(crate) fn report(
         &mut self,
-        findings: Findings,
-        is_current: bool,
+        (of, findings, is_current): (GroupId, Findings, bool),
         caller: Sender<PlacementReport>,
         catalog: &CatalogCopy,
     ) {
-        let view = catalog.view.for_job();
+        let view = match of {
+            CATALOG => catalog.view.for_job(),
+            _ => catalog.view.with_only(of.0),
+        };
         self.jobs.push(TypedJob::background(move || {
             reply(caller, view.report(findings, is_current));
             None

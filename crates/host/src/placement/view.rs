@@ -29,6 +29,14 @@ impl ClusterView {
         }
     }
 
+    pub(super) fn with_only(&self, group: u64) -> Self {
+        Self {
+            catalog: self.catalog.with_only(group),
+            health: self.health.clone(),
+            planned: Loads::default(),
+        }
+    }
+
     pub(crate) fn is_running(&self, host: u64) -> bool {
         self.is_member(host) && !self.health.silent.contains(&host)
     }

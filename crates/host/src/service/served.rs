@@ -35,6 +35,8 @@ pub struct Served<S: Service> {
     version: u32,
     /// The sum of [`Stamp::passed`] in all entries.
     passed: u64,
+    /// That of the last [stamp](Stamp::lineage).
+    lineage: u64,
     keys: Keys,
     replies: Encoder,
     /// The last decoded command. This is never locked: the type only makes the command `Sync`.
@@ -59,6 +61,7 @@ impl<S: Service> Served<S> {
             time: 0,
             version: 1,
             passed: 0,
+            lineage: 0,
             keys: Keys::default(),
             replies: Encoder::default(),
             prepared: Mutex::new(None),
@@ -186,7 +189,10 @@ impl<S: Service> Served<S> {
         let Some(command) = command else {
             return Bytes::from_static(NOTHING);
         };
-        let context = Context::new(index, time_of(self.time), self.version);
+        let context = Context {
+            lineage: self.lineage,
+            ..Context::new(index, time_of(self.time), self.version)
+        };
         let reply = self.state.apply(command, &context);
         let result = self.replies.encode_reply(&reply);
         planted!(ServiceKeyForgotten => return result);
@@ -216,6 +222,7 @@ impl<S: Service> Served<S> {
             time: header.time,
             version: header.version,
             passed: header.passed,
+            lineage: remarks.lineage,
             keys: Keys::of(header.keys),
             // Other replicas may still have their own first states.
             supplied: (header.time == 0).then(OnceLock::new),
@@ -272,6 +279,7 @@ impl<S: Service> Machine for Served<S> {
     }
 
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
+        let lineage = stamp.map_or(self.lineage, |it| it.lineage);
         let stamp = stamp.unwrap_or_default();
         let version = stamp.version.max(self.version);
         Self::check_version(version)?;
@@ -300,7 +308,7 @@ impl<S: Service> Machine for Served<S> {
             self.losses.set_group_version(version);
         }
         (self.time, self.version) = (stamp.time.max(self.time), version);
-        self.passed = self.passed.saturating_add(stamp.passed);
+        (self.passed, self.lineage) = (self.passed.saturating_add(stamp.passed), lineage);
         *self.prepared.get_mut() = Some(action);
         Ok(())
     }
@@ -345,6 +353,7 @@ impl<S: Service> Machine for Served<S> {
         let remarks = Remarks {
             dropped_by: self.losses.lacks().dropped_by_snapshot(),
             has_changed: false,
+            lineage: self.lineage,
         };
         Ok(Box::new(Lazy::new(
             header,

@@ -45,6 +45,8 @@ pub(super) struct Remarks {
     pub(super) dropped_by: u32,
     /// Whether the state of the writer differs from the decoded one.
     pub(super) has_changed: bool,
+    /// That of the last [stamp](crate::machine::Stamp::lineage).
+    pub(super) lineage: u64,
 }
 
 /// Returns the header, the remarks and the state.

@@ -7,6 +7,7 @@ use super::{View, running_replicas};
 use crate::service::cluster::{FIRST, Handle, MILLISECOND, SECOND, name};
 use crate::service::code::{Observed, Sort};
 use crate::service::history::ADVICE;
+use crate::service::residents::RESIDENT;
 
 /// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the estimates of a leader, in milliseconds.
 pub(crate) const MAX_OFFSET: u64 = 1000 + 1000;
@@ -16,7 +17,8 @@ pub(crate) fn illness(view: View<'_, '_>) -> Option<String> {
     let (cluster, operator) = (view.cluster, view.operator);
     let mut calls = cluster
         .running()
-        .flat_map(|(at, it)| it.calls.iter().map(move |it| (at, it)));
+        .flat_map(|(at, it)| it.calls.iter().map(move |it| (at, it)))
+        .filter(|it| it.1.what.0 != RESIDENT);
     // The operator asks for reports all the time.
     if let Some((at, call)) =
         calls.find(|it| it.1.what.0 != "report" || it.1.since + SECOND < cluster.now)
@@ -47,11 +49,49 @@ pub(crate) fn illness(view: View<'_, '_>) -> Option<String> {
             operator.members, operator.learners
         ));
     };
-    statuses.iter().find_map(|&(at, group, ref status)| {
-        let illness = of_group(view, at, group, status);
-        let illness = illness.or_else(|| of_service(view, at, group, status));
-        let illness = illness.or_else(|| (group == FIRST).then(|| of_host(view, at, status))?);
-        illness.map(|it| format!("{it}: group {group} on {}", name(at)))
+    statuses
+        .iter()
+        .find_map(|&(at, group, ref status)| {
+            let illness = of_group(view, at, group, status);
+            let illness = illness.or_else(|| of_service(view, at, group, status));
+            let illness =
+                illness.or_else(|| (group == FIRST).then(|| of_host(view, at, status))?);
+            illness.map(|it| format!("{it}: group {group} on {}", name(at)))
+        })
+        .or_else(|| illness_of_residents(view))
+}
+
+/// Returns a watch that lacks the last answer, or an effect that is still pending.
+pub(crate) fn illness_of_residents(view: View<'_, '_>) -> Option<String> {
+    let (operator, placed) = (view.operator, &view.operator.placed);
+    let is_doomed = |id| {
+        placed
+            .known
+            .get(&id)
+            .is_some_and(|it| placed.doomed.contains(&it.name))
+    };
+    let lasts = |id| operator.sort_of(id).is_some() && !is_doomed(id);
+    let mut members = view
+        .cluster
+        .running()
+        .filter(|it| operator.members.contains(&it.0));
+    members.find_map(|(at, host)| {
+        let (watches, breakdown) = (
+            &host.application.residents.watches,
+            &view.cluster.machines[at].breakdown,
+        );
+        let watches = watches.borrow();
+        let late = watches.iter().find(|&(&group, last)| {
+            lasts(group) && last.map(|it| it.count) != view.best_progress(group)
+        });
+        let late = late.map(|it| format!("a watch of group {} stays at {:?}", it.0, it.1));
+        let pending = breakdown
+            .effects()
+            .clone()
+            .into_iter()
+            .find(|&(group, count)| count > 0 && lasts(group) && breakdown.has_machine(group));
+        let pending = pending.map(|it| format!("an effect of group {} stays pending", it.0));
+        late.or(pending).map(|it| format!("{it} on {}", name(at)))
     })
 }
 

@@ -21,8 +21,9 @@ use super::{Climate, Cluster, FIRST, name};
 use crate::Dice;
 use crate::service::checks::Record;
 use crate::service::code::{Code, Observed, Skew, Sort, Upgrade, encode};
-use crate::service::history::Point;
+use crate::service::history::{History, Point};
 use crate::service::operator::Operator;
+use crate::service::residents::Residents;
 use crate::service::totals::Totals;
 
 type Reaction = Box<dyn FnOnce(&mut Operator, &mut Console<'_, '_>)>;
@@ -76,6 +77,7 @@ pub(crate) struct Application {
     pub(crate) neglected: Vec<Call>,
     /// Whether the host was asked to shut down.
     pub(crate) is_leaving: bool,
+    pub(crate) residents: Residents,
 }
 
 impl Application {
@@ -86,6 +88,7 @@ impl Application {
             groups: BTreeMap::new(),
             neglected: Vec::new(),
             is_leaving: false,
+            residents: Residents::default(),
         }
     }
 
@@ -129,6 +132,11 @@ impl<'c, 'a> Console<'c, 'a> {
 
     pub(crate) const fn totals(&mut self) -> &mut Totals {
         &mut self.0.totals
+    }
+
+    /// Returns the place at which residents record what they have seen.
+    pub(crate) fn history(&self) -> History {
+        self.0.history.clone()
     }
 
     pub(crate) fn signal(&mut self, signal: Signal) {

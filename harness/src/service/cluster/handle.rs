@@ -5,9 +5,9 @@ use std::io::{self, Cursor, Read};
 
 use almadia_host::host_engine::Backup;
 use almadia_host::{
-    BackupError, BackupSummary, HostVerification, NotReady, OpenError, Placed, Placement,
-    PlacementError, ReadError, RecoveryError, RecoveryPlan, Replicated, Status, StopCheck,
-    Verification, WriteError,
+    BackupError, BackupSummary, GroupReport, HostVerification, NotReady, OpenError, Placed,
+    Placement, PlacementError, ReadError, RecoveryError, RecoveryPlan, Replicated, Status,
+    StopCheck, Verification, Watch, WriteError,
 };
 use bytes::Bytes;
 
@@ -23,6 +23,7 @@ pub(crate) enum Either<M, D> {
 
 pub(crate) type Handle = Either<Replicated<Wrapped<false>>, Replicated<Wrapped<true>>>;
 pub(crate) type PlacedHandle = Either<Placed<Wrapped<false>>, Placed<Wrapped<true>>>;
+type WatchHandle = Either<Watch<Wrapped<false>>, Watch<Wrapped<true>>>;
 
 /// Evaluates an expression with the content of an [`Either`].
 macro_rules! either {
@@ -128,6 +129,13 @@ impl Handle {
         either!(self, it => it.complete_restore(archive, members, &mut drop).await)
     }
 
+    pub(crate) fn watch(&self) -> WatchHandle {
+        match self {
+            Self::Memory(it) => Either::Memory(it.watch(None)),
+            Self::Disk(it) => Either::Disk(it.watch(None)),
+        }
+    }
+
     pub(crate) async fn read(&self) -> Result<Point, ReadError> {
         either!(self, it => it.read(|it| it.0.point).await)
     }
@@ -180,6 +188,16 @@ impl PlacedHandle {
         async fn query(question: Option<(Bytes, u32)>) -> Result<Point, PlacementError>;
         async fn query_confirmed(question: Option<(Bytes, u32)>) -> Result<Point, PlacementError>;
         async fn backup_content() -> Result<Vec<u8>, PlacementError>;
+        async fn status() -> Result<GroupReport, PlacementError>;
+        async fn ready() -> Result<(), PlacementError>;
+        async fn verify() -> Result<Verification, PlacementError>;
+    }
+
+    pub(crate) fn watch(&self) -> WatchHandle {
+        match self {
+            Self::Memory(it) => Either::Memory(it.watch(None)),
+            Self::Disk(it) => Either::Disk(it.watch(None)),
+        }
     }
 
     pub(crate) async fn find(

@@ -35,6 +35,8 @@ pub(crate) struct Climate {
     /// The limit of the logs, or `None` for the minimum of the builder.
     pub(crate) max_log_bytes: Option<u64>,
     pub(crate) may_log_grow: bool,
+    /// Whether the members watch groups, and the service of the simulator has effects.
+    pub(crate) has_residents: bool,
     pub(crate) snapshot_padding: u64,
     /// The longest usual time of a job.
     pub(crate) job_time: Time,
@@ -68,6 +70,7 @@ impl Climate {
             has_leases: dice.chance(250),
             max_log_bytes: (!dice.chance(10)).then_some(SMALL_LOG_BYTES),
             may_log_grow: false,
+            has_residents: false,
             snapshot_padding: [0, 3 << 10, 40 << 10][dice.position(3)],
             job_time: [MILLISECOND, 5 * MILLISECOND, 30 * MILLISECOND][dice.position(3)],
             latency: [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)],

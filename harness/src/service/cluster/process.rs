@@ -132,6 +132,7 @@ impl Cluster<'_> {
             } else {
                 self.counter
             },
+            has_outbox: self.climate.has_residents,
             history: self.history.clone(),
             breakdown: Arc::clone(&machine.breakdown),
         }

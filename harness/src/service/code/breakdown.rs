@@ -95,6 +95,8 @@ pub(crate) struct Breakdown {
     instances: Mutex<Vec<[u64; 3]>>,
     /// The last agenda of the service of each group.
     agendas: Mutex<BTreeMap<u64, Agenda>>,
+    /// The number of its pending effects.
+    effects: Mutex<BTreeMap<u64, usize>>,
     crashing: Mutex<Option<Crashing>>,
 }
 
@@ -124,6 +126,10 @@ impl Breakdown {
 
     pub(crate) fn agendas(&self) -> MutexGuard<'_, BTreeMap<u64, Agenda>> {
         locked(&self.agendas)
+    }
+
+    pub(crate) fn effects(&self) -> MutexGuard<'_, BTreeMap<u64, usize>> {
+        locked(&self.effects)
     }
 
     pub(crate) fn crashing(&self) -> MutexGuard<'_, Option<Crashing>> {

@@ -1,10 +1,13 @@
 //! The service with which the simulator tests `almadia-host` itself. It panics if the host breaks a promise to it.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use almadia_host::{Context, Service};
+use almadia_host::host_engine::encode_call;
+use almadia_host::{Context, EffectId, Served, Service};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::Dice;
@@ -29,6 +32,8 @@ thread_local! {
     pub(crate) static MACHINE: Cell<usize> = const { Cell::new(0) };
     /// The sum in the first state that the program supplies.
     pub(super) static FIRST_SUM: Cell<u64> = const { Cell::new(0) };
+    /// Whether that state has an outbox.
+    pub(super) static HAS_OUTBOX: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Like a `HashSet`, this has other bytes on each host. But a seed always gives the same ones.
@@ -57,6 +62,9 @@ pub(crate) struct Ledger<E: Edition> {
     time: Option<SystemTime>,
     version: u32,
     hidden: u64,
+    /// The pending effects, each with the id of its command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    outbox: Option<BTreeMap<EffectId, u64>>,
     #[serde(flatten)]
     more: E::Fields,
 }
@@ -147,6 +155,8 @@ enum Action {
     Ring,
     /// Only the new program creates this command.
     Double,
+    /// Removes an effect.
+    Confirm(EffectId),
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -208,25 +218,15 @@ impl<E: Edition> Service for Ledger<E> {
             ),
             Action::Cancel(other) => self.alarms.retain(|it| it.1 != other),
             Action::Ring if SKEW.get() == Skew::StuckTimer => {}
-            Action::Ring => {
-                let alarm = self
-                    .alarms
-                    .pop_first()
-                    .filter(|it| it.0 <= context.time && it.1 == id);
-                assert!(
-                    alarm.is_some(),
-                    "a timer has fired twice, too early, or after its cancellation"
-                );
-            }
+            Action::Ring => self.ring(id, context.time),
             Action::Double => {
                 assert!(is_new, "a command is applied before its version");
                 self.sum = self.sum.wrapping_mul(2);
             }
+            Action::Confirm(_) => {}
         }
         self.more.note(&more);
-        if action != Action::Ring {
-            self.remember(id, context.time);
-        }
+        self.record(id, action, context);
         if let Some((total, &mut bonus)) = self.more.bonus().zip(more.bonus()).filter(|_| is_new) {
             (*total, self.sum) = (total.wrapping_add(bonus), self.sum.wrapping_add(bonus));
         }
@@ -272,8 +272,44 @@ impl<E: Edition> Ledger<E> {
     pub(crate) fn first() -> Self {
         Self {
             sum: FIRST_SUM.get(),
+            outbox: HAS_OUTBOX.get().then(BTreeMap::new),
             ..Self::default()
         }
+    }
+
+    fn ring(&mut self, id: u64, time: SystemTime) {
+        let alarm = self.alarms.pop_first();
+        assert!(
+            alarm.is_some_and(|it| it.0 <= time && it.1 == id),
+            "a timer has fired twice, too early, or after its cancellation"
+        );
+    }
+
+    /// Remembers the command of a caller. Half of the additions have an effect.
+    fn record(&mut self, id: u64, action: Action, context: &Context) {
+        match (action, &mut self.outbox) {
+            (Action::Confirm(effect), Some(outbox)) => _ = outbox.remove(&effect),
+            (Action::Add(amount), Some(outbox)) if amount % 2 == 0 => {
+                outbox.insert(context.effect_id(0), id);
+            }
+            (_, _) => {}
+        }
+        if !matches!(action, Action::Ring | Action::Confirm(_)) {
+            self.remember(id, context.time);
+        }
+    }
+
+    fn outbox_in(state: &dyn Any) -> Option<&BTreeMap<EffectId, u64>> {
+        state.downcast_ref::<Served<Self>>()?.outbox.as_ref()
+    }
+
+    fn confirmation(state: &dyn Any, effect: EffectId) -> Option<Bytes> {
+        let command = Command::<E> {
+            id: 0,
+            action: Action::Confirm(effect),
+            more: E::Fields::default(),
+        };
+        Self::outbox_in(state).and(encode_call::<Self>(&command, None).ok())
     }
 
     fn remember(&mut self, id: u64, time: SystemTime) {
@@ -303,4 +339,18 @@ impl<E: Edition> Ledger<E> {
             more,
         }
     }
+}
+
+/// Returns the pending effects, if the state is a [`Ledger`] of any edition with an outbox.
+pub(crate) fn outbox_of(state: &dyn Any) -> Option<&BTreeMap<EffectId, u64>> {
+    Ledger::<First>::outbox_in(state)
+        .or_else(|| Ledger::<Declared>::outbox_in(state))
+        .or_else(|| Ledger::<Undeclared>::outbox_in(state))
+}
+
+/// Returns the command with which the program of such a state removes an effect.
+pub(crate) fn confirmation(state: &dyn Any, effect: EffectId) -> Option<Bytes> {
+    Ledger::<First>::confirmation(state, effect)
+        .or_else(|| Ledger::<Declared>::confirmation(state, effect))
+        .or_else(|| Ledger::<Undeclared>::confirmation(state, effect))
 }

@@ -14,6 +14,7 @@ use almadia_host::{Command, Machine, Output, Placeable};
 use bytes::{Buf, BufMut, Bytes};
 
 use super::breakdown::{Breakdown, Hook};
+use super::ledger::outbox_of;
 use super::typed::PlacedProgram;
 use crate::service::history::{History, Point};
 use crate::storage::Place as _;
@@ -385,6 +386,10 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
             .breakdown
             .agendas()
             .insert(self.0.group, agenda.clone());
+        if let Some(outbox) = outbox_of(self.0.state()) {
+            let breakdown = &self.0.breakdown;
+            breakdown.effects().insert(self.0.group, outbox.len());
+        }
         let timer = agenda
             .timer
             .map(|(time, command)| (time, command.map(|it| encode(0, &it, 0).into())));

@@ -8,7 +8,7 @@ use almadia_host::{GroupInfo, Host, HostBuilder, OnDisk};
 
 use super::breakdown::{Breakdown, Hook};
 use super::chain::{Chain, Disks};
-use super::ledger::FIRST_SUM;
+use super::ledger::{FIRST_SUM, HAS_OUTBOX};
 use super::observed::{Observed, Subject, Wrapped};
 use super::{PlacedProgram, Program, Sort, Upgrade};
 use crate::service::history::History;
@@ -37,6 +37,7 @@ pub(crate) struct Workshop {
     pub(crate) placed: Option<Arc<dyn PlacedProgram>>,
     /// The first state of the simulator's own service. Only that of the first leader counts.
     pub(crate) first_sum: u64,
+    pub(crate) has_outbox: bool,
     pub(crate) history: History,
     pub(crate) breakdown: Arc<Breakdown>,
 }
@@ -60,6 +61,7 @@ impl Workshop {
     /// Opens one of the simulator's own state machines, or the placed service of a user.
     pub(crate) fn open(&self, group: u64, sort: Sort) -> Observed {
         FIRST_SUM.set(self.first_sum);
+        HAS_OUTBOX.set(self.has_outbox);
         let subject: Box<dyn Subject> = match sort {
             Sort::Memory => Box::new(Chain::default()),
             Sort::Disk => Box::new(OnDisk(self.disks.open(self.disk(group)))),

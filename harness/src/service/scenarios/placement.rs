@@ -72,7 +72,7 @@ pub(super) fn use_group(world: &mut World<'_>, at: usize, id: u64) {
     );
 }
 
-fn move_now(world: &mut World<'_>, id: u64, from: usize, to: usize) {
+pub(super) fn move_now(world: &mut World<'_>, id: u64, from: usize, to: usize) {
     let moves = world.totals().manual_moves;
     world.move_placed(0, id, from, to);
     world.wait_for_calls("move");

@@ -1,6 +1,7 @@
 //! The status of each group, and the metrics of all groups.
 
 use std::collections::BTreeMap;
+use std::mem;
 
 use almadia::NodeId;
 use metrics::{counter, gauge};
@@ -89,7 +90,7 @@ impl Groups {
         } else if status.state != state && (id == FIRST_GROUP || status.term > 0) {
             tracing::info!(group = %id, %state, "the state of this host has changed");
         }
-        status.state = state;
+        let has_new_state = mem::replace(&mut status.state, state) != status.state;
         status.leader = match node.why_no_leader() {
             Some(reason) => Leader::Unknown(Box::new(reason)),
             None => Leader::Known(node.leader().map_or(0, NodeId::get)),
@@ -113,6 +114,10 @@ impl Groups {
                 is_voter: membership.is_voter(id),
                 last_entry: node.progress(id).map(|it| it.match_index().0),
             }));
+        drop(status);
+        if has_new_state {
+            group.applier.replica.changes().notify_waiters();
+        }
     }
 
     pub(crate) fn record_metrics(&self) {

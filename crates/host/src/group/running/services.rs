@@ -1,5 +1,6 @@
 //! The pause of a replica, the commands that its leader adds by itself, and its calls of `verify`.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,7 +15,7 @@ use crate::api::settings::{Divergence, Settings};
 use crate::api::status::Verification;
 use crate::group::watchdog::Watchdog;
 use crate::jobs::reply;
-use crate::machine::{CheckKind, Inspection, Items, Lacks};
+use crate::machine::{CheckKind, Inspection, Items, Lacks, Stamp};
 use crate::membership::Liveness;
 use crate::node::tuning::MAX_TIMERS;
 use crate::service::{Checks, Clocks, Condition, Due, Likeness, Moment, Progress};
@@ -142,6 +143,9 @@ impl RunningGroup {
                     .take_if(|it| it.number.is_none() && it.tick < tick),
             ),
         }
+        let reign = (settings.seed, self.id(), self.raft.node().current_term());
+        let lineage = BuildHasherDefault::<DefaultHasher>::default().hash_one(reign);
+        let stamp = stamp.map(|it| Stamp { lineage, ..it });
         self.raft.set_stamp(stamp, first_state, now);
     }
 

@@ -7,6 +7,7 @@ use crate::node::tuning::{HANGING_TICKS, LOADING_TICKS, STEADY_TICKS};
 use crate::placement::catalog::GroupChange;
 use crate::placement::copy::CatalogCopy;
 use crate::placement::record::Record;
+use crate::placement::relay::{Relay, Ticket};
 use crate::storage::log::GroupId;
 
 /// Returns the number of ticks after which a replica is replaced whose opening or removal shows no progress.
@@ -120,13 +121,14 @@ impl Reconciler {
         new.is_some()
     }
 
-    /// Returns the groups and the ids of the replicas on this host that have failed, or make no progress.
+    /// Returns the message that names the replica of a group if it has failed, or makes no progress. For the catalog, it names all such ones.
     pub(crate) fn stalled(
         &self,
+        (of, ticket): (GroupId, Ticket),
         catalog: &CatalogCopy,
         groups: &Groups,
         life_cycle: &LifeCycle,
-    ) -> Vec<(u64, u64)> {
+    ) -> Option<Relay> {
         let is_stalled = |id| match groups.get(id) {
             Some(group) => {
                 let stuck = |it| catalog.view.stuck_in_move(it, Some(group));
@@ -137,7 +139,8 @@ impl Reconciler {
                     || life_cycle.stalled_ticks(id, groups.now()) > HANGING_TICKS
             }
         };
-        let all = self.incarnations.iter().filter(|it| is_stalled(*it.0));
-        all.map(|(id, it)| (id.0, it.mark.replica)).collect()
+        let all = self.incarnations_of(of).filter(|it| is_stalled(*it.0));
+        let all = Vec::from_iter(all.map(|(id, it)| (id.0, it.mark.replica)));
+        (!all.is_empty()).then_some(Relay::Stalled(ticket, all))
     }
 }

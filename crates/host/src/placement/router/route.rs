@@ -2,6 +2,9 @@
 //!
 //! They wait outside of any replica, so they outlast moves. When the leader is in doubt, the route asks all replicas, and then sends
 //! everything again to the one that leads.
+//!
+//! The leader *holds* a question whose answer will take long, such as that of a watch. Then the route needs no ticks. It renews such
+//! questions rarely, so that the leader can drop those of a host that has stopped.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +14,10 @@ use crate::api::error::WriteError;
 use crate::group::Writes;
 use crate::jobs::reply;
 use crate::machine::{Caller, LogCommand, answer};
-use crate::node::tuning::{ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, ROUTE_WINDOW};
-use crate::placement::relay::{Question, Relay};
+use crate::node::tuning::{
+    ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWAL_TICKS, ROUTE_WINDOW,
+};
+use crate::placement::relay::{Question, Relay, Ticket};
 use crate::placement::request::Asker;
 
 pub(super) struct Route {
@@ -25,6 +30,12 @@ pub(super) struct Route {
     sent_bytes: u64,
     questions: BTreeMap<u64, (Question, Asker)>,
     unasked: u64,
+    /// The questions that the leader holds, and the tick since which it has had the oldest one.
+    held: BTreeMap<u64, (Question, Asker)>,
+    held_since: u64,
+    /// Whether a caller may have given up a held question, and the numbers of such questions that the leader still has.
+    pub(super) has_quitters: bool,
+    quit: Vec<u64>,
     /// The numbers of the oldest write and of the oldest question, and the ticks since which they have been the oldest.
     fronts: [(Option<u64>, u64); 2],
     sent_at: u64,
@@ -49,6 +60,10 @@ impl Route {
             sent_bytes: 0,
             questions: BTreeMap::new(),
             unasked: 0,
+            held: BTreeMap::new(),
+            held_since: now,
+            has_quitters: false,
+            quit: Vec::new(),
             fronts: [(None, now); 2],
             sent_at: now,
             is_active: false,
@@ -73,6 +88,53 @@ impl Route {
         self.writes.is_empty() && self.questions.is_empty()
     }
 
+    pub(super) fn may_send(&self) -> bool {
+        !self.is_empty() || self.has_held() || !self.quit.is_empty()
+    }
+
+    pub(super) fn has_held(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Records that a replica holds a question.
+    pub(super) fn hold(&mut self, replica: u64, number: u64, now: u64) {
+        if self.leader != Some(replica) || self.held.contains_key(&number) {
+            return;
+        }
+        if !self.has_held() {
+            self.held_since = now;
+        }
+        match self
+            .questions
+            .remove(&number)
+            .filter(|it| !it.1.is_closed())
+        {
+            Some(question) => drop(self.held.insert(number, question)),
+            None => self.quit.push(number),
+        }
+        self.pause = 0;
+    }
+
+    /// Lets the route send its held questions again.
+    fn recall_held(&mut self, now: u64) {
+        if self.has_held() {
+            if self.is_empty() {
+                self.fronts = [(None, now); 2];
+            }
+            self.questions.append(&mut self.held);
+            self.unasked = 0;
+        }
+    }
+
+    /// Returns whether the held questions are due for their renewal.
+    pub(super) fn renew(&mut self, now: u64) -> bool {
+        let is_due = self.has_held() && now - self.held_since >= RENEWAL_TICKS;
+        if is_due {
+            self.recall_held(now);
+        }
+        is_due
+    }
+
     /// Returns the number of ticks for which the oldest call has waited.
     pub(super) fn waited(&self, now: u64) -> u64 {
         now - self.fronts[0].1.min(self.fronts[1].1)
@@ -80,6 +142,7 @@ impl Route {
 
     pub(super) fn follow(&mut self, leader: u64, now: u64) {
         if self.leader.replace(leader) != Some(leader) {
+            self.recall_held(now);
             self.writes.rewind();
             (self.sent_bytes, self.unasked, self.sent_at) = (0, 0, now);
         }
@@ -100,7 +163,8 @@ impl Route {
     }
 
     pub(super) fn answer(&mut self, number: u64, answer: Result<Bytes, String>) {
-        if let Some((_, caller)) = self.questions.remove(&number) {
+        let held = self.held.remove(&number);
+        if let Some((_, caller)) = held.or_else(|| self.questions.remove(&number)) {
             self.pause = 0;
             reply(caller, Some(answer));
         }
@@ -114,13 +178,19 @@ impl Route {
 
     pub(super) fn deleted(mut self) {
         self.fail_writes(WriteError::GroupDeleted);
-        self.questions
-            .into_values()
-            .for_each(|it| reply(it.1, None));
+        let questions = self.questions.into_values().chain(self.held.into_values());
+        questions.for_each(|it| reply(it.1, None));
     }
 
     /// Drops the calls whose callers have given up, and doubts a leader that does not answer.
     pub(super) fn tick(&mut self, now: u64) {
+        if std::mem::take(&mut self.has_quitters) {
+            self.held.retain(|&number, (_, caller)| {
+                let is_closed = caller.is_closed();
+                self.quit.extend(is_closed.then_some(number));
+                !is_closed
+            });
+        }
         if now - self.swept_at >= ELECTION_TICKS {
             self.swept_at = now;
             self.questions.retain(|_, it| !it.1.is_closed());
@@ -151,11 +221,20 @@ impl Route {
         now: u64,
         mut send: impl FnMut(u64, Relay),
     ) {
+        self.leader.take_if(|it| !replicas.contains(it));
+        let quit = std::mem::take(&mut self.quit).into_iter();
+        match self.leader {
+            None => self.recall_held(now),
+            Some(_) if quit.len() == 0 => {}
+            Some(leader) => send(
+                leader,
+                Relay::Quit(quit.map(|it| self.ticket(it)).collect()),
+            ),
+        }
         if self.is_empty() {
             return;
         }
         self.used = now;
-        self.leader.take_if(|it| !replicas.contains(it));
         if let Some(leader) = self.leader {
             while let Some(calls) = self.next_calls(leader, message_bytes) {
                 send(leader, calls);
@@ -167,6 +246,10 @@ impl Route {
                 send(replica, Relay::Calls(replica, Vec::new(), Vec::new()));
             }
         }
+    }
+
+    fn ticket(&self, number: u64) -> Ticket {
+        (self.writes.id(number).origin.start, number)
     }
 
     fn next_calls(&mut self, leader: u64, message_bytes: u64) -> Option<Relay> {
@@ -182,16 +265,17 @@ impl Route {
             has_room
         });
         for (&number, (question, _)) in self.questions.range(self.unasked..) {
-            if bytes >= message_bytes {
+            let first = questions
+                .first()
+                .map(|it: &(_, Question)| it.1.needs_watches());
+            let needs_watches = first.or((!commands.is_empty()).then_some(false));
+            // An earlier release must still receive the calls that it knows.
+            let fits = needs_watches.is_none_or(|it| it == question.needs_watches());
+            if bytes >= message_bytes || !fits {
                 break;
             }
-            bytes += 32
-                + match question {
-                    Question::Query(it) | Question::Confirmed(it) => it.len() as u64,
-                    Question::Piece(..) => 0,
-                };
-            let ticket = (self.writes.id(number).origin.start, number);
-            questions.push((ticket, question.clone()));
+            bytes += question.size_bytes();
+            questions.push((self.ticket(number), question.clone()));
             self.unasked = number + 1;
         }
         (commands.len() + questions.len() > 0).then_some(Relay::Calls(leader, commands, questions))

@@ -96,7 +96,7 @@ impl Checks {
         Some(Stamp {
             time,
             version,
-            passed: 0,
+            ..Stamp::default()
         })
     }
 

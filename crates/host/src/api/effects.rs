@@ -1,0 +1,354 @@
+//! The runner of effects. It reads the states that have changed, and calls the handler when the `Schedule` says so.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Display};
+use std::future::pending;
+use std::marker::PhantomData;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use metrics::counter;
+
+use super::client::Client;
+use super::error::CallError;
+use super::placement::Placement;
+use super::replicated::Replicated;
+use super::waiting::race;
+use super::writing::WritePath;
+use crate::machine::{Machine, SharedReplica, guarded};
+use crate::membership::FIRST_GROUP;
+use crate::node::event::Request;
+use crate::placement::{Inbox, PlacementError, PlacementRequest, Source};
+use crate::service::effects::schedule::{Limits, Schedule, WINDOW};
+use crate::service::{EffectId, Effects, Served, Work, decode_reply, encode_call};
+use crate::storage::log::GroupId;
+
+/// Carries out the [effects](Effects) of the groups that this host leads. Run one on each host that can have a replica.
+///
+/// [`Placement::effects`] and [`Replicated::effects`] return it.
+#[must_use = "nothing happens before `run` is awaited or spawned"]
+pub struct EffectRunner<M> {
+    client: Client,
+    groups: Groups,
+    limits: Limits,
+    time_limit: Duration,
+    machine: PhantomData<fn() -> M>,
+}
+
+enum Groups {
+    OfKind(String),
+    One(Source, WritePath),
+}
+
+/// How a runner sees its state machines. This is not part of the API.
+pub trait Errands<M: Machine> {
+    /// The description of one piece of work.
+    type Effect;
+
+    /// Returns the first pending effects.
+    fn list(&self, machine: &M, count: usize) -> BTreeSet<EffectId>;
+    /// Returns one of these effects.
+    fn find(&self, machine: &M, count: usize, id: EffectId) -> Option<Self::Effect>;
+    /// Does the work, and returns the encoded command.
+    fn handle(&self, work: Work<Self::Effect>) -> impl Future<Output = Result<Bytes, String>>;
+    /// Returns why the command with this result was not applied.
+    fn refusal(&self, result: &M::Output) -> Option<String>;
+}
+
+struct Handler<H>(H);
+
+impl<S, H, F, E> Errands<Served<S>> for Handler<H>
+where
+    S: Effects,
+    H: Fn(Work<S::Effect>) -> F,
+    F: Future<Output = Result<S::Command, E>>,
+    E: Display,
+{
+    type Effect = S::Effect;
+
+    fn list(&self, machine: &Served<S>, count: usize) -> BTreeSet<EffectId> {
+        let first = machine.pending_effects().take(count);
+        first.map(|it| *it.0).collect()
+    }
+
+    fn find(&self, machine: &Served<S>, count: usize, id: EffectId) -> Option<S::Effect> {
+        let mut first = machine.pending_effects().take(count);
+        first.find(|it| *it.0 == id).map(|it| it.1.clone())
+    }
+
+    fn handle(&self, work: Work<S::Effect>) -> impl Future<Output = Result<Bytes, String>> {
+        self.0(work).map(|command| {
+            let command = command.map_err(|it| it.to_string())?;
+            encode_call::<S>(&command, None).map_err(|it| it.to_string())
+        })
+    }
+
+    fn refusal(&self, result: &Bytes) -> Option<String> {
+        let error = decode_reply::<S>(result).err();
+        let refusal = error.filter(|it: &CallError| !it.may_be_applied());
+        refusal.map(|it| it.to_string())
+    }
+}
+
+impl Placement {
+    /// Returns a runner for the effects of all groups of a kind.
+    pub fn effects<M: Machine>(&self, kind: impl Into<String>) -> EffectRunner<M> {
+        EffectRunner::new(&self.0, Groups::OfKind(kind.into()))
+    }
+}
+
+impl<M: Machine> Replicated<M> {
+    /// Returns a runner for the effects of this group.
+    pub fn effects(&self) -> EffectRunner<M> {
+        let source = Source {
+            id: self.target.map_or(FIRST_GROUP, |it| it.group).0,
+            name: None,
+            replica: Arc::clone(&self.replica) as _,
+            status: Arc::clone(&self.status),
+        };
+        EffectRunner::new(&self.client(), Groups::One(source, self.writes.clone()))
+    }
+}
+
+impl<M> fmt::Debug for EffectRunner<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EffectRunner")
+            .field("limits", &self.limits)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<S: Effects> EffectRunner<Served<S>> {
+    /// Passes each pending effect to `handler`, and applies the command that it returns. That command has to remove the effect from the state.
+    ///
+    /// After an error, a panic or the [time limit](Self::time_limit), the effect gets another attempt. The pause before it begins at 100 ms,
+    /// and doubles. To give up, return a command.
+    ///
+    /// **An effect can be carried out several times**, even at once on two hosts, and its command can be applied several times. So pass
+    /// [`Work::id`] to the receiver. Effects can also end in any order.
+    ///
+    /// The future needs no particular runtime, and runs all attempts in one task. It keeps the host running like a handle, and ends when the
+    /// host or the group stops.
+    ///
+    /// # Errors
+    ///
+    /// If this host has not registered the kind with this type.
+    pub async fn run<H, F, E>(self, handler: H) -> Result<(), PlacementError>
+    where
+        H: Fn(Work<S::Effect>) -> F,
+        F: Future<Output = Result<S::Command, E>>,
+        E: Display,
+    {
+        self.run_errands(Handler(handler)).await
+    }
+}
+
+enum Event {
+    Changed(BTreeMap<u64, Source>),
+    Listed(Source, BTreeSet<EffectId>),
+    /// With a source, the attempt has not found its effect.
+    Ended(u64, EffectId, Option<Source>),
+    Ticked,
+}
+
+/// Returns the result of the next future that ends. Waits forever if there is none.
+async fn next_of<F: Future>(all: &mut FuturesUnordered<F>) -> F::Output {
+    match all.next().await {
+        Some(result) => result,
+        None => pending().await,
+    }
+}
+
+/// Calls `read` with the state, while this host leads the group.
+async fn read_if_leading<M: Machine, R>(source: &Source, read: impl FnOnce(&M) -> R) -> Option<R> {
+    let replica = Arc::clone(&source.replica).into_any();
+    let replica = replica.downcast::<SharedReplica<M>>().ok()?;
+    source.status.lock().is_leader.then_some(())?;
+    let result = replica.read_async(|it| guarded(|| Ok(read(it)))).await?;
+    let group = source.id;
+    result
+        .inspect_err(|error| tracing::error!(group, %error, "the effects cannot be listed"))
+        .ok()
+}
+
+impl<M: Machine> EffectRunner<M> {
+    fn new(client: &Client, groups: Groups) -> Self {
+        Self {
+            client: Client {
+                host: Arc::clone(&client.host),
+                timeout: None,
+            },
+            groups,
+            limits: Limits {
+                total: 256,
+                per_group: 16,
+                max_pause: Duration::from_secs(60),
+            },
+            time_limit: Duration::from_secs(60),
+            machine: PhantomData,
+        }
+    }
+
+    /// Limits the number of attempts that run at the same time, in all groups together and in each one. Default: 256 and 16. Minimum: 1.
+    pub fn concurrency(mut self, total: usize, per_group: usize) -> Self {
+        (self.limits.total, self.limits.per_group) = (total.max(1), per_group.max(1));
+        self
+    }
+
+    /// Limits the pause between two attempts for an effect. Default: 1 minute. Minimum: 1 ms.
+    pub fn max_pause(mut self, pause: Duration) -> Self {
+        self.limits.max_pause = pause.max(Duration::from_millis(1));
+        self
+    }
+
+    /// Sets the time after which the runner drops an attempt. Default: 1 minute.
+    pub const fn time_limit(mut self, limit: Duration) -> Self {
+        self.time_limit = limit;
+        self
+    }
+
+    /// Returns the time of the last tick. In the simulator, this is not the time of the system.
+    fn now(&self) -> Instant {
+        self.client.host.published.hosts.lock().updated
+    }
+
+    /// Like [`run`](Self::run), for the simulator. This is not part of the API.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`run`](Self::run).
+    #[doc(hidden)]
+    pub async fn run_errands(self, errands: impl Errands<M>) -> Result<(), PlacementError> {
+        let (host, inbox) = (&self.client.host, Arc::<Inbox>::default());
+        if let Groups::OfKind(kind) = &self.groups {
+            host.kinds.check::<M>(kind)?;
+            let request = PlacementRequest::Announce((kind.clone(), Arc::downgrade(&inbox)));
+            host.send(Request::Place(Box::new(request)));
+        }
+        let work = race(self.follow(&inbox), self.work(&inbox, &errands));
+        race(host.engine.ended(), work).await;
+        Ok(())
+    }
+
+    /// Reports each change of a group that is not placed, until it ends.
+    async fn follow(&self, inbox: &Inbox) {
+        let Groups::One(source, _) = &self.groups else {
+            return pending().await;
+        };
+        loop {
+            let changed = source.replica.changes().notified();
+            if source.status.lock().state.has_ended() {
+                return;
+            }
+            inbox.add(source.clone());
+            changed.await;
+        }
+    }
+
+    async fn work(&self, inbox: &Inbox, errands: &impl Errands<M>) {
+        let (mut lists, mut attempts) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut schedule = Schedule::<Source>::new(self.limits);
+        // The groups whose effects are being listed. Those with a source have changed again meanwhile.
+        let mut listing = BTreeMap::<u64, Option<Source>>::new();
+        loop {
+            let (ticked, now) = (self.client.host.published.ticked.notified(), self.now());
+            while let Some((source, id, number)) = schedule.begin(now) {
+                attempts.push(self.attempt(source.clone(), (id, number), errands));
+            }
+            let has_pauses = schedule.has_pauses();
+            let ticked = async {
+                match has_pauses {
+                    true => ticked.map(|()| Event::Ticked).await,
+                    false => pending().await,
+                }
+            };
+            let ended = race(next_of(&mut attempts), next_of(&mut lists));
+            let mut changed = Vec::new();
+            match race(ended, race(inbox.take().map(Event::Changed), ticked)).await {
+                Event::Changed(sources) => changed.extend(sources.into_values()),
+                Event::Listed(source, pending) => {
+                    changed.extend(listing.remove(&source.id).flatten());
+                    schedule.found(source.id, source, &pending);
+                }
+                Event::Ended(group, id, doubted) => {
+                    schedule.end(group, id, self.now());
+                    changed.extend(doubted.filter(|it| !listing.contains_key(&it.id)));
+                }
+                Event::Ticked => {}
+            }
+            for source in changed {
+                match listing.get_mut(&source.id) {
+                    Some(later) => *later = Some(source),
+                    None => {
+                        listing.insert(source.id, None);
+                        lists.push(Self::list(source, errands));
+                    }
+                }
+            }
+        }
+    }
+
+    async fn list(source: Source, errands: &impl Errands<M>) -> Event {
+        let pending = read_if_leading(&source, |it| errands.list(it, WINDOW)).await;
+        Event::Listed(source, pending.unwrap_or_default())
+    }
+
+    async fn attempt(
+        &self,
+        source: Source,
+        (id, attempt): (EffectId, u32),
+        errands: &impl Errands<M>,
+    ) -> Event {
+        let (group, start) = (source.id, self.now());
+        let late = async {
+            while self.now() - start < self.time_limit {
+                self.client.host.published.ticked.notified().await;
+            }
+            Some(Err("the time limit has passed".to_owned()))
+        };
+        let carried_out = AssertUnwindSafe(self.carry_out(&source, (id, attempt), errands));
+        let panicked = |_| Some(Err("the handler has panicked".to_owned()));
+        let carried_out = carried_out.catch_unwind();
+        match race(carried_out.map(|it| it.unwrap_or_else(panicked)), late).await {
+            None => return Event::Ended(group, id, Some(source)),
+            Some(Ok(())) => counter!("almadia_effects", "outcome" => "ok").increment(1),
+            Some(Err(error)) => {
+                counter!("almadia_effects", "outcome" => "failed").increment(1);
+                let name = source.name.as_deref();
+                tracing::warn!(group, name, %id, attempt, error, "an effect has failed, and will be tried again");
+            }
+        }
+        Event::Ended(group, id, None)
+    }
+
+    /// Returns `None` if the effect is no longer pending, or if this host no longer leads.
+    async fn carry_out(
+        &self,
+        source: &Source,
+        (id, attempt): (EffectId, u32),
+        errands: &impl Errands<M>,
+    ) -> Option<Result<(), String>> {
+        let effect = read_if_leading(source, |it| errands.find(it, WINDOW, id)).await??;
+        let work = Work {
+            id,
+            effect,
+            group: source.name.as_deref().map(str::to_owned),
+            attempt,
+        };
+        let writes = match &self.groups {
+            Groups::OfKind(_) => &WritePath::placed(GroupId(source.id)),
+            Groups::One(_, writes) => writes,
+        };
+        let applied = async {
+            let command = errands.handle(work).await?;
+            let result = writes.write::<M>((&self.client.host, None), command, true);
+            let result = result.await.map_err(|it| it.to_string())?;
+            errands.refusal(&result).map_or(Ok(()), Err)
+        };
+        Some(applied.await)
+    }
+}

@@ -1,0 +1,161 @@
+//! Questions and watches.
+
+use std::fmt;
+use std::mem;
+
+use bytes::Bytes;
+
+use super::client::Outcome;
+use super::error::ReadError;
+use super::placed::Placed;
+use super::replicated::Replicated;
+use crate::machine::{Machine, guarded};
+use crate::placement::kinds::answer_of;
+use crate::placement::{Placeable, PlacementError, Question, decode_answer, encode_limited};
+use crate::runtime::block_on;
+use crate::service::digest_of;
+
+/// Delivers the answer to a question whenever it changes. [`Placed::watch`] and [`Replicated::watch`] return it.
+///
+/// A watch costs nothing while its group is idle, and keeps no answers for a slow caller: each call of [`next`](Self::next) returns the
+/// current one. So it can miss an answer that lasts only for a moment. To see every event, keep a numbered list in the state, and ask for
+/// those after the last one.
+///
+/// ```no_run
+/// # async fn follow<M: almadia_host::Machine + almadia_host::Placeable<Question = (), Answer = i64>>(
+/// #     account: almadia_host::Placed<M>,
+/// # ) -> Result<(), almadia_host::PlacementError> {
+/// let mut balance = account.watch(());
+/// loop {
+///     println!("{}", balance.next().await?);
+/// }
+/// # }
+/// ```
+#[must_use = "nothing is watched before `next`"]
+pub struct Watch<M> {
+    group: Group<M>,
+    question: Result<Bytes, String>,
+    /// The digest of the last answer.
+    seen: Option<u64>,
+}
+
+enum Group<M> {
+    Placed(Placed<M>),
+    Local(Replicated<M>),
+}
+
+impl<M> fmt::Debug for Watch<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut out = f.debug_struct("Watch");
+        match &self.group {
+            Group::Placed(group) => out.field("group", group),
+            Group::Local(group) => out.field("group", group),
+        };
+        out.finish_non_exhaustive()
+    }
+}
+
+impl<M: Machine + Placeable> Watch<M> {
+    fn new(group: Group<M>, question: &M::Question) -> Self {
+        Self {
+            group,
+            question: encode_limited(question),
+            seen: None,
+        }
+    }
+
+    /// Returns the answer as soon as its encoding differs from that of the last one. The first call does not wait for a change.
+    ///
+    /// The state contains every command whose write had returned on any host before this call, and is never older than that of the last
+    /// answer. Only a recovery can take it back. The watch follows its group across moves and failovers.
+    ///
+    /// You can drop the future, and can call again after an error. The time limit of the handle applies to each call.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`Placed::query`], or [`PlacementError::Read`] for a group that is not placed.
+    pub async fn next(&mut self) -> Result<M::Answer, PlacementError> {
+        let question = self.question.clone().map_err(PlacementError::Machine)?;
+        let answer = match &self.group {
+            Group::Placed(group) => {
+                let question = Question::Watch(question, self.seen);
+                group.ask_patiently(question).await
+            }
+            Group::Local(group) => group.next_answer(&question, self.seen).await,
+        }?;
+        self.seen = Some(digest_of(&answer));
+        decode_answer::<M>(&answer).map_err(PlacementError::Machine)
+    }
+
+    /// Like [`next`](Self::next), but blocks the thread. Use this in programs without `async`.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`next`](Self::next).
+    pub fn next_blocking(&mut self) -> Result<M::Answer, PlacementError> {
+        block_on(self.next())
+    }
+}
+
+/// Informs the router if a caller gives up. Its question would otherwise stay with the leader.
+struct Quit<'a, M>(&'a Placed<M>);
+
+impl<M> Drop for Quit<'_, M> {
+    fn drop(&mut self) {
+        self.0.quit();
+    }
+}
+
+impl<M: Machine + Placeable> Placed<M> {
+    /// Returns a watch for the [answer](Placeable::answer) to a question. It waits while the leader runs a release without watches.
+    pub fn watch(&self, question: M::Question) -> Watch<M> {
+        Watch::new(Group::Placed(self.clone()), &question)
+    }
+
+    /// Asks a question that the leader can hold for a long time.
+    pub(super) async fn ask_patiently(&self, question: Question) -> Outcome<Bytes> {
+        let quit = Quit(self);
+        let answer = self.ask(question).await?;
+        mem::forget(quit);
+        Ok(answer)
+    }
+}
+
+impl<M: Machine + Placeable> Replicated<M> {
+    /// Returns the [answer](Placeable::answer) of the state machine. This is a [`read`](Self::read) with a typed question.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`read`](Self::read).
+    pub async fn query(&self, question: M::Question) -> Result<M::Answer, ReadError> {
+        self.read(|it| it.answer(question)).await
+    }
+
+    /// Like [`query`](Self::query), but blocks the thread. Use this in programs without `async`.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`read`](Self::read).
+    pub fn query_blocking(&self, question: M::Question) -> Result<M::Answer, ReadError> {
+        block_on(self.query(question))
+    }
+
+    /// Returns a watch for the [answer](Placeable::answer) to a question. It asks the replica on this host.
+    pub fn watch(&self, question: M::Question) -> Watch<M> {
+        Watch::new(Group::Local(self.clone()), &question)
+    }
+
+    async fn next_answer(&self, question: &[u8], seen: Option<u64>) -> Outcome<Bytes> {
+        let changed = self.wait_until(|machine| {
+            let answer = guarded(|| Ok(answer_of(machine, question)));
+            let answer = answer.unwrap_or_else(|panic| Err(panic.to_string()));
+            let is_known = answer.as_ref().is_ok_and(|it| Some(digest_of(it)) == seen);
+            (!is_known).then_some(answer)
+        });
+        match changed.await {
+            Ok(answer) => answer.map_err(PlacementError::Machine),
+            Err(error) if error.is_timed_out() => Err(PlacementError::TimedOut),
+            Err(error) => Err(PlacementError::Read(error)),
+        }
+    }
+}

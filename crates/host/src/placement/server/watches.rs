@@ -1,0 +1,131 @@
+//! The watches that the leader of a placed group holds until their answers change.
+//!
+//! After each batch of commands, a job *reviews* them. A watcher asks again only when it wants the next answer, so nothing piles up for
+//! a slow one.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use bytes::Bytes;
+
+use crate::machine::AnyReplica;
+use crate::node::tuning::RENEWAL_TICKS;
+use crate::placement::kinds::Kind;
+use crate::placement::relay::Ticket;
+use crate::service::digest_of;
+
+/// A host, and its ticket for a question.
+pub(super) type Asked = (u64, Ticket);
+
+/// A question, and the digest of the answer that its watcher has.
+pub(super) type Watched = (Bytes, u64);
+
+/// The new answers. `None` if the replica has ended.
+pub(super) type Changes = Vec<(Asked, Option<Result<Bytes, String>>)>;
+
+#[derive(Default)]
+pub(super) struct Watches {
+    /// Each watch, with the tick of its last renewal.
+    held: BTreeMap<Asked, (Watched, u64)>,
+    is_reviewing: bool,
+    /// Whether the state has changed since the last review was ordered.
+    is_outdated: bool,
+}
+
+pub(super) fn is_unchanged(answer: &Option<Result<Bytes, String>>, seen: u64) -> bool {
+    matches!(answer, Some(Ok(answer)) if digest_of(answer) == seen)
+}
+
+/// Returns the answers that have changed. Equal questions are answered once.
+pub(super) fn review(
+    mut watches: Vec<(Asked, Watched)>,
+    kind: &Kind,
+    replica: &dyn AnyReplica,
+) -> Changes {
+    watches.sort_by(|first, second| first.1.0.cmp(&second.1.0));
+    let mut changes = Changes::new();
+    for equal in watches.chunk_by(|first, second| first.1.0 == second.1.0) {
+        let answer = kind.answer(replica, &equal[0].1.0);
+        let digest = answer.iter().flatten().map(|it| digest_of(it)).next();
+        let changed = equal.iter().filter(|it| Some(it.1.1) != digest);
+        changes.extend(changed.map(|it| (it.0, answer.clone())));
+    }
+    changes
+}
+
+impl Watches {
+    pub(super) fn hold(&mut self, asked: Asked, watched: Watched, now: u64) {
+        self.held.insert(asked, (watched, now));
+    }
+
+    /// Returns false if this watch is not held.
+    pub(super) fn renew(&mut self, asked: Asked, now: u64) -> bool {
+        self.held.get_mut(&asked).map(|it| it.1 = now).is_some()
+    }
+
+    pub(super) fn release(&mut self, asked: Asked) {
+        self.held.remove(&asked);
+    }
+
+    pub(super) fn release_all(&mut self) {
+        self.held.clear();
+    }
+
+    pub(super) fn has_host(&self, host: u64) -> bool {
+        let next = self.held.range((host, Ticket::default())..).next();
+        next.is_some_and(|it| it.0.0 == host)
+    }
+
+    /// Drops the watches of hosts that have stopped. Returns whether nothing remains.
+    pub(super) fn expire(&mut self, now: u64) -> bool {
+        self.held.retain(|_, it| now - it.1 < 2 * RENEWAL_TICKS);
+        self.held.is_empty() && !self.is_reviewing
+    }
+
+    pub(super) fn note_change(&mut self) {
+        self.is_outdated = true;
+    }
+
+    /// Returns the watches for a review, if one is due and none is running.
+    pub(super) fn begin_review(&mut self) -> Option<Vec<(Asked, Watched)>> {
+        (!self.is_reviewing && mem::take(&mut self.is_outdated)).then_some(())?;
+        self.is_reviewing = !self.held.is_empty();
+        let all = self.held.iter().map(|(&asked, it)| (asked, it.0.clone()));
+        self.is_reviewing.then(|| all.collect())
+    }
+
+    pub(super) fn end_review(&mut self, changes: &Changes) {
+        self.is_reviewing = false;
+        changes.iter().for_each(|it| self.release(it.0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_during_a_review_causes_another_one() {
+        let (mut watches, [early, late]) = (Watches::default(), [(1, (1, 1)), (2, (1, 1))]);
+        watches.hold(early, Watched::default(), 0);
+        assert_eq!(watches.begin_review(), None);
+        watches.note_change();
+        assert_eq!(watches.begin_review().unwrap().len(), 1);
+        watches.hold(late, Watched::default(), 0);
+        watches.note_change();
+        assert_eq!(watches.begin_review(), None);
+        watches.end_review(&vec![(early, None)]);
+        assert_eq!(watches.begin_review().unwrap()[0].0, late);
+    }
+
+    #[test]
+    fn only_a_renewed_watch_stays() {
+        let (mut watches, [renewed, other]) = (Watches::default(), [(1, (1, 1)), (2, (1, 1))]);
+        for asked in [renewed, other] {
+            watches.hold(asked, Watched::default(), 0);
+        }
+        assert!(watches.renew(renewed, RENEWAL_TICKS));
+        assert!(!watches.expire(2 * RENEWAL_TICKS));
+        assert!(watches.has_host(1) && !watches.has_host(2));
+    }
+}

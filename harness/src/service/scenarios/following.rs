@@ -1,0 +1,126 @@
+//! The scenarios about watches and effects, and about the calls of operators for one placed group.
+
+use almadia_host::Policy;
+
+use super::placement::{begin_with_group, cast, create_with_data, move_now};
+use crate::service::checks::{describe, illness_of_residents};
+use crate::service::cluster::{PlacedHandle, SECOND, name};
+use crate::service::code::Sort;
+use crate::service::operator::Operator;
+use crate::service::world::World;
+
+/// Begins with one group on the machines 1 to 3 of five. Two or three members watch it.
+fn begin(world: &mut World<'_>) -> u64 {
+    world.cluster.climate.has_residents = true;
+    begin_with_group(world, 5)
+}
+
+fn wait_for_residents(world: &mut World<'_>, failure: &str) {
+    world.wait_for_calls("write");
+    world.wait_until(failure, 20 * SECOND, |it| {
+        illness_of_residents(it.view()).is_none()
+    });
+}
+
+fn write_some(world: &mut World<'_>, id: u64) {
+    (0..24).for_each(|_| world.write(0, id, 0));
+    world.wait_for_calls("write");
+}
+
+fn bytes_in(world: &mut World<'_>, seconds: u64) -> u64 {
+    let before = world.cluster.network.delivered_bytes;
+    world.pass(seconds * SECOND);
+    world.cluster.network.delivered_bytes - before
+}
+
+pub(super) fn watches_and_effects_follow_their_group(world: &mut World<'_>) {
+    let id = begin(world);
+    let [leader, ..] = cast(world, id);
+    write_some(world, id);
+    move_now(world, id, leader, 4);
+    write_some(world, id);
+    wait_for_residents(world, "a move ends the work of a resident");
+
+    let leader = world.report(0).groups[0].leader.clone();
+    let leader = (1..5).find(|&it| Some(name(it)) == leader);
+    write_some(world, id);
+    world.cluster.crash(leader.expect("the group has a leader"));
+    write_some(world, id);
+    wait_for_residents(world, "a failover ends the work of a resident");
+    assert!(world.totals().answers > 0, "nothing was watched");
+}
+
+/// The pause is longer than the time for which a leader holds a watch without its renewal.
+pub(super) fn idle_watches_send_nothing_and_stay(world: &mut World<'_>) {
+    let id = begin(world);
+    let mut groups = vec![id];
+    let [with_one, with_many] = [0, 8].map(|count| {
+        groups.extend((0..count).map(|_| create_with_data(world)));
+        world.calm();
+        world.pass(5 * SECOND);
+        bytes_in(world, 5)
+    });
+    assert!(
+        with_many < with_one + 1500,
+        "idle watches send messages: {with_many} bytes in place of {with_one}"
+    );
+    world.pass(250 * SECOND);
+    groups.into_iter().for_each(|it| world.write(0, it, 0));
+    wait_for_residents(world, "an idle watch is lost");
+}
+
+/// The commands of both groups have the same indexes and the same times.
+pub(super) fn effects_of_two_groups_have_other_ids(world: &mut World<'_>) {
+    world.cluster.climate.has_residents = true;
+    world.prepare_placement(1, 1, 1..=1);
+    world.begin_placement(1);
+    for _ in 0..2 {
+        world.operate(|_, console| {
+            let (sort, policy) = (console.settings().first, Policy::replicas(1));
+            Operator::create_placed(console, 0, sort, policy)
+        });
+    }
+    world.wait_for_calls("create");
+    let groups = Vec::from_iter(world.operator.placed.known.keys().copied());
+    groups.iter().for_each(|&it| world.read(0, it));
+    world.calm();
+    for _ in 0..60 {
+        groups.iter().for_each(|&it| world.write(0, it, 0));
+    }
+    wait_for_residents(world, "an effect stays");
+    assert!(world.totals().effects > 8, "too few effects have run");
+}
+
+pub(super) fn a_placed_group_answers_operators_on_any_host(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, second, third] = cast(world, id);
+    let group = world.operator.placed.known[&id].name.clone();
+    let group = world.complete(0, |it| async move {
+        PlacedHandle::find(&it, &group, Sort::Service).await
+    });
+    let group = group.expect("the group exists");
+    let status = |world: &mut World<'_>| {
+        let group = group.clone();
+        let status = world.complete(0, |_| async move { group.status().await });
+        status.expect("the group exists")
+    };
+    assert_eq!(status(world), world.report(0).groups[0]);
+    let handle = group.clone();
+    let verified = world.complete(0, |_| async move { handle.verify().await });
+    let verified = verified.expect("the replicas are compared");
+    assert!(verified.is_confirmed() && verified.same.len() == 3);
+    assert_eq!(verified.same[0], name(leader));
+
+    world.stop_for_long(second);
+    world.stop_for_long(third);
+    let handle = group.clone();
+    let ready = world.call_on(0, "ready", |_| async move { handle.ready().await });
+    world.pass(8 * SECOND);
+    assert!(
+        world.is_calling("ready"),
+        "a group without a majority is ready"
+    );
+    assert_eq!(status(world).leader, None, "{}", describe(world.view()));
+    world.heal();
+    assert_eq!(ready.take(), Some(Ok(())));
+}
