@@ -220,8 +220,8 @@ impl Engine {
             self.members.request_once(change);
         }
         catalog.send(groups);
-        let (size, now) = (self.settings.max_message_bytes(), groups.now());
-        parts.router.send(catalog, size, now, &mut parts.outbox);
+        let (transport, outbox) = (&mut self.transport, &mut parts.outbox);
+        parts.router.send(catalog, groups, transport, outbox);
         self.follow_up();
         while let Some((id, relay)) = self.placement.loopback.pop_front() {
             self.relayed(self.storage.me(), id, relay);

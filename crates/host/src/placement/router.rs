@@ -14,11 +14,12 @@ use super::relay::{Outbox, Question, Relay};
 use super::request::Asker;
 use crate::api::error::WriteError;
 use crate::api::problem::Problem;
-use crate::group::Writes;
+use crate::group::{Groups, Writes};
 use crate::machine::{Caller, Origin};
 use crate::membership::{ROUTE, host_of, replica_id};
 use crate::node::tuning::{CALL_WAITING_TICKS, MAX_INSPECTED, ROUTE_IDLE_TICKS};
 use crate::storage::log::GroupId;
+use crate::transport::Transport;
 
 pub(crate) struct Router {
     origin: Origin,
@@ -98,13 +99,18 @@ impl Router {
             .extend(self.routes.contains_key(&id).then_some(id));
     }
 
+    /// Sends only what the connections have room for. After a lost frame, all routes would send their calls again, in the same order. The
+    /// calls of a group that does not answer could then displace those of the later groups forever.
     pub(crate) fn send(
         &mut self,
         catalog: &CatalogCopy,
-        message_bytes: u64,
-        now: u64,
+        groups: &Groups,
+        transport: &mut Transport,
         outbox: &mut Outbox,
     ) {
+        let (message_bytes, now) = (groups.settings.max_message_bytes(), groups.now());
+        let (mut rooms, mut spare) = (BTreeMap::new(), u64::MAX);
+        let me = host_of(self.origin.replica);
         while let Some(id) = self.touched.pop_first() {
             let Some(record) = catalog.record(id) else {
                 self.routes
@@ -115,7 +121,12 @@ impl Router {
             };
             if let Some(route) = self.routes.get_mut(&id) {
                 let send = |to, relay| outbox.push_back((host_of(to), id, relay));
-                route.send(&record.replicas, message_bytes, now, send);
+                let other = route.leader.map(host_of).filter(|&it| it != me);
+                let room = match other.and_then(NodeId::new) {
+                    Some(host) => rooms.entry(host).or_insert_with(|| transport.room(host)),
+                    None => &mut spare,
+                };
+                route.send(&record.replicas, (message_bytes, room), now, send);
                 // The route may have recalled its held questions.
                 let resumes = !route.is_empty() && route.resume(now);
                 self.active.extend(resumes.then_some(id));

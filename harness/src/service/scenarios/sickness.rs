@@ -7,6 +7,7 @@ use crate::service::checks::{describe, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, name};
 use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::{Fault, Hit};
+use crate::service::operator::Operator;
 use crate::service::world::World;
 
 pub(super) fn hosts_of(world: &World<'_>, id: u64) -> Vec<usize> {
@@ -492,4 +493,33 @@ pub(super) fn verify_does_not_wait_for_a_hanging_snapshot(world: &mut World<'_>)
         (vec![name(other)], vec![name(sick)])
     );
     assert_eq!(world.verify_now(sick, FIRST).unknown.len(), 2);
+}
+
+/// The writes of the first group fill the connection, and never get their results.
+pub(super) fn unanswered_writes_do_not_displace_those_of_other_groups(world: &mut World<'_>) {
+    world.prepare_placement(2, 2, 1..=1);
+    world.cluster.climate.limits.queued_bytes = 8 << 10;
+    world.cluster.machines[0].fill_nearly(FOREVER);
+    world.begin_placement(1);
+    let [first, second] = [(); 2].map(|()| {
+        let sort = world.cluster.climate.first;
+        world.operate(|_, console| Operator::create_placed(console, 0, sort, Policy::replicas(1)));
+        world.wait_for_calls("create");
+        *world
+            .operator
+            .placed
+            .known
+            .keys()
+            .next_back()
+            .expect("it is created")
+    });
+    use_group(world, 0, first);
+    use_group(world, 0, second);
+    hang(world, 1, Hook::Apply, first);
+    let writes = world.totals().writes;
+    (0..3).for_each(|_| world.write(0, first, 4 << 10));
+    (0..2).for_each(|_| world.write(0, second, 100));
+    world.wait_until("a write waits for another group", 10 * SECOND, |it| {
+        it.totals().writes == writes + 2
+    });
 }

@@ -217,7 +217,7 @@ impl Route {
     pub(super) fn send(
         &mut self,
         replicas: &[u64],
-        message_bytes: u64,
+        (message_bytes, room): (u64, &mut u64),
         now: u64,
         mut send: impl FnMut(u64, Relay),
     ) {
@@ -236,7 +236,7 @@ impl Route {
         }
         self.used = now;
         if let Some(leader) = self.leader {
-            while let Some(calls) = self.next_calls(leader, message_bytes) {
+            while let Some(calls) = self.next_calls(leader, message_bytes, room) {
                 send(leader, calls);
             }
         } else if now >= self.next_search {
@@ -252,11 +252,12 @@ impl Route {
         (self.writes.id(number).origin.start, number)
     }
 
-    fn next_calls(&mut self, leader: u64, message_bytes: u64) -> Option<Relay> {
+    fn next_calls(&mut self, leader: u64, message_bytes: u64, room: &mut u64) -> Option<Relay> {
+        let max_bytes = message_bytes.min(*room);
         let (mut commands, mut questions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let (oldest, mut chunk) = (self.writes.numbers().start, BytesMut::new());
         self.writes.send(|id, (command, _)| {
-            let has_room = bytes < message_bytes && self.sent_bytes < ROUTE_WINDOW * message_bytes;
+            let has_room = bytes < max_bytes && self.sent_bytes < ROUTE_WINDOW * message_bytes;
             if has_room {
                 commands.push(LogCommand::write(&mut chunk, id, oldest, command));
                 bytes += command.len() as u64;
@@ -271,13 +272,14 @@ impl Route {
             let needs_watches = first.or((!commands.is_empty()).then_some(false));
             // An earlier release must still receive the calls that it knows.
             let fits = needs_watches.is_none_or(|it| it == question.needs_watches());
-            if bytes >= message_bytes || !fits {
+            if bytes >= max_bytes || !fits {
                 break;
             }
             bytes += question.size_bytes();
             questions.push((self.ticket(number), question.clone()));
             self.unasked = number + 1;
         }
+        *room = room.saturating_sub(bytes);
         (commands.len() + questions.len() > 0).then_some(Relay::Calls(leader, commands, questions))
     }
 }
