@@ -9,7 +9,7 @@ use almadia::{EntriesRequest, LogIndex, Payload, Purpose};
 use almadia_host::log::{GroupId, GroupLog, Log, Options};
 use almadia_host::{PlacementError, RecoveryError};
 
-use super::{Ticket, View};
+use super::{Ticket, View, running_replicas};
 use crate::service::cluster::{FIRST, Machine, SECOND, Time, name};
 use crate::service::code::mark_of;
 use crate::service::history::{Floor, Order, Point};
@@ -18,6 +18,8 @@ use crate::storage::SimDisk;
 
 /// The time within which a host that was declared lost has to notice a remaining one.
 const CONTACT_TIME: Time = 3 * SECOND;
+/// Only a recovery reaches this term.
+const RECOVERED_TERM: u64 = 1_000_000_000;
 
 #[derive(Default)]
 pub(super) struct Recoveries {
@@ -61,6 +63,24 @@ fn log_of(machine: &Machine) -> Option<Log<SimDisk>> {
 fn has_no_entries(machine: &Machine) -> bool {
     let is_blank = |log: Log<SimDisk>| log.group(GroupId(FIRST)).last_index() == LogIndex::ZERO;
     machine.file_names().is_empty() || log_of(machine).is_some_and(is_blank)
+}
+
+/// Returns whether a recovery has begun a new history of any group. If each attempt has failed early or has found no work, no host is excluded.
+fn has_reset(view: View<'_, '_>) -> bool {
+    let (cluster, groups) = (view.cluster, view.operator.group_ids());
+    let of_host = |at| {
+        groups
+            .iter()
+            .filter_map(move |&it| Some(view.handle(at, it)?.status().term))
+    };
+    let placed = running_replicas(cluster, None)
+        .into_iter()
+        .map(|it| it.1.hard_state.current_term.0);
+    cluster
+        .running()
+        .flat_map(|it| of_host(it.0))
+        .chain(placed)
+        .any(|it| it >= RECOVERED_TERM)
 }
 
 /// Returns the number of the commands of a group that a log and its snapshot contain.
@@ -286,6 +306,7 @@ impl Recoveries {
             && !(is_final
                 && is_reachable(at)
                 && is_reachable(recovered)
+                && has_reset(view)
                 && self.fenced_at + CONTACT_TIME < cluster.now);
         if is_excused || !is_former && self.is_former(view, at) {
             return;
