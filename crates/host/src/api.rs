@@ -4,7 +4,7 @@
 //! `replicated`, `service`, `writing`, `waiting`, `members` and `groups` pass calls to the engine, and wait for their results.
 //! `placement` and `placed` do the same for placed groups, with the steps in `client`. They decide nothing.
 //! `watch` follows the answer to a question, and `effects` runs the handlers of a service.
-//! `checkup` answers the questions of operators about a whole host.
+//! `checkup` answers the questions of operators about a whole host, and `inspection` those about a stopped one.
 //! `recovery`, `cluster_backup` and `cluster_restore` run the procedures for the whole cluster.
 
 mod backup;
@@ -18,6 +18,7 @@ pub(crate) mod effects;
 pub(crate) mod error;
 mod founding;
 mod groups;
+mod inspection;
 mod members;
 pub(crate) mod notice;
 mod placed;
@@ -47,6 +48,7 @@ pub use self::cluster_restore::ClusterRestore;
 pub use self::config::Config;
 pub use self::effects::EffectRunner;
 pub use self::founding::FirstMember;
+pub use self::inspection::{DirectorySummary, StoredGroup, inspect_directory};
 pub use self::placed::Placed;
 pub use self::placement::{LocalReplica, Placement};
 pub use self::replicated::Replicated;

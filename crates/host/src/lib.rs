@@ -39,8 +39,9 @@ pub use api::status::{
     PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification,
 };
 pub use api::{
-    BackupFile, ClusterBackup, ClusterRestore, Config, EffectRunner, FirstMember, Host,
-    HostBuilder, LocalReplica, Placed, Placement, Replicated, ServiceHandle, Watch, check_backup,
+    BackupFile, ClusterBackup, ClusterRestore, Config, DirectorySummary, EffectRunner, FirstMember,
+    Host, HostBuilder, LocalReplica, Placed, Placement, Replicated, ServiceHandle, StoredGroup,
+    Watch, check_backup, inspect_directory,
 };
 pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;

@@ -77,8 +77,8 @@ pub struct Engine {
     neighbors: Neighbors,
     members: MemberChanges,
     hand_over: HandOver,
-    /// The calls that wait until the end of a restore is durable.
-    restorers: Vec<Sender<()>>,
+    /// The calls that wait until their changes of [`About`](crate::storage::About) are durable.
+    storers: Vec<Sender<()>>,
     reporter: Reporter,
     placement: PlacementParts,
     checkup: Checkup,
@@ -109,7 +109,7 @@ impl Engine {
             transport_clock: (tick > MAX_TRANSPORT_TICK)
                 .then(|| Clock::new(now, MAX_TRANSPORT_TICK, false)),
             transport,
-            groups: Groups::new(settings.clone(), now),
+            groups: Groups::new(settings.clone(), &storage, now),
             scrubber: Scrubber::new(&settings, &storage, life_cycle.group_file()),
             life_cycle,
             compaction: Compaction::new(settings.clone()),
@@ -118,7 +118,7 @@ impl Engine {
             neighbors: Neighbors::new(settings.clone(), storage.me()),
             members: MemberChanges::new(),
             hand_over: HandOver::default(),
-            restorers: Vec::new(),
+            storers: Vec::new(),
             placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),
             checkup: Checkup::default(),

@@ -36,9 +36,9 @@ pub(crate) use self::group::{
     write_version,
 };
 pub(crate) use self::hold::{Hold, read_hold, write_hold};
-use self::host::{About, Others};
+use self::host::Others;
 pub(crate) use self::host::{
-    HostDirectory, Random, read_acted, write_acted, write_fence, write_outdated,
+    About, HostDirectory, Random, read_about, read_acted, write_acted, write_fence, write_outdated,
 };
 use self::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, Need};
 pub(crate) use self::reach::{Reach, entries_from, later_entries, reaches, take_over};
@@ -81,8 +81,8 @@ pub(crate) enum Written {
     Incarnation(GroupId),
     /// A step of the request of a recovery with this number.
     Recovery(u64),
-    /// The end of the restore of a cluster.
-    Restored,
+    /// A change of [`About`] for which a caller waits.
+    About,
     /// No work waits, but the batch has to be written.
     Nothing,
 }

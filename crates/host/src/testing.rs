@@ -105,9 +105,9 @@ impl Parts {
         let mut life_cycle = LifeCycle::new(settings.clone(), published.clone(), first, &storage);
         life_cycle.begin();
         Self {
+            groups: Groups::new(settings, &storage, now),
             storage,
             transport,
-            groups: Groups::new(settings, now),
             life_cycle,
             published,
             random: directory.random,
@@ -213,7 +213,7 @@ impl Parts {
             Written::Compaction(..) | Written::Incarnation(_) | Written::Recovery(_) => {
                 self.written.push(written)
             }
-            Written::Identity | Written::Restored | Written::Nothing => {}
+            Written::Identity | Written::About | Written::Nothing => {}
         }
     }
 }

@@ -228,7 +228,7 @@ impl HostBuilder {
 
     /// Keeps the [versions](crate::Service::VERSION) of all services from rising above this one, so that you can try a new program on
     /// all hosts and still go back. The setting of one host is enough, if that host has the group or the kind. To let the versions rise,
-    /// start this host without it.
+    /// start this host without it. [`Replicated::hold_version`] does the same without a restart.
     ///
     /// Meanwhile, the hosts keep the entries that the old program would need. See [`Notice::KeepsEntries`](crate::Notice::KeepsEntries).
     pub const fn hold_version(mut self, version: u32) -> Self {

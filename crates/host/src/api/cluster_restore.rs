@@ -187,7 +187,7 @@ impl<M: Machine> Replicated<M> {
         })
         .await?;
         self.host
-            .ask(Request::Restored)
+            .ask(|caller| Request::Store(Box::new(|it| it.restoring = None), caller))
             .await
             .map_err(|_| BackupError::Stopped)
     }

@@ -296,6 +296,11 @@ pub enum CallError {
     /// An earlier [strict call](crate::Replicated::call_once_strict) had the same key and another command.
     #[error("not applied: an earlier call had this key and another command. Use a new key")]
     OtherCommand,
+    /// A [repetition](crate::Replicated::call_again) was not sent, because the group may have forgotten the key of the earlier call.
+    #[error(
+        "an earlier call may have been applied: the group may have forgotten its key. Read the state to find out, or raise `keep_keys` and `max_key_bytes`"
+    )]
+    KeyForgotten,
 }
 
 impl CallError {
@@ -305,7 +310,7 @@ impl CallError {
         match self {
             Self::Write(error) => error.may_be_applied(),
             Self::Command(_) | Self::Key | Self::NeedsVersion(_) | Self::OtherCommand => false,
-            Self::Reply(_) => true,
+            Self::Reply(_) | Self::KeyForgotten => true,
         }
     }
 }

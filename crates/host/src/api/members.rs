@@ -1,4 +1,4 @@
-//! The calls that change the members and the leaders, and that stop a host.
+//! The calls that change the members and the leaders, that hold an upgrade, and that stop a host.
 
 use super::error::WriteError;
 use super::replicated::Replicated;
@@ -71,6 +71,18 @@ impl<M: Machine> Replicated<M> {
     pub async fn keep_voters(&self, count: impl Into<Option<usize>>) -> Result<(), WriteError> {
         let count = count.into();
         self.request(|it| Request::KeepVoters(count, it)).await
+    }
+
+    /// Like [`HostBuilder::hold_version`](crate::HostBuilder::hold_version), but this host stores the version in its directory. So call this
+    /// before an upgrade. `None` lets the versions rise, unless the settings or another host hold them.
+    ///
+    /// # Errors
+    ///
+    /// If this host stops.
+    pub async fn hold_version(&self, version: impl Into<Option<u32>>) -> Result<(), WriteError> {
+        let version = version.into();
+        let store = |it| Request::Store(Box::new(move |it| it.held_version = version), it);
+        self.host.ask(store).await.map_err(|_| WriteError::Stopped)
     }
 
     async fn change_role(

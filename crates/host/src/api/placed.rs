@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::marker::PhantomData;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use metrics::{counter, histogram};
@@ -13,6 +13,7 @@ use metrics::{counter, histogram};
 use super::backup;
 use super::client::{Client, Outcome};
 use super::error::{CallError, WriteError};
+use super::service::check_key_span;
 use super::status::Verification;
 use super::stopwatch::Stopwatch;
 use super::writing::WritePath;
@@ -330,6 +331,33 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
         self.call_with_key(key.as_ref(), false, command).await
+    }
+
+    /// Like [`Replicated::call_again`](crate::Replicated::call_again). It waits while the leader runs a release without this call.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call`](Self::call), and [`CallError::KeyForgotten`].
+    pub async fn call_again(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: S::Command,
+        first: Instant,
+    ) -> Result<S::Reply, CallError> {
+        let span = self
+            .ask(Question::KeySpan(self.client.host.key_limits()))
+            .await;
+        let span = span.map_err(|error| {
+            if matches!(error, PlacementError::NoSuchGroup(_)) {
+                WriteError::GroupDeleted
+            } else if error == PlacementError::TimedOut {
+                WriteError::TimedOut
+            } else {
+                WriteError::Stopped
+            }
+        })?;
+        check_key_span((&span[..]).try_get_u64_le().unwrap_or(0), first.elapsed())?;
+        self.call_once(key, command).await
     }
 
     /// Like [`Replicated::call_once_strict`](crate::Replicated::call_once_strict).

@@ -180,16 +180,37 @@ impl Placement {
         &self,
         name: &str,
     ) -> Result<Placed<M>, PlacementError> {
+        let (id, kind) = self.look_up(name).await?;
+        // A command for another type would pause or damage the group.
+        self.0.host.kinds.check::<M>(&kind)?;
+        Ok(Placed::new(&self.0, id, name))
+    }
+
+    /// Like [`group`](Self::group), but finds only a group of this kind. Use it if the name comes from a client.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`group`](Self::group).
+    pub async fn group_of_kind<M: Machine + Placeable>(
+        &self,
+        kind: &str,
+        name: &str,
+    ) -> Result<Placed<M>, PlacementError> {
+        self.0.host.kinds.check::<M>(kind)?;
+        let (id, own) = self.look_up(name).await?;
+        let group = (own == kind).then(|| Placed::new(&self.0, id, name));
+        group.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))
+    }
+
+    /// Returns the id and the kind of a group.
+    async fn look_up(&self, name: &str) -> Outcome<(u64, String)> {
         let find = async {
             if !self.0.try_read().await? && self.find(name).await.is_err() {
                 self.0.read().await?;
             }
             self.find(name).await
         };
-        let (id, kind) = self.0.in_time(find).await?;
-        // A command for another type would pause or damage the group.
-        self.0.host.kinds.check::<M>(&kind)?;
-        Ok(Placed::new(&self.0, id, name))
+        self.0.in_time(find).await
     }
 
     async fn find(&self, name: &str) -> Outcome<(u64, String)> {

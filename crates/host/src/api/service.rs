@@ -1,23 +1,37 @@
 //! The calls of a typed service.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 
 use super::Host;
 use super::builder::HostBuilder;
 use super::error::{CallError, OpenError, WriteError};
 use super::replicated::Replicated;
+use crate::machine::Machine;
 use crate::runtime::block_on;
 use crate::service::{Key, Served, Service, decode_reply, encode_call};
 
 /// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of [`Replicated`], except for `write`.
 pub type ServiceHandle<S> = Replicated<Served<S>>;
 
+/// Checks that a group has all keys of twice this time. The second half is for the way of the repetition.
+pub(super) fn check_key_span(milliseconds: u64, age: Duration) -> Result<(), CallError> {
+    let is_kept = age < Duration::from_millis(milliseconds / 2);
+    is_kept.then_some(()).ok_or(CallError::KeyForgotten)
+}
+
 impl Host {
-    pub(super) fn key(&self, name: &[u8], is_strict: bool) -> Key {
+    pub(super) fn key_limits(&self) -> (u64, u64) {
         let (time, max_bytes) = self.published.key_limits;
+        (time.as_millis().try_into().unwrap_or(u64::MAX), max_bytes)
+    }
+
+    pub(super) fn key(&self, name: &[u8], is_strict: bool) -> Key {
+        let (keep_milliseconds, max_bytes) = self.key_limits();
         Key {
             name: Bytes::copy_from_slice(name),
-            keep_milliseconds: time.as_millis().try_into().unwrap_or(u64::MAX),
+            keep_milliseconds,
             max_bytes,
             is_strict,
         }
@@ -67,6 +81,30 @@ impl<S: Service> ServiceHandle<S> {
     ) -> Result<S::Reply, CallError> {
         let key = self.host.key(key.as_ref(), false);
         decode_reply::<S>(&self.begin_call(command, Some(key))?.await?)
+    }
+
+    /// Repeats a [`call_once`](Self::call_once) that was first made at the time `first`, unless the group may have forgotten its key.
+    ///
+    /// Under a high load, [`max_key_bytes`](HostBuilder::max_key_bytes) ends the life of a key long before
+    /// [`keep_keys`](HostBuilder::keep_keys) does. So the call first asks for how long the group has all keys. It continues only if that is
+    /// twice the time since `first`. All hosts need the same two settings for this.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call_once`](Self::call_once), and [`CallError::KeyForgotten`].
+    pub async fn call_again(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: S::Command,
+        first: Instant,
+    ) -> Result<S::Reply, CallError> {
+        let span = self.read(|it| it.key_span(self.host.key_limits())).await;
+        let span = span.map_err(|error| match error.is_timed_out() {
+            true => WriteError::TimedOut,
+            false => WriteError::Stopped,
+        })?;
+        check_key_span(span, first.elapsed())?;
+        self.call_once(key, command).await
     }
 
     /// Like [`call_once`](Self::call_once), but returns [`CallError::OtherCommand`] if an earlier strict call had this key and another

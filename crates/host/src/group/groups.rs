@@ -27,6 +27,7 @@ use std::time::Instant;
 use almadia::{AppendEntries, Entries, EntriesRequest, LogId, NodeId, StorageError, Term};
 
 use self::applying::Collected;
+use self::consistency::held_version;
 use self::fetching::Fetching;
 use self::timetable::Timetable;
 use super::raft::Group;
@@ -71,6 +72,8 @@ pub(crate) struct Groups {
     pub(crate) clocks: Clocks,
     /// Whether this host has opened a service, and so needs a correct clock.
     has_services: bool,
+    /// The version above which this host lets no service rise.
+    pub(crate) held_version: u32,
     /// The last group that has had requests or entries, and the tick from which it counts as the only such group.
     busy: (GroupId, u64),
     collected: Collected,
@@ -100,8 +103,9 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    pub(crate) fn new(settings: Arc<Settings>, instant: Instant) -> Self {
+    pub(crate) fn new(settings: Arc<Settings>, storage: &Storage, instant: Instant) -> Self {
         Self {
+            held_version: held_version(&settings, storage),
             clocks: Clocks::new(settings.max_clock_offset),
             has_services: false,
             busy: (FIRST_GROUP, 0),
@@ -237,6 +241,10 @@ impl Groups {
         let (key, id) = (group.key(), group.id());
         group.begin_at(self.now);
         self.has_services |= group.is_service;
+        group
+            .checks
+            .iter_mut()
+            .for_each(|it| it.held_version = self.held_version);
         group.raft.set_wanted(&self.wanted);
         self.prepare_recovery(&mut group, summary.last_applied, storage);
         if let Some(directed) = summary.directed.take() {

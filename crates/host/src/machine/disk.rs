@@ -142,6 +142,12 @@ pub trait Machine: Send + Sync + 'static {
         Agenda::default()
     }
 
+    /// Returns for how many milliseconds a service has all keys of calls with this time and this memory.
+    #[doc(hidden)]
+    fn key_span(&self, _limits: (u64, u64)) -> u64 {
+        0
+    }
+
     /// Applies the command that was prepared last. A state machine on a disk returns `None`, and gets it later with further ones.
     #[doc(hidden)]
     fn apply_now(&mut self, _command: &Command<'_>) -> Option<Self::Output> {

@@ -7,7 +7,7 @@ use super::event::{Destination, Request};
 use crate::api::error::WriteError;
 use crate::jobs::reply;
 use crate::membership::{FIRST_GROUP, Features};
-use crate::storage::Written;
+use crate::storage::{About, Written};
 
 /// Returns whether a call has to wait until the first group runs.
 const fn needs_cluster(request: &Request) -> bool {
@@ -63,9 +63,7 @@ impl Engine {
             Request::ChangeRole(change, caller) => {
                 members.change_role(change, caller, groups, transport)
             }
-            Request::KeepVoters(count, caller) => {
-                members.keep_voters(count, caller, groups, transport)
-            }
+            Request::KeepVoters(count, it) => members.keep_voters(count, it, groups, transport),
             Request::CheckUp(request) => self.check_up(*request),
             Request::CallHost(address) => transport.call(address),
             Request::Open(request) => life_cycle.open(*request, groups, &mut self.storage),
@@ -82,17 +80,18 @@ impl Engine {
                 self.with_agent(|agent, host| agent.call(*call, host));
                 self.take_reports();
             }
-            Request::Restored(caller) => self.end_restore(caller),
+            Request::Store(change, caller) => self.store(change, caller),
             Request::HandOver(caller) => self.leave(Some(caller)),
             Request::Stop(true) => self.leave(None),
             Request::Stop(false) => self.stop(),
         }
     }
 
-    fn end_restore(&mut self, caller: Sender<()>) {
-        self.storage.about.restoring = None;
-        self.storage.store_about(Written::Restored);
-        self.restorers.push(caller);
+    fn store(&mut self, change: impl FnOnce(&mut About), caller: Sender<()>) {
+        change(&mut self.storage.about);
+        self.storage.store_about(Written::About);
+        self.groups.hold_version(&self.storage);
+        self.storers.push(caller);
     }
 
     /// Passes the leadership of all groups to other hosts. Without a caller, the host stops afterwards.

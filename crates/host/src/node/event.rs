@@ -14,8 +14,8 @@ use crate::machine::{Caller, Reader, Waiter};
 use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
 use crate::placement::{Answered, CoordinatorDone, PlacementRequest, SurveyDone};
 use crate::recovery::{AgentDone, RecoveryCall};
-use crate::storage::LogReport;
 use crate::storage::log::GroupId;
+use crate::storage::{About, LogReport};
 use crate::transport::{NetEffect, NetEvent, TransportResult};
 
 /// A state machine that the runtime or the simulator drives: the engine of a host, or a step before its start.
@@ -147,8 +147,8 @@ pub(crate) enum Request {
     CheckUp(Box<CheckupRequest>),
     Place(Box<PlacementRequest>),
     Recover(Box<RecoveryCall>),
-    /// All groups of the backup of a cluster are restored.
-    Restored(Sender<()>),
+    /// Changes what the host stores about itself. Answer when this is durable.
+    Store(Box<dyn FnOnce(&mut About) + Send>, Sender<()>),
     Open(Box<OpenRequest>),
     Close(GroupId, Waiter),
     /// Closes this run of a group, whose caller has given up before it took the handle.

@@ -85,7 +85,7 @@ impl Engine {
             }
             Written::Incarnation(id) => self.placement.reconciler.written(id, life_cycle, storage),
             Written::Recovery(number) => self.with_agent(|agent, host| agent.written(number, host)),
-            Written::Restored => self.restorers.drain(..).for_each(|it| reply(it, ())),
+            Written::About => self.storers.drain(..1).for_each(|it| reply(it, ())),
             Written::Nothing => {}
         }
     }

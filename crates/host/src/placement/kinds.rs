@@ -24,6 +24,7 @@ pub(crate) struct Kind {
     pub(crate) remove: Arc<Remove>,
     answer: fn(&dyn Any, &[u8]) -> Result<Bytes, String>,
     size_bytes: fn(&dyn Any) -> Option<u64>,
+    key_span: fn(&dyn Any, (u64, u64)) -> Option<u64>,
 }
 
 /// The kinds that a host knows, by their names.
@@ -114,6 +115,7 @@ impl Kinds {
                 )
             },
             size_bytes: |machine| machine.downcast_ref::<M>()?.size_bytes(),
+            key_span: |machine, limits| Some(machine.downcast_ref::<M>()?.key_span(limits)),
         };
         self.0.insert(name, Arc::new(kind));
     }
@@ -140,6 +142,12 @@ impl Kind {
         let ask = |it: &dyn Any| (self.answer)(it, question).map_err(io::Error::other);
         replica.inspect(&mut |machine| answer = Some(guarded(|| ask(machine))));
         Some(answer?.map_err(|error| error.to_string()))
+    }
+
+    pub(super) fn key_span(&self, replica: &dyn AnyReplica, limits: (u64, u64)) -> Option<u64> {
+        let mut span = None;
+        replica.inspect(&mut |machine| span = (self.key_span)(machine, limits));
+        span
     }
 
     pub(crate) fn size_bytes(&self, replica: &dyn AnyReplica) -> Option<u64> {

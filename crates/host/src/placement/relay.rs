@@ -57,12 +57,17 @@ pub(crate) enum Question {
     Ready,
     /// The leader holds this question until it has compared the replicas.
     Verify,
+    /// Asks for the [span of the keys](crate::Machine::key_span) with these limits. The answer has 8 bytes, and is little-endian.
+    KeySpan((u64, u64)),
 }
 
 impl Question {
     /// Returns whether a release without [watches](crate::membership::Features::WATCHES) drops a whole message with this question.
     pub(super) const fn needs_watches(&self) -> bool {
-        matches!(self, Self::Watch(..) | Self::Ready | Self::Verify)
+        matches!(
+            self,
+            Self::Watch(..) | Self::Ready | Self::Verify | Self::KeySpan(_)
+        )
     }
 
     pub(super) const fn needs_majority(&self) -> bool {
@@ -72,7 +77,7 @@ impl Question {
     pub(super) fn size_bytes(&self) -> u64 {
         32 + match self {
             Self::Query(it) | Self::Confirmed(it) | Self::Watch(it, _) => it.len() as u64,
-            Self::Piece(..) | Self::Ready | Self::Verify => 0,
+            Self::Piece(..) | Self::Ready | Self::Verify | Self::KeySpan(_) => 0,
         }
     }
 

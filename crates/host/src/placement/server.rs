@@ -386,6 +386,10 @@ impl Guests {
                             .piece(|| replica.backup(), number, size);
                         Some(piece.map_err(|it| it.to_string()))
                     }
+                    &Question::KeySpan(limits) => {
+                        let span = waiting.kind.key_span(&*replica, limits);
+                        span.map(|it| Ok(Bytes::copy_from_slice(&it.to_le_bytes())))
+                    }
                     Question::Ready | Question::Verify => Some(Ok(Bytes::new())),
                 };
                 let finding = match question {
@@ -397,6 +401,7 @@ impl Guests {
                     | Question::Confirmed(_)
                     | Question::Watch(..)
                     | Question::Ready
+                    | Question::KeySpan(_)
                     | Question::Verify => {
                         Finding::Reply(waiting.from, reply_of(own, ticket, answer))
                     }

@@ -213,7 +213,7 @@ pub(crate) struct Checks {
     pub(crate) divergence: Divergence,
     /// False only in the simulator, for a host that stands for an earlier release.
     knows_versions: bool,
-    held_version: u32,
+    pub(crate) held_version: u32,
     /// The last entry that the replica had when it was opened.
     pub(crate) opened_with: u64,
     max_note_bytes: usize,

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::envelope::{Key, OTHER_COMMAND, REPEATED};
+use crate::api::error::MAX_KEY_BYTES;
 
 /// The memory that is counted for a key in addition to its bytes.
 const KEY_BYTES: u64 = 200;
@@ -62,6 +63,14 @@ impl Keys {
         }
         let result = kept.result.as_deref().unwrap_or_default();
         Some([&[REPEATED], result].concat().into())
+    }
+
+    /// Returns for how many milliseconds before `now` no key is missing, if all have had these limits.
+    pub(super) fn span(&self, (keep_milliseconds, max_bytes): (u64, u64), now: u64) -> u64 {
+        // After an early drop, the memory stays full until keys expire.
+        let is_full = self.key_bytes + KEY_BYTES + MAX_KEY_BYTES as u64 > max_bytes / 2;
+        let oldest = self.list.front().filter(|_| is_full);
+        keep_milliseconds.saturating_sub(oldest.map_or(0, |it| it.until.saturating_sub(now)))
     }
 
     pub(super) fn expire(&mut self, now: u64) {
@@ -128,6 +137,24 @@ mod tests {
         }
         assert_eq!(keys.result(b"small", None).unwrap(), [REPEATED, 7][..]);
         assert_eq!(keys.result(b"large", None).unwrap(), [REPEATED][..]);
+    }
+
+    #[test]
+    fn the_span_contains_no_dropped_key() {
+        let (mut keys, limits) = (Keys::default(), (1000, 100 * (KEY_BYTES + 1)));
+        for number in 0..200 {
+            let key = Key {
+                name: vec![number].into(),
+                keep_milliseconds: limits.0,
+                is_strict: false,
+                max_bytes: limits.1,
+            };
+            keys.add(key, None, Bytes::new(), number.into());
+            let span = keys.span(limits, number.into());
+            let first = u64::from(number).saturating_sub(span) as u8;
+            assert!((first..=number).all(|it| keys.result(&[it], None).is_some()));
+            assert!(span >= 40, "{span}");
+        }
     }
 
     #[test]

@@ -326,6 +326,10 @@ impl<S: Service> Machine for Served<S> {
         }
     }
 
+    fn key_span(&self, limits: (u64, u64)) -> u64 {
+        self.keys.span(limits, self.passed)
+    }
+
     fn apply_now(&mut self, command: &Command<'_>) -> Option<Bytes> {
         Some(self.apply(command.index))
     }

@@ -1,6 +1,7 @@
 //! The directory of a host, and the data that the host stores about itself in the log.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
@@ -59,6 +60,18 @@ pub(crate) struct About {
     /// The id of the backup from which this host has begun the cluster, until all its placed groups are restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restoring: Option<u64>,
+    /// The version above which an operator lets no service rise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) held_version: Option<u32>,
+}
+
+/// Returns the data that a host has stored about itself, and whether the other hosts refuse its directory.
+pub(crate) fn read_about(log: &Log<AnyFiles>) -> io::Result<Option<(About, bool)>> {
+    let own = log.group(HOST);
+    let about = own.value(ABOUT).map(|it| serde_json::from_slice(&it));
+    Ok(about
+        .transpose()?
+        .map(|it| (it, own.value(OUTDATED).is_some())))
 }
 
 impl About {
@@ -90,8 +103,9 @@ impl HostDirectory {
                 .map_err(failed)?;
         snapshots.large_bytes = settings.limits.large_state_bytes;
         let log = Log::open(files, settings.log_options(random.0.next_u64()))?;
-        let mut about: About = match log.group(HOST).value(ABOUT) {
-            Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| failed(error.into()))?,
+        let mut about = match read_about(&log).map_err(failed)? {
+            Some((_, true)) => return Err(OpenError::Outdated(settings.directory.clone())),
+            Some((about, false)) => about,
             None => match snapshots.any_name().map_err(failed)? {
                 Some(snapshot) => return Err(OpenError::NoLog(snapshot)),
                 None => About {
@@ -100,14 +114,12 @@ impl HostDirectory {
                     is_alone: false,
                     former_clusters: Vec::new(),
                     restoring: None,
+                    held_version: None,
                 },
             },
         };
         planted!(StartUncounted => about.starts = 0);
         about.starts += 1;
-        if log.group(HOST).value(OUTDATED).is_some() {
-            return Err(OpenError::Outdated(settings.directory.clone()));
-        }
         let start = Start {
             count: about.starts,
             random: random.id(),

@@ -10,7 +10,7 @@ use almadia::NodeId;
 
 use super::{GroupDone, Groups, current};
 use crate::api::problem::Problem;
-use crate::api::settings::Divergence;
+use crate::api::settings::{Divergence, Settings};
 use crate::group::running::{Activity, Line, Pause};
 use crate::jobs::TypedJob;
 use crate::machine::{CheckKind, Items, Summary};
@@ -20,7 +20,27 @@ use crate::storage::log::GroupId;
 use crate::storage::{Storage, Written, read_version, write_diverged, write_version};
 use crate::transport::{Frame, Transport};
 
+pub(super) fn held_version(settings: &Settings, storage: &Storage) -> u32 {
+    let stored = storage.about.held_version;
+    settings.held_version.min(stored.unwrap_or(u32::MAX))
+}
+
 impl Groups {
+    /// Applies a change of the version that this host holds.
+    pub(crate) fn hold_version(&mut self, storage: &Storage) {
+        self.held_version = held_version(&self.settings, storage);
+        for group in self.running.values_mut() {
+            let Some(checks) = &mut group.checks else {
+                continue;
+            };
+            let earlier = mem::replace(&mut checks.held_version, self.held_version);
+            if earlier != self.held_version && checks.is_ahead() {
+                group.is_checking = true;
+                self.timetable.line_up(group, Line::Host);
+            }
+        }
+    }
+
     pub(crate) fn moment(&self) -> Moment {
         Moment::of(&self.settings, self.instant)
     }

@@ -80,7 +80,7 @@ impl Reconciler {
             let possible = others
                 .iter()
                 .copied()
-                .fold(own.min(settings.held_version), u32::min);
+                .fold(own.min(groups.held_version), u32::min);
             let kind = KindVersion {
                 // Earlier releases have no versions of kinds, and a recovery can lose them.
                 allowed: if stored > 1 {
