@@ -1,0 +1,23 @@
+//! Wallets for many tenants, each in a placed group. `--local` starts three hosts on this machine.
+
+mod wallet;
+
+use almadia_host::{Host, Served};
+use almadia_http::{Api, Settings};
+
+use wallet::{Command, Wallet, deliver};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let settings = Settings::from_arguments()?;
+    let host = Host::from_config(settings.host)
+        .kind("wallet", |_| Served::new(Wallet::default()))
+        .open(())?;
+
+    let placement = host.placement();
+    let transfers = placement.effects::<Served<Wallet>>("wallet");
+    tokio::spawn(transfers.run(move |work| deliver(placement.clone(), work)));
+
+    let api = Api::new(&host).kind_with::<Wallet>("wallet", Command::is_public);
+    Ok(api.admin().serve(settings.http).await?)
+}

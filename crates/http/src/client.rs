@@ -1,0 +1,289 @@
+//! The client: typed calls to a cluster of which it is no member.
+//!
+//! `connection` sends one request to one host. This module chooses the host, and repeats the request. `watch` follows a question.
+
+pub(crate) mod connection;
+mod watch;
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use almadia_host::{Placeable, Service};
+use bytes::Bytes;
+use hyper::Method;
+use serde::de::DeserializeOwned;
+use tokio::time::{sleep, timeout};
+
+use self::connection::{Connector, Request, escape, read_all};
+pub use self::watch::RemoteWatch;
+use crate::error::{Error, ErrorKind};
+use crate::protocol::{AGE, KEY, MESSAGE_PACK, to_message_pack};
+
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+/// A client of a cluster. It changes to another host by itself, and its clones share their connections. It needs the runtime of Tokio.
+#[derive(Clone)]
+pub struct Client(Arc<Shared>);
+
+struct Shared {
+    connector: Connector,
+    /// The position of the host that gets the next request.
+    current: AtomicUsize,
+    timeout: Duration,
+    attempt_timeout: Duration,
+}
+
+/// The settings of a [`Client`].
+#[derive(Clone)]
+#[must_use = "there is no client before `build`"]
+pub struct ClientBuilder {
+    urls: Vec<String>,
+    token: Option<String>,
+    authority: Option<PathBuf>,
+    timeout: Duration,
+    attempt_timeout: Duration,
+}
+
+impl fmt::Debug for ClientBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientBuilder")
+            .field("urls", &self.urls)
+            .finish_non_exhaustive()
+    }
+}
+
+impl ClientBuilder {
+    /// Sets the token of the caller.
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.token = Some(token.into());
+        self
+    }
+
+    /// Accepts only the certificates that the authority in this PEM file has signed. Default: the authorities of the system.
+    pub fn authority(mut self, file: impl Into<PathBuf>) -> Self {
+        self.authority = Some(file.into());
+        self
+    }
+
+    /// Sets the time after which a call gives up. Default: 30 seconds.
+    pub const fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Sets the time after which a call tries the next host. Default: 5 seconds.
+    pub const fn attempt_timeout(mut self, timeout: Duration) -> Self {
+        self.attempt_timeout = timeout;
+        self
+    }
+
+    /// Creates the client. It connects only at its first call.
+    ///
+    /// # Errors
+    ///
+    /// If there is no URL, or if a URL, the token or the authority cannot be used.
+    pub fn build(self) -> Result<Client, Error> {
+        Ok(Client(Arc::new(Shared {
+            connector: Connector::new(
+                &self.urls,
+                self.token.as_deref(),
+                self.authority.as_deref(),
+            )?,
+            // So the clients of many processes spread over the hosts.
+            current: AtomicUsize::new(rand::random::<u16>().into()),
+            timeout: self.timeout,
+            attempt_timeout: self.attempt_timeout,
+        })))
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Client")
+            .field(&self.0.connector.urls)
+            .finish()
+    }
+}
+
+impl Client {
+    /// Creates a client with the default settings, for the hosts with these URLs.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`ClientBuilder::build`].
+    pub fn new(urls: impl IntoIterator<Item = impl Into<String>>) -> Result<Self, Error> {
+        Self::builder(urls).build()
+    }
+
+    /// Returns the default settings of a client for the hosts with these URLs.
+    pub fn builder(urls: impl IntoIterator<Item = impl Into<String>>) -> ClientBuilder {
+        ClientBuilder {
+            urls: urls.into_iter().map(Into::into).collect(),
+            token: None,
+            authority: None,
+            timeout: Duration::from_secs(30),
+            attempt_timeout: Duration::from_secs(5),
+        }
+    }
+
+    /// Returns the handle of the group with this name. This sends nothing.
+    #[must_use]
+    pub fn group<S>(&self, name: &str) -> RemoteGroup<S> {
+        RemoteGroup {
+            client: self.clone(),
+            path: format!("/groups/{}", escape(name)),
+            service: PhantomData,
+        }
+    }
+
+    /// Makes attempts on one host after the other, while they are unavailable. `attempt` gets the position of the host, and whether an
+    /// earlier attempt may have been applied.
+    async fn persist<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        attempt: impl Fn(usize, bool) -> F,
+    ) -> Result<T, Error> {
+        let (
+            Shared {
+                connector, current, ..
+            },
+            start,
+        ) = (&*self.0, Instant::now());
+        let (hosts, mut pause, mut may_be_applied) = (connector.urls.len(), FIRST_PAUSE, false);
+        let (mut at, mut failures) = (current.load(Relaxed) % hosts, 0);
+        loop {
+            let left = self.0.timeout.saturating_sub(start.elapsed());
+            let late =
+                || Error::unavailable(format!("{} has not answered in time", connector.urls[at]));
+            let result = timeout(
+                left.min(self.0.attempt_timeout),
+                attempt(at, may_be_applied),
+            )
+            .await;
+            let error = match result.unwrap_or_else(|_| Err(late().maybe_applied(true))) {
+                Ok(value) => return Ok(value),
+                Err(error) => error.maybe_applied(may_be_applied),
+            };
+            if error.kind() != ErrorKind::Unavailable {
+                return Err(error);
+            }
+            (at, failures, may_be_applied) =
+                ((at + 1) % hosts, failures + 1, error.may_be_applied());
+            current.store(at, Relaxed);
+            let wait = if failures % hosts == 0 {
+                pause
+            } else {
+                Duration::ZERO
+            };
+            if start.elapsed() + wait >= self.0.timeout {
+                return Err(error);
+            }
+            sleep(wait).await;
+            pause = MAX_PAUSE.min(pause + wait);
+        }
+    }
+}
+
+/// The handle of one group in a [`Client`]. `S` is the type of its service.
+pub struct RemoteGroup<S> {
+    client: Client,
+    path: String,
+    service: PhantomData<fn() -> S>,
+}
+
+impl<S> Clone for RemoteGroup<S> {
+    fn clone(&self) -> Self {
+        Self {
+            client: self.client.clone(),
+            path: self.path.clone(),
+            service: PhantomData,
+        }
+    }
+}
+
+impl<S> fmt::Debug for RemoteGroup<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RemoteGroup").field(&self.path).finish()
+    }
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    let failed = |it| {
+        Error::new(
+            ErrorKind::Failed,
+            format!("the result cannot be decoded: {it}. Check the type of the service"),
+        )
+    };
+    rmp_serde::from_slice(bytes).map_err(failed)
+}
+
+impl<S> RemoteGroup<S> {
+    fn request(&self, route: &str, body: &Bytes) -> Request {
+        Request::new(Method::POST, format!("{}/{route}", self.path))
+            .with(MESSAGE_PACK, body.clone())
+    }
+}
+
+impl<S: Service> RemoteGroup<S> {
+    /// Applies a command once, and returns its reply.
+    ///
+    /// After a failure of a host or of a connection, the call repeats the command under the same random key. It stops if the group may have
+    /// forgotten that key.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::may_be_applied`] returns whether the command may have had an effect.
+    pub async fn call(&self, command: S::Command) -> Result<S::Reply, Error> {
+        self.call_once(&format!("{:032x}", rand::random::<u128>()), command)
+            .await
+    }
+
+    /// Like [`call`](Self::call), with your own key of visible ASCII characters. Later calls with this key return the first reply, while the
+    /// group [keeps](almadia_host::HostBuilder::keep_keys) it.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call`](Self::call).
+    pub async fn call_once(&self, key: &str, command: S::Command) -> Result<S::Reply, Error> {
+        let (body, first) = (
+            to_message_pack(&command, ErrorKind::Invalid)?.into(),
+            Instant::now(),
+        );
+        let reply = self.client.persist(|at, is_repetition| {
+            let mut request = self.request("call", &body).header(KEY, key);
+            if is_repetition {
+                request = request.header(AGE, first.elapsed().as_millis() + 1);
+            }
+            async move { read_all(self.client.0.connector.send(at, request).await?).await }
+        });
+        decode(&reply.await?).map_err(|it| it.maybe_applied(true))
+    }
+}
+
+impl<S: Placeable> RemoteGroup<S> {
+    /// Returns the answer to a question. The state contains every command whose call had returned before this one began.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such group, if the question is refused, or if no host answers in time.
+    pub async fn query(&self, question: S::Question) -> Result<S::Answer, Error> {
+        let body = to_message_pack(&question, ErrorKind::Invalid)?.into();
+        let answer = self.client.persist(|at, _| {
+            let request = self.request("query", &body);
+            async move { read_all(self.client.0.connector.send(at, request).await?).await }
+        });
+        decode(&answer.await.map_err(Error::unapplied)?)
+    }
+
+    /// Returns a watch for the answer to a question.
+    pub fn watch(&self, question: S::Question) -> RemoteWatch<S> {
+        RemoteWatch::new(
+            self.clone(),
+            to_message_pack(&question, ErrorKind::Invalid).map(Bytes::from),
+        )
+    }
+}

@@ -1,0 +1,205 @@
+//! The program `almadiactl`. **This module is not part of the API.**
+//!
+//! `arguments` defines the commands. This module turns each one into requests, which a `session` sends. `backups` has the commands with
+//! files, and `terminal` talks to the operator.
+
+mod arguments;
+mod backups;
+mod session;
+mod terminal;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use self::arguments::{Arguments, Command, GroupCommand, MemberCommand, UpgradeCommand};
+use self::session::{Call, Reply, Session};
+use crate::client::connection::escape;
+use crate::error::{Error, ErrorKind};
+
+/// Runs the command in the arguments of the process.
+pub async fn run() -> ExitCode {
+    let Arguments { options, command } = Arguments::parse();
+    let is_json = options.json;
+    let replied = async { carry_out(&Session::new(options)?, command).await };
+    match replied.await {
+        Ok(reply) => {
+            terminal::print(&reply.body, is_json);
+            ExitCode::from(u8::from(reply.has_failed))
+        }
+        Err(error) => {
+            terminal::report(&error, is_json);
+            ExitCode::from(if error.kind() == ErrorKind::Unavailable {
+                4
+            } else {
+                3
+            })
+        }
+    }
+}
+
+fn post(path: &str, body: Value) -> Call {
+    Call::new(Method::POST, path, Some(body))
+}
+
+fn get(path: &str) -> Call {
+    Call::new(Method::GET, path, None)
+}
+
+async fn carry_out(session: &Session, command: Command) -> Result<Reply, Error> {
+    let nothing = json!({});
+    match command {
+        Command::Status => session.on_each(&get("status")).await,
+        Command::Health => session.on_each(&get("health")).await,
+        Command::Ready => session.on_each(&get("ready")).await,
+        Command::Verify => session.on_each(&post("verify", nothing)).await,
+        Command::CanStop { members } => {
+            session
+                .on_any(&post("can-stop", json!({ "members": members })))
+                .await
+        }
+        Command::Stop { force } => stop(session, force).await,
+        Command::Groups => session.on_any(&get("groups")).await,
+        Command::Pause => {
+            session
+                .on_any(&post("planner", json!({ "is_paused": true })))
+                .await
+        }
+        Command::Resume => {
+            session
+                .on_any(&post("planner", json!({ "is_paused": false })))
+                .await
+        }
+        Command::Member(command) => member(session, command).await,
+        Command::Group(command) => group(session, command).await,
+        Command::Upgrade(UpgradeCommand::Hold { version }) => {
+            session
+                .on_each(&post("upgrade/hold", json!({ "version": version })))
+                .await
+        }
+        Command::Upgrade(UpgradeCommand::Finish) => {
+            session
+                .confirm("When the versions have risen, no host can go back to the old program.")?;
+            session.on_each(&post("upgrade/finish", nothing)).await
+        }
+        Command::Backup { file, partial } => backups::save(session, &file, partial).await,
+        Command::Restore(restore) => backups::restore(session, restore).await,
+        Command::Recover { lost, group } => recover(session, lost, group).await,
+        Command::Inspect { path } => backups::inspect(session, &path),
+    }
+}
+
+async fn stop(session: &Session, is_forced: bool) -> Result<Reply, Error> {
+    if session.hosts() != 1 {
+        return Err(Error::invalid(
+            "stop one host at a time: pass only its URL in --url",
+        ));
+    }
+    if !is_forced {
+        let name = session.value(&get("status")).await?["name"].take();
+        let check = session
+            .on_any(&post("can-stop", json!({ "members": [name] })))
+            .await?;
+        if check.has_failed {
+            return Ok(check);
+        }
+    }
+    session.confirm("The host stops. Start its program again to bring it back.")?;
+    session.on_any(&post("stop", json!({}))).await
+}
+
+async fn member(session: &Session, command: MemberCommand) -> Result<Reply, Error> {
+    let leaves = |name: &str| {
+        format!("All replicas leave {name:?}. It can come back only with an empty directory.")
+    };
+    let (path, body) = match command {
+        MemberCommand::Add {
+            name,
+            address,
+            learner,
+        } => (
+            "members/add",
+            json!({ "name": name, "address": address, "is_learner": learner }),
+        ),
+        MemberCommand::Replace { old, new, address } => {
+            session.confirm(&leaves(&old))?;
+            (
+                "members/add",
+                json!({ "name": new, "address": address, "replaces": old }),
+            )
+        }
+        MemberCommand::Remove { name } => {
+            session.confirm(&leaves(&name))?;
+            ("members/remove", json!({ "name": name }))
+        }
+        MemberCommand::Promote { name } => ("members/promote", json!({ "name": name })),
+        MemberCommand::Demote { name } => ("members/demote", json!({ "name": name })),
+        MemberCommand::Lead { name } => ("members/lead", json!({ "name": name })),
+        MemberCommand::KeepVoters { count } => ("voters", json!({ "count": count })),
+    };
+    session.on_any(&post(path, body)).await
+}
+
+async fn group(session: &Session, command: GroupCommand) -> Result<Reply, Error> {
+    let path = |name: &str, rest: &str| format!("groups/{}{rest}", escape(name));
+    let call = match command {
+        GroupCommand::Show { name } => get(&path(&name, "")),
+        GroupCommand::Create { kind, name, policy } => {
+            let body = json!({ "kind": kind, "replicas": policy.replicas, "leader_zone": policy.leader_zone });
+            Call::new(Method::PUT, &path(&name, ""), Some(body)).once()
+        }
+        GroupCommand::Delete { name } => {
+            let replicas = session.value(&get(&path(&name, ""))).await?["replicas"].take();
+            session.confirm(&format!(
+                "The group {name:?} loses all its data, on {replicas}."
+            ))?;
+            Call::new(Method::DELETE, &path(&name, ""), None).once()
+        }
+        GroupCommand::Policy {
+            name,
+            replicas,
+            leader_zone,
+        } => post(
+            &path(&name, "/policy"),
+            json!({ "replicas": replicas, "leader_zone": leader_zone }),
+        ),
+        GroupCommand::Move { name, from, to } => {
+            post(&path(&name, "/move"), json!({ "from": from, "to": to })).once()
+        }
+        GroupCommand::Lead { name, to } => post(&path(&name, "/lead"), json!({ "to": to })),
+        GroupCommand::Verify { name } => post(&path(&name, "/verify"), json!({})),
+    };
+    session.on_any(&call).await
+}
+
+async fn recover(
+    session: &Session,
+    lost: Vec<String>,
+    group: Option<String>,
+) -> Result<Reply, Error> {
+    let (warning, lost) = (
+        "Writes that only the lost hosts have stored will be missing.",
+        json!({ "lost": lost }),
+    );
+    if let Some(name) = group {
+        session.confirm(&format!(
+            "The group {name:?} continues with its best remaining copy. {warning}"
+        ))?;
+        return session
+            .on_any(&post(&format!("groups/{}/recover", escape(&name)), lost))
+            .await;
+    }
+    let mut planned = session.value(&post("recovery/plan", lost)).await?;
+    session.confirm(&format!(
+        "{}\n{warning}",
+        planned["text"].as_str().unwrap_or_default()
+    ))?;
+    session
+        .on_any(&post(
+            "recovery/apply",
+            json!({ "plan": planned["plan"].take() }),
+        ))
+        .await
+}

@@ -1,0 +1,208 @@
+//! The command line.
+
+use std::path::PathBuf;
+
+use clap::{Args, Parser, Subcommand};
+
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 a check has found something wrong, 2 wrong arguments, 3 refused or failed, \
+                          4 no host was available.\nThe variable ALMADIA_TOKEN can contain the token.";
+
+/// Operates a cluster of almadia hosts
+#[derive(Parser)]
+#[command(name = "almadiactl", version, after_help = EXIT_CODES)]
+pub(super) struct Arguments {
+    #[command(flatten)]
+    pub(super) options: Options,
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Options of all commands")]
+pub(super) struct Options {
+    /// The URLs of some hosts, with commas
+    #[arg(
+        long,
+        global = true,
+        env = "ALMADIA_URL",
+        value_delimiter = ',',
+        default_value = "http://127.0.0.1:8001"
+    )]
+    pub(super) url: Vec<String>,
+    /// The file whose first line is the token of an operator
+    #[arg(long, global = true, env = "ALMADIA_TOKEN_FILE")]
+    pub(super) token_file: Option<PathBuf>,
+    /// The PEM file with the authority that has signed the certificates of the hosts
+    #[arg(long, global = true, env = "ALMADIA_AUTHORITY")]
+    pub(super) authority: Option<PathBuf>,
+    /// Prints the result, or the error, as JSON
+    #[arg(long, global = true)]
+    pub(super) json: bool,
+    /// Confirms a destructive command without a question
+    #[arg(long, short, global = true)]
+    pub(super) yes: bool,
+}
+
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Shows the status of each host in --url
+    Status,
+    /// Lists the problems of each host in --url
+    Health,
+    /// Checks that each host in --url has caught up in all its groups
+    Ready,
+    /// Compares the replicas of all groups of each host in --url
+    Verify,
+    /// Checks that each group keeps its majority without these members
+    CanStop {
+        #[arg(required = true, value_delimiter = ',')]
+        members: Vec<String>,
+    },
+    /// Stops the host in --url, if each group keeps its majority
+    Stop {
+        /// Stops it in any case
+        #[arg(long)]
+        force: bool,
+    },
+    /// Adds, removes and changes members
+    #[command(subcommand)]
+    Member(MemberCommand),
+    /// Shows where the placed groups live, and what moves. With --json, lists all groups
+    Groups,
+    /// Creates, deletes and changes placed groups
+    #[command(subcommand)]
+    Group(GroupCommand),
+    /// Pauses all repairs and moves of placed groups
+    Pause,
+    /// Ends such a pause
+    Resume,
+    /// Holds or finishes the upgrade of the services
+    #[command(subcommand)]
+    Upgrade(UpgradeCommand),
+    /// Writes a backup of all groups into a file on this machine, and checks it
+    Backup {
+        file: PathBuf,
+        /// Leaves out the groups that are unavailable
+        #[arg(long)]
+        partial: bool,
+    },
+    /// Creates the placed groups of a backup in a running cluster
+    Restore(Restore),
+    /// Lets the groups continue that have lost their majority. Shows the plan first
+    Recover {
+        /// The names of the hosts that are gone forever
+        #[arg(long, value_delimiter = ',', required_unless_present = "group")]
+        lost: Vec<String>,
+        /// Recovers only this placed group. The lost hosts may then come back
+        #[arg(long)]
+        group: Option<String>,
+    },
+    /// Shows what the directory of a stopped host contains, or a backup. This changes nothing
+    Inspect { path: PathBuf },
+}
+
+#[derive(Subcommand)]
+pub(super) enum MemberCommand {
+    /// Adds a member, and waits until it has its data. Start its host with `join`
+    Add {
+        name: String,
+        /// The address at which the new host listens for other hosts, if it knows none of them
+        #[arg(long)]
+        address: Option<String>,
+        /// Adds it without a vote in the first group and in the catalog
+        #[arg(long)]
+        learner: bool,
+    },
+    /// Moves all replicas away from a member, and removes it
+    #[command(visible_alias = "drain")]
+    Remove { name: String },
+    /// Replaces a member by a new one
+    Replace {
+        old: String,
+        new: String,
+        /// The address at which the new host listens for other hosts, if it knows none of them
+        #[arg(long)]
+        address: Option<String>,
+    },
+    /// Gives a learner a vote
+    Promote { name: String },
+    /// Makes a member a learner
+    Demote { name: String },
+    /// Lets a member lead the first group
+    Lead { name: String },
+    /// Lets the cluster keep this number of voters. Without a number, ends this
+    KeepVoters { count: Option<usize> },
+}
+
+#[derive(Args)]
+pub(super) struct Policy {
+    /// The number of replicas
+    #[arg(long, default_value_t = 3)]
+    pub(super) replicas: usize,
+    /// The zone in which the leader should be
+    #[arg(long)]
+    pub(super) leader_zone: Option<String>,
+}
+
+#[derive(Subcommand)]
+pub(super) enum GroupCommand {
+    /// Shows where a group lives
+    Show { name: String },
+    /// Creates a group. The first one enables placement
+    Create {
+        kind: String,
+        name: String,
+        #[command(flatten)]
+        policy: Policy,
+    },
+    /// Deletes a group with its data
+    Delete { name: String },
+    /// Replaces the policy of a group
+    Policy {
+        name: String,
+        /// The number of replicas
+        #[arg(long)]
+        replicas: usize,
+        /// The zone in which the leader should be
+        #[arg(long)]
+        leader_zone: Option<String>,
+    },
+    /// Moves a replica, and waits until the move is complete
+    Move {
+        name: String,
+        from: String,
+        to: String,
+    },
+    /// Asks a member to lead a group
+    Lead { name: String, to: String },
+    /// Compares the replicas of a group
+    Verify { name: String },
+}
+
+#[derive(Subcommand)]
+pub(super) enum UpgradeCommand {
+    /// Lets each host in --url keep the services at this version, so that the hosts can go back to its program
+    Hold {
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        version: u32,
+    },
+    /// Lets each host in --url end its hold
+    Finish,
+}
+
+#[derive(Args)]
+pub(super) struct Restore {
+    pub(super) file: PathBuf,
+    /// Restores only this group
+    #[arg(long)]
+    pub(super) group: Option<String>,
+    /// Gives that group another name
+    #[arg(long = "as", requires = "group")]
+    pub(super) new_name: Option<String>,
+    /// The number of replicas, in place of the saved one
+    #[arg(long)]
+    pub(super) replicas: Option<usize>,
+    /// Leaves the groups that exist as they are, for example after an interruption
+    #[arg(long)]
+    pub(super) skip_existing: bool,
+}

@@ -1,0 +1,207 @@
+//! The commands that read or write files on this machine.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use almadia_host::{BackupFile, BackupSummary, GroupBackup, inspect_directory, log::sync_name};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::Method;
+use hyper::body::Frame;
+use serde_json::json;
+use tempfile::NamedTempFile;
+
+use super::arguments::Restore;
+use super::session::{Call, Reply, Session};
+use super::terminal::remark;
+use crate::client::connection::{broken, escape, read_all};
+use crate::error::{Error, ErrorKind};
+use crate::files::failure;
+
+/// The number of groups that are restored at the same time.
+const RESTORED: usize = 16;
+const PIECE_BYTES: u64 = 256 << 10;
+/// A host gives up a backup much earlier if it makes no progress.
+const SILENCE: Duration = Duration::from_secs(600);
+
+/// Shows a text at most once in a second.
+struct Progress(Instant);
+
+impl Progress {
+    fn show(&mut self, text: impl FnOnce() -> String) {
+        if self.0.elapsed() >= Duration::from_secs(1) {
+            self.0 = Instant::now();
+            remark(&text());
+        }
+    }
+}
+
+fn describe(session: &Session, summary: &BackupSummary) -> Reply {
+    Reply {
+        has_failed: !summary.missing.is_empty(),
+        ..session.reply(summary, summary)
+    }
+}
+
+/// An existing file is replaced only by a complete backup.
+pub(super) async fn save(session: &Session, path: &Path, is_partial: bool) -> Result<Reply, Error> {
+    let (unwritable, folder) = (
+        |it: io::Error| failure(path, it),
+        path.parent().unwrap_or(path),
+    );
+    if path.metadata().is_ok_and(|it| !it.is_file()) {
+        return Err(failure(path, "it is no regular file. Name a file"));
+    }
+    let mut file = NamedTempFile::new_in(Path::new(".").join(folder)).map_err(unwritable)?;
+    let call = Call::new(Method::GET, &format!("backup?partial={is_partial}"), None);
+    let mut body = session
+        .first_response(&call, || Ok(call.request(true)))
+        .await?
+        .into_body();
+    let (mut bytes, mut progress) = (0, Progress(Instant::now()));
+    let cut = |it| {
+        Error::unavailable(format!(
+            "the backup is incomplete, and the log of the host may name the cause: {it}"
+        ))
+    };
+    while let Some(frame) = tokio::time::timeout(SILENCE, body.frame())
+        .await
+        .map_err(|it| cut(broken(&it)))?
+    {
+        let piece = frame
+            .map_err(|it| cut(broken(&it)))?
+            .into_data()
+            .unwrap_or_default();
+        file.write_all(&piece).map_err(unwritable)?;
+        bytes += piece.len();
+        progress.show(|| format!("{} MiB saved", bytes >> 20));
+    }
+    file.as_file().sync_all().map_err(unwritable)?;
+    let backup = BackupFile::open(file.path()).map_err(|it| failure(path, it))?;
+    file.persist(path).map_err(|it| unwritable(it.error))?;
+    sync_name(path).map_err(unwritable)?;
+    Ok(describe(session, backup.summary()))
+}
+
+pub(super) fn inspect(session: &Session, path: &Path) -> Result<Reply, Error> {
+    if !path.is_dir() {
+        return Ok(describe(
+            session,
+            BackupFile::open(path).map_err(Error::invalid)?.summary(),
+        ));
+    }
+    let summary = inspect_directory(path).map_err(Error::invalid)?;
+    Ok(Reply {
+        has_failed: summary.is_outdated || summary.groups.iter().any(|it| it.fault.is_some()),
+        ..session.reply(&summary, &summary)
+    })
+}
+
+async fn existing_names(session: &Session) -> Result<BTreeSet<String>, Error> {
+    let report = match session.value(&Call::new(Method::GET, "groups", None)).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        report => report?,
+    };
+    let groups = report["groups"].as_array().into_iter().flatten();
+    Ok(groups
+        .filter_map(|it| Some(it["name"].as_str()?.to_owned()))
+        .collect())
+}
+
+pub(super) async fn restore(session: &Session, given: Restore) -> Result<Reply, Error> {
+    let backup = BackupFile::open(&given.file).map_err(Error::invalid)?;
+    let (saved, existing) = (
+        backup.summary().groups.iter(),
+        existing_names(session).await?,
+    );
+    let wanted = saved.filter(|it| given.group.is_none() || it.name == given.group);
+    let (placed, others): (Vec<_>, Vec<_>) = wanted.partition(|it| it.name.is_some());
+    if placed.is_empty() {
+        return Err(failure(
+            &given.file,
+            "it has no such placed group. `inspect` lists its groups",
+        ));
+    }
+    let named = placed
+        .into_iter()
+        .filter_map(|it| Some((given.new_name.as_ref().or(it.name.as_ref())?, it)));
+    let (skipped, groups): (Vec<_>, Vec<_>) = named.partition(|it| existing.contains(it.0));
+    if let Some((name, _)) = skipped.first().filter(|_| !given.skip_existing) {
+        let text = format!(
+            "the group {name:?} exists, so nothing was restored. Delete it, or pass --skip-existing or --as"
+        );
+        return Err(Error::new(ErrorKind::Conflict, text));
+    }
+    if !others.is_empty() {
+        remark(
+            "Only placed groups are restored. If other groups have data, start a host with `HostBuilder::cluster_restore`.",
+        );
+    }
+    let (count, mut done, mut progress) = (groups.len(), 0, Progress(Instant::now()));
+    let restore = |(name, group)| restore_group(session, (&backup, group), name, given.replicas);
+    let mut restores = stream::iter(groups).map(restore).buffer_unordered(RESTORED);
+    while restores.try_next().await?.is_some() {
+        done += 1;
+        progress.show(|| format!("{done} of {count} groups restored"));
+    }
+    let text = format!("{count} groups restored, {} skipped", skipped.len());
+    Ok(session.reply(
+        &json!({ "restored": count, "skipped": skipped.len() }),
+        text,
+    ))
+}
+
+async fn restore_group(
+    session: &Session,
+    (backup, group): (&BackupFile, &GroupBackup),
+    name: &String,
+    replicas: Option<usize>,
+) -> Result<(), Error> {
+    let failed = |error: &dyn std::fmt::Display| {
+        Error::new(ErrorKind::Failed, format!("group {name:?}: {error}"))
+    };
+    let file = NamedTempFile::new()
+        .map_err(|it| failed(&it))?
+        .into_temp_path();
+    backup.extract(group.id, &file).map_err(|it| failed(&it))?;
+    let (policy, kind) = (
+        group.policy.as_ref(),
+        escape(group.kind.as_deref().unwrap_or_default()),
+    );
+    let replicas = replicas.or(policy.map(|it| it.replicas)).unwrap_or(1);
+    let mut path = format!(
+        "groups/{}/restore?kind={kind}&replicas={replicas}",
+        escape(name)
+    );
+    path.extend(
+        policy
+            .and_then(|it| it.leader_zone.as_ref())
+            .map(|it| format!("&leader_zone={}", escape(it))),
+    );
+    let call = Call::new(Method::POST, &path, None).once();
+    let request = || {
+        let mut content = std::fs::File::open(&file).map_err(|it| failed(&it))?;
+        let pieces = std::iter::from_fn(move || {
+            let mut piece = Vec::new();
+            let read = Read::by_ref(&mut content)
+                .take(PIECE_BYTES)
+                .read_to_end(&mut piece);
+            read.map(|length| (length > 0).then(|| Frame::data(Bytes::from(piece))))
+                .transpose()
+        });
+        let mut request = call.request(true);
+        request.body = StreamBody::new(stream::iter(pieces)).boxed_unsync();
+        Ok(request)
+    };
+    let restored = async { read_all(session.first_response(&call, request).await?).await };
+    let named = |it: Error| {
+        Error::new(
+            it.kind(),
+            format!("group {name:?}: {it}. To continue, pass --skip-existing"),
+        )
+    };
+    restored.await.map(drop).map_err(named)
+}

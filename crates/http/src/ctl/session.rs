@@ -1,0 +1,236 @@
+//! The requests of one command: which hosts get them, and what the operator sees meanwhile.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{Either, select};
+use hyper::body::Incoming;
+use hyper::{Method, Response};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::arguments::Options;
+use super::terminal;
+use crate::client::connection::{Connector, Request, read_all};
+use crate::error::{Error, ErrorKind};
+use crate::files::{lines, read_text};
+use crate::protocol::{FAILED, JSON};
+
+const PROGRESS_TIME: Duration = Duration::from_secs(2);
+/// A host that does not even return its status within this time counts as unavailable.
+const STATUS_TIME: Duration = Duration::from_secs(10);
+
+/// A request to a route below `/admin`.
+pub(super) struct Call {
+    method: Method,
+    path: String,
+    body: Option<Value>,
+    /// Whether the next host may get the call, if one host may have carried it out.
+    can_repeat: bool,
+}
+
+impl Call {
+    pub(super) fn new(method: Method, path: &str, body: Option<Value>) -> Self {
+        Self {
+            method,
+            path: format!("/admin/{path}"),
+            body,
+            can_repeat: true,
+        }
+    }
+
+    pub(super) const fn once(mut self) -> Self {
+        self.can_repeat = false;
+        self
+    }
+
+    pub(super) fn request(&self, is_json: bool) -> Request {
+        let request = Request::new(self.method.clone(), &self.path);
+        let request = request.header("accept", if is_json { JSON } else { "text/plain" });
+        match &self.body {
+            Some(body) => request.with(JSON, body.to_string().into()),
+            None => request,
+        }
+    }
+}
+
+/// What a command prints.
+pub(super) struct Reply {
+    pub(super) body: String,
+    pub(super) has_failed: bool,
+}
+
+impl Reply {
+    async fn read(response: Response<Incoming>) -> Result<Self, Error> {
+        let has_failed = response.headers().contains_key(FAILED);
+        let body = String::from_utf8_lossy(&read_all(response).await?).into_owned();
+        Ok(Self { body, has_failed })
+    }
+
+    fn value(&self) -> Result<Value, Error> {
+        let wrong = |it| {
+            Error::new(
+                ErrorKind::Failed,
+                format!("the answer is no JSON: {it}. Check --url"),
+            )
+        };
+        serde_json::from_str(&self.body).map_err(wrong)
+    }
+}
+
+pub(super) struct Session {
+    connector: Connector,
+    options: Options,
+}
+
+impl Session {
+    pub(super) fn new(options: Options) -> Result<Self, Error> {
+        let token = match &options.token_file {
+            Some(path) => Some(
+                lines(&read_text(path)?)
+                    .next()
+                    .unwrap_or_default()
+                    .to_owned(),
+            ),
+            None => std::env::var("ALMADIA_TOKEN").ok(),
+        };
+        let connector =
+            Connector::new(&options.url, token.as_deref(), options.authority.as_deref())?;
+        Ok(Self { connector, options })
+    }
+
+    pub(super) fn hosts(&self) -> usize {
+        self.connector.urls.len()
+    }
+
+    /// Shows the effect of a destructive command, and asks.
+    pub(super) fn confirm(&self, effect: &str) -> Result<(), Error> {
+        terminal::remark(effect);
+        if self.options.yes {
+            Ok(())
+        } else {
+            terminal::ask()
+        }
+    }
+
+    pub(super) fn reply(&self, value: &impl Serialize, text: impl ToString) -> Reply {
+        Reply {
+            body: if self.options.json {
+                json!(value).to_string()
+            } else {
+                text.to_string()
+            },
+            has_failed: false,
+        }
+    }
+
+    /// Shows what a host waits for, until it no longer answers.
+    async fn show_progress(&self, at: usize) -> Error {
+        let (start, url) = (Instant::now(), &self.connector.urls[at]);
+        loop {
+            sleep(PROGRESS_TIME).await;
+            let request = Call::new(Method::GET, "health", None).request(true);
+            let health = async {
+                Reply::read(self.connector.send(at, request).await?)
+                    .await?
+                    .value()
+            };
+            let Ok(health) = timeout(STATUS_TIME, health).await else {
+                return Error::unavailable(format!("{url} does not answer")).maybe_applied(true);
+            };
+            let first = health.ok().map(|mut it| it["problems"][0].take());
+            let reason = first
+                .as_ref()
+                .and_then(Value::as_str)
+                .map(|it| format!(": {it}"));
+            terminal::remark(&format!(
+                "waiting for {} s{}",
+                start.elapsed().as_secs(),
+                reason.unwrap_or_default()
+            ));
+        }
+    }
+
+    async fn send(&self, at: usize, request: Request) -> Result<Response<Incoming>, Error> {
+        match select(
+            pin!(self.connector.send(at, request)),
+            pin!(self.show_progress(at)),
+        )
+        .await
+        {
+            Either::Left((response, _)) => response,
+            Either::Right((error, _)) => Err(error),
+        }
+    }
+
+    /// Sends a request to one host after the other, until one is available.
+    pub(super) async fn first_response(
+        &self,
+        call: &Call,
+        request: impl Fn() -> Result<Request, Error>,
+    ) -> Result<Response<Incoming>, Error> {
+        let mut may_be_applied = false;
+        for at in 0.. {
+            let error = match self.send(at, request()?).await {
+                Ok(response) => return Ok(response),
+                Err(error) if call.method == Method::GET => error.unapplied(),
+                Err(error) => error.maybe_applied(may_be_applied),
+            };
+            may_be_applied = error.may_be_applied();
+            let can_continue = at + 1 < self.hosts() && (call.can_repeat || !may_be_applied);
+            if error.kind() != ErrorKind::Unavailable || !can_continue {
+                return Err(error);
+            }
+            terminal::remark(&format!("{error}. Trying the next host"));
+        }
+        unreachable!("the last host ends the loop")
+    }
+
+    pub(super) async fn on_any(&self, call: &Call) -> Result<Reply, Error> {
+        Reply::read(
+            self.first_response(call, || Ok(call.request(self.options.json)))
+                .await?,
+        )
+        .await
+    }
+
+    pub(super) async fn value(&self, call: &Call) -> Result<Value, Error> {
+        Reply::read(self.first_response(call, || Ok(call.request(true))).await?)
+            .await?
+            .value()
+    }
+
+    /// Sends a call to all hosts. The JSON has a result or an error for each URL. It is an error only if all hosts fail.
+    pub(super) async fn on_each(&self, call: &Call) -> Result<Reply, Error> {
+        let (mut values, mut texts) = (serde_json::Map::new(), Vec::new());
+        let (mut has_failed, mut errors) = (false, Vec::new());
+        for (at, url) in self.connector.urls.iter().enumerate() {
+            let replied =
+                async { Reply::read(self.send(at, call.request(self.options.json)).await?).await };
+            let (value, text) = match replied.await.map_err(Error::unapplied) {
+                Ok(reply) => {
+                    has_failed |= reply.has_failed;
+                    (reply.value().unwrap_or_default(), reply.body)
+                }
+                Err(error) => {
+                    errors.push(error.clone());
+                    (json!({ "error": error }), format!("error: {error}\n"))
+                }
+            };
+            values.insert(url.clone(), value);
+            texts.push(if self.hosts() == 1 {
+                text
+            } else {
+                format!("== {url}\n{text}")
+            });
+        }
+        if errors.len() == self.hosts() {
+            return Err(errors.swap_remove(0));
+        }
+        Ok(Reply {
+            has_failed: has_failed || !errors.is_empty(),
+            ..self.reply(&values, texts.concat())
+        })
+    }
+}

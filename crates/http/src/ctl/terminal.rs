@@ -1,0 +1,68 @@
+//! What the operator sees, and answers.
+
+use std::fmt::Write as _;
+use std::io::{self, IsTerminal, Write};
+
+use crate::error::Error;
+
+/// Escapes the characters that could control a terminal, or reorder a line. Names and messages come from other people.
+fn harmless(text: &str, is_json: bool) -> String {
+    let mut out = String::new();
+    for it in text.trim_end().chars() {
+        let reorders = matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        match it != '\n' && it.is_control() || reorders {
+            true if is_json => _ = write!(out, "\\u{:04x}", u32::from(it)),
+            true => out.extend(it.escape_unicode()),
+            false => out.push(it),
+        }
+    }
+    out
+}
+
+/// A closed pipe is no error of the command.
+pub(super) fn print(result: &str, is_json: bool) {
+    drop(writeln!(io::stdout(), "{}", harmless(result, is_json)));
+}
+
+pub(super) fn remark(text: &str) {
+    drop(writeln!(io::stderr(), "{}", harmless(text, false)));
+}
+
+pub(super) fn report(error: &Error, is_json: bool) {
+    match (is_json, error.may_be_applied()) {
+        (true, _) => print(&serde_json::json!({ "error": error }).to_string(), true),
+        (false, true) => remark(&format!(
+            "error: {error}\nThe command may still take effect."
+        )),
+        (false, false) => remark(&format!("error: {error}")),
+    }
+}
+
+pub(super) fn ask() -> Result<(), Error> {
+    let mut answer = String::new();
+    if !io::stdin().is_terminal() {
+        return Err(Error::invalid(
+            "nothing was changed. To confirm, pass --yes",
+        ));
+    }
+    drop(write!(io::stderr(), "Type yes to continue: "));
+    match io::stdin().read_line(&mut answer).is_ok() && answer.trim().eq_ignore_ascii_case("yes") {
+        true => Ok(()),
+        false => Err(Error::invalid("nothing was changed")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_cannot_control_the_terminal() {
+        assert_eq!(
+            harmless("a\u{1b}[2J\r\u{202e}ä\nb", false),
+            "a\\u{1b}[2J\\u{d}\\u{202e}ä\nb"
+        );
+        let json = serde_json::to_string("\u{9b}\u{1b}").unwrap();
+        assert_eq!(harmless(&json, true), "\"\\u009b\\u001b\"");
+    }
+}

@@ -1,0 +1,103 @@
+//! The errors of the server and of the client.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Why a request has failed, or why a server or a client cannot start.
+///
+/// On the wire, this is a problem of RFC 9457 with the further fields `kind` and `may_be_applied`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Error {
+    kind: ErrorKind,
+    detail: String,
+    may_be_applied: bool,
+}
+
+/// The sort of an [`Error`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The request or a setting is wrong. Status 400.
+    Invalid,
+    /// The token is missing or wrong. Status 401.
+    Unauthorized,
+    /// Callers may not send this command, or the request comes from another site. Status 403.
+    Forbidden,
+    /// There is no such group or route. Status 404.
+    NotFound,
+    /// The route has no such method. Status 405.
+    WrongMethod,
+    /// The request has not arrived in time. Status 408.
+    TooSlow,
+    /// The cluster refuses the request in its current state. Status 409.
+    Conflict,
+    /// The group may have forgotten the key of the command, so the repetition was not sent. Status 410.
+    KeyForgotten,
+    /// The request is too large. Status 413.
+    TooLarge,
+    /// The content type is neither JSON nor MessagePack. Status 415.
+    WrongFormat,
+    /// This host cannot serve the request now. Another host can, or a later attempt. Status 503.
+    Unavailable,
+    /// The service has failed, or a reply cannot be encoded or decoded. Status 500.
+    #[serde(other)]
+    Failed,
+}
+
+impl Error {
+    pub(crate) fn new(kind: ErrorKind, detail: impl fmt::Display) -> Self {
+        Self {
+            kind,
+            detail: detail.to_string(),
+            may_be_applied: false,
+        }
+    }
+
+    pub(crate) fn invalid(detail: impl fmt::Display) -> Self {
+        Self::new(ErrorKind::Invalid, detail)
+    }
+
+    pub(crate) fn unavailable(detail: impl fmt::Display) -> Self {
+        Self::new(ErrorKind::Unavailable, detail)
+    }
+
+    pub(crate) fn maybe_applied(mut self, may_be_applied: bool) -> Self {
+        self.may_be_applied |= may_be_applied;
+        self
+    }
+
+    /// A question or a search changes nothing, whatever has happened to it.
+    pub(crate) fn unapplied(mut self) -> Self {
+        self.may_be_applied = false;
+        self
+    }
+
+    /// Returns the sort of the error.
+    #[must_use]
+    pub const fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// Returns whether the command may have been applied, or may still be applied later.
+    #[must_use]
+    pub const fn may_be_applied(&self) -> bool {
+        self.may_be_applied
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.detail)
+    }
+}
+
+/// A `main` that returns an error prints this.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({:?})", self.detail, self.kind)
+    }
+}
+
+impl std::error::Error for Error {}

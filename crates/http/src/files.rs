@@ -1,0 +1,76 @@
+//! Reads text and PEM files as editors and shells save them.
+
+use std::borrow::Cow;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+
+use crate::error::Error;
+
+const MAX_FILE_BYTES: u64 = 4 << 20;
+
+/// Decodes UTF-8 or UTF-16, with or without a byte-order mark.
+pub(crate) fn text_of(bytes: &[u8]) -> Option<Cow<'_, str>> {
+    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units = bytes.chunks(2).map(|it| it.try_into().ok().map(unit));
+        let text = String::from_utf16(&units.collect::<Option<Vec<_>>>()?);
+        text.ok().map(Cow::Owned)
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] | rest @ [1..=0x7f, 0, ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] | rest @ [0, 1..=0x7f, ..] => wide(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest).ok().map(Cow::Borrowed),
+    }
+}
+
+pub(crate) fn failure(path: &Path, reason: impl std::fmt::Display) -> Error {
+    Error::invalid(format_args!("{}: {reason}", path.display()))
+}
+
+pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|it| it.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
+    if read.map_err(|it| failure(path, it))? as u64 > MAX_FILE_BYTES {
+        return Err(failure(path, "it has more than 4 MiB. Check the path"));
+    }
+    let text = text_of(&bytes).ok_or_else(|| failure(path, "it is no text. Save it as UTF-8"));
+    text.map(Cow::into_owned)
+}
+
+/// Returns the lines that are not blank.
+pub(crate) fn lines(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim);
+    lines.filter(|it| !it.is_empty())
+}
+
+/// Returns at least one object. `what` names it for an error.
+pub(crate) fn read_pem<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, Error> {
+    let text = read_text(path)?.replace("-----BEGIN ", "\n-----BEGIN ");
+    let tidy: String = lines(&text).flat_map(|it| [it, "\n"]).collect();
+    match T::pem_slice_iter(tidy.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        Ok(all) if !all.is_empty() => Ok(all),
+        Ok(_) => Err(format!("it contains no {what} in the PEM format")),
+        Err(error) => Err(format!("the {what} is cut or damaged ({error})")),
+    }
+    .map_err(|it| failure(path, it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_encoding_gives_the_same_text() {
+        for text in ["a = \"ä\"", "\u{feff}a = \"ä\""] {
+            let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+            let all: [Vec<u8>; 3] = [text.into(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)];
+            for bytes in all {
+                assert_eq!(text_of(&bytes).unwrap(), "a = \"ä\"");
+            }
+        }
+        assert_eq!(text_of(&[0xff, 0xfe, 1]), None);
+        assert_eq!(text_of(b"\xe4"), None);
+    }
+}

@@ -1,0 +1,34 @@
+#![cfg_attr(all(feature = "server", feature = "client"), doc = include_str!("../README.md"))]
+#![cfg_attr(
+    not(all(feature = "server", feature = "client")),
+    doc = "An HTTP API, a client and an operator's tool for any service on almadia-host."
+)]
+
+#[cfg(feature = "client")]
+mod client;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod ctl;
+#[cfg(any(feature = "server", feature = "client"))]
+mod error;
+#[cfg(any(feature = "server", feature = "client"))]
+mod files;
+#[cfg(feature = "metrics")]
+mod metrics;
+#[cfg(any(feature = "server", feature = "client"))]
+mod protocol;
+#[cfg(feature = "server")]
+mod server;
+
+#[cfg(feature = "client")]
+pub use self::client::{Client, ClientBuilder, RemoteGroup, RemoteWatch};
+#[cfg(any(feature = "server", feature = "client"))]
+pub use self::error::{Error, ErrorKind};
+#[cfg(feature = "metrics")]
+pub use self::metrics::Metrics;
+#[cfg(feature = "server")]
+pub use self::server::{Access, Api, Limits, ServerConfig, Settings};
+
+/// The script that draws the groups on their hosts, for the page of the example database. This is not part of the API.
+#[doc(hidden)]
+pub const MAP_SCRIPT: &str = include_str!("map.js");

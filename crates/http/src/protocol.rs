@@ -1,0 +1,23 @@
+//! The names and the encoding on which the server and the client agree.
+
+use serde::Serialize;
+
+use crate::error::{Error, ErrorKind};
+
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const MESSAGE_PACK: &str = "application/vnd.msgpack";
+
+pub(crate) const KEY: &str = "idempotency-key";
+/// Marks a repetition of a call. The value is the time since the first attempt, in milliseconds.
+pub(crate) const AGE: &str = "almadia-repeats-after-ms";
+/// Marks the result of a check that has found something wrong.
+#[cfg(any(feature = "server", feature = "cli"))]
+pub(crate) const FAILED: &str = "almadia-check-failed";
+
+/// The server sends a comment on a watch after this number of seconds without an event.
+pub(crate) const KEEP_ALIVE_SECONDS: u64 = 60;
+
+pub(crate) fn to_message_pack(value: &impl Serialize, kind: ErrorKind) -> Result<Vec<u8>, Error> {
+    let failed = |error| Error::new(kind, format_args!("a value cannot be encoded: {error}"));
+    rmp_serde::to_vec_named(value).map_err(failed)
+}

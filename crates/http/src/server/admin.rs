@@ -1,0 +1,220 @@
+//! The routes for operators. Each one makes a call of the host, and returns its result as JSON, or as text for `Accept: text/plain`.
+//!
+//! `hosts` has those about members and their condition, `groups` those about placed groups, and `disasters` backups and recoveries.
+
+mod disasters;
+mod groups;
+mod hosts;
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use almadia_host::{Machine, Placement, Replicated};
+use axum::body::Body;
+use axum::http::Method;
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
+use axum::http::request::Parts;
+use axum::response::{AppendHeaders, IntoResponse};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::access::Role;
+use super::config::Limits;
+use super::format::{Encoded, Format};
+use super::routes::{Outcome, Route, group_name};
+use super::services::Services;
+use crate::error::Error;
+use crate::protocol::{FAILED, JSON};
+
+/// A plan for the recovery of 100,000 groups has less than this.
+const MAX_BODY_BYTES: usize = 64 << 20;
+
+struct Admin<M> {
+    host: Replicated<M>,
+    placement: Placement,
+    services: Services,
+    limits: Limits,
+}
+
+/// The result of a call, for programs and for people.
+struct Reply {
+    json: Vec<u8>,
+    text: String,
+    /// Whether a check has found something wrong.
+    has_failed: bool,
+}
+
+type Replied = Result<Reply, Error>;
+
+impl Reply {
+    fn new(value: &impl Serialize, text: impl Display) -> Replied {
+        Ok(Self {
+            json: Format::Json.encode(value)?,
+            text: text.to_string(),
+            has_failed: false,
+        })
+    }
+
+    fn of(value: &(impl Serialize + Display)) -> Replied {
+        Self::new(value, value)
+    }
+
+    fn done(text: impl Display) -> Replied {
+        Self::new(&json!({ "done": text.to_string() }), text)
+    }
+
+    fn check(is_good: bool, value: &impl Serialize, text: impl Display) -> Replied {
+        let has_failed = !is_good;
+        Self::new(value, text).map(|it| Self { has_failed, ..it })
+    }
+
+    fn respond(self, request: &Parts) -> Outcome {
+        let accepted = request.headers.get(ACCEPT);
+        let (content_type, mut body) = match accepted.is_some_and(|it| it == "text/plain") {
+            true => ("text/plain; charset=utf-8", self.text.into_bytes()),
+            false => (JSON, self.json),
+        };
+        body.push(b'\n');
+        let failed = AppendHeaders(self.has_failed.then_some((FAILED, "true")));
+        Ok(([(CONTENT_TYPE, content_type)], failed, body).into_response())
+    }
+}
+
+/// The body of a request, with its schema.
+trait Input: Serialize + DeserializeOwned + Send + 'static {
+    fn schema() -> Option<Value>;
+}
+
+/// No body.
+impl Input for () {
+    fn schema() -> Option<Value> {
+        None
+    }
+}
+
+/// The type of a field of an [`Input`].
+trait Field {
+    const IS_REQUIRED: bool = true;
+
+    fn schema() -> Value;
+}
+
+macro_rules! fields {
+    ($($type:ty => $schema:tt,)*) => {$(
+        impl Field for $type {
+            fn schema() -> Value {
+                json!($schema)
+            }
+        }
+    )*};
+}
+
+fields! {
+    String => { "type": "string" },
+    bool => { "type": "boolean" },
+    u32 => { "type": "integer" },
+    usize => { "type": "integer" },
+    Vec<String> => { "type": "array", "items": { "type": "string" } },
+    almadia_host::RecoveryPlan => { "type": "object" },
+}
+
+impl<T: Field> Field for Option<T> {
+    const IS_REQUIRED: bool = false;
+
+    fn schema() -> Value {
+        T::schema()
+    }
+}
+
+/// Defines the bodies of requests.
+macro_rules! inputs {
+    ($($name:ident { $($field:ident: $type:ty),* })*) => {$(
+        #[derive(serde::Serialize, serde::Deserialize)]
+        struct $name {
+            $($field: $type),*
+        }
+
+        impl super::Input for $name {
+            fn schema() -> Option<serde_json::Value> {
+                let fields = [$((stringify!($field), <$type as super::Field>::IS_REQUIRED, <$type as super::Field>::schema())),*];
+                Some(super::object_schema(&fields))
+            }
+        }
+    )*};
+}
+
+use inputs;
+
+fn object_schema(fields: &[(&str, bool, Value)]) -> Value {
+    let properties = fields.iter().map(|it| (it.0, it.2.clone()));
+    let mut schema = json!({ "type": "object", "properties": Value::from_iter(properties) });
+    let required = Vec::from_iter(fields.iter().filter(|it| it.1).map(|it| it.0));
+    if !required.is_empty() {
+        schema["required"] = required.into();
+    }
+    schema
+}
+
+impl<M: Machine> Admin<M> {
+    /// `work` gets the name of the group in the path, if there is one, and the body.
+    fn route<I: Input, F: Future<Output = Replied> + Send + 'static>(
+        self: &Arc<Self>,
+        (method, path): (Method, &'static str),
+        about: (&str, &str),
+        work: fn(Arc<Self>, String, I) -> F,
+    ) -> Route {
+        let admin = Arc::clone(self);
+        let handler = move |mut request: Parts, body: Body| {
+            let admin = Arc::clone(&admin);
+            async move {
+                let name = match path.contains("{name}") {
+                    true => group_name(&mut request).await?,
+                    false => String::new(),
+                };
+                let limits = Limits {
+                    body_bytes: MAX_BODY_BYTES,
+                    ..admin.limits
+                };
+                let input = match I::schema() {
+                    Some(_) => Encoded::read(&request.headers, body, &limits).await?,
+                    None => Encoded(Format::Json, "null".into()),
+                };
+                work(admin, name, input.decode()?).await?.respond(&request)
+            }
+        };
+        let route = Route::new((method, path, Role::Operator), about, handler);
+        match I::schema() {
+            Some(schema) => route.takes(JSON, schema),
+            None => route,
+        }
+    }
+
+    /// Returns the handle for calls that only look, and so must not wait for long.
+    fn hasty(&self) -> Replicated<M> {
+        self.host.with_timeout(self.limits.timeout)
+    }
+}
+
+pub(super) fn routes<M: Machine>(
+    host: Replicated<M>,
+    services: Services,
+    limits: &Limits,
+) -> Vec<Route> {
+    let admin = Arc::new(Admin {
+        placement: host.placement(),
+        host,
+        services,
+        limits: *limits,
+    });
+    let parts = [
+        hosts::checks,
+        hosts::members,
+        hosts::upkeep,
+        groups::checks,
+        groups::changes,
+        disasters::backups,
+        disasters::recoveries,
+    ];
+    parts.into_iter().flat_map(|it| it(&admin)).collect()
+}

@@ -1,0 +1,159 @@
+//! The routes about placed groups.
+
+use std::sync::Arc;
+
+use almadia_host::{GroupReport, Machine, Policy};
+use axum::http::Method;
+
+use super::{Admin, Replied, Reply, inputs};
+use crate::server::failure::no_group;
+use crate::server::routes::Route;
+
+inputs! {
+    NewGroup { kind: String, replicas: usize, leader_zone: Option<String> }
+    NewPolicy { replicas: usize, leader_zone: Option<String> }
+    Move { from: String, to: String }
+    Leader { to: String }
+    Planner { is_paused: bool }
+}
+
+pub(super) fn policy(replicas: usize, leader_zone: Option<String>) -> Policy {
+    let mut policy = Policy::replicas(replicas);
+    policy.leader_zone = leader_zone;
+    policy
+}
+
+pub(super) fn checks<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
+    vec![
+        admin.route(
+            (Method::GET, "/admin/groups"),
+            (
+                "report",
+                "Returns where each placed group lives, and what moves",
+            ),
+            |it, _, ()| async move { Reply::of(&it.hasty().placement().report().await?) },
+        ),
+        admin.route(
+            (Method::GET, "/admin/groups/{name}"),
+            ("group", "Returns the same for one group"),
+            |it, name, ()| describe(it, name),
+        ),
+        admin.route(
+            (Method::POST, "/admin/groups/{name}/verify"),
+            ("verifyGroup", "Compares the replicas of a group"),
+            |it, name, ()| async move {
+                let found = it
+                    .services
+                    .with_group(&name, |it| async move { it.verify().await })
+                    .await?;
+                let (same, different, unknown) = (&found.same, &found.different, &found.unknown);
+                let text = format!(
+                    "same on {same:?}, different on {different:?}, not compared on {unknown:?}"
+                );
+                Reply::check(found.is_confirmed(), &found, text)
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/planner"),
+            (
+                "pausePlanner",
+                "Pauses all repairs and moves, or lets them continue",
+            ),
+            |it, _, Planner { is_paused }| async move {
+                match is_paused {
+                    true => it.placement.pause().await.map(|()| "the planner is paused"),
+                    false => it.placement.resume().await.map(|()| "the planner runs"),
+                }
+                .map(Reply::done)?
+            },
+        ),
+    ]
+}
+
+pub(super) fn changes<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
+    vec![
+        admin.route(
+            (Method::PUT, "/admin/groups/{name}"),
+            (
+                "createGroup",
+                "Creates a group. The first one enables placement",
+            ),
+            |it, name, new: NewGroup| async move {
+                let policy = policy(new.replicas, new.leader_zone);
+                it.services
+                    .create((&new.kind, name.clone()), policy, None)
+                    .await?;
+                Reply::done(format!("{name:?} is created"))
+            },
+        ),
+        admin.route(
+            (Method::DELETE, "/admin/groups/{name}"),
+            ("deleteGroup", "Deletes a group with its data"),
+            |it, name, ()| async move {
+                it.placement.delete(&name).await?;
+                Reply::done(format!("{name:?} is deleted"))
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/groups/{name}/policy"),
+            (
+                "setPolicy",
+                "Changes the number of replicas, and the zone of the leader",
+            ),
+            |it, name, new: NewPolicy| async move {
+                it.placement
+                    .set_policy(&name, policy(new.replicas, new.leader_zone))
+                    .await?;
+                Reply::done(format!("{name:?} has the new policy"))
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/groups/{name}/move"),
+            (
+                "moveReplica",
+                "Moves a replica. Returns when the move is complete",
+            ),
+            |it, name, Move { from, to }| async move {
+                it.placement.move_replica(&name, &from, &to).await?;
+                Reply::done(format!("{name:?} has moved from {from:?} to {to:?}"))
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/groups/{name}/lead"),
+            ("requestLeader", "Asks a member to lead a group"),
+            |it, name, Leader { to }| async move {
+                it.placement.request_leader(&name, &to).await?;
+                Reply::done(format!("{to:?} is asked to lead {name:?}"))
+            },
+        ),
+    ]
+}
+
+async fn describe<M: Machine>(admin: Arc<Admin<M>>, name: String) -> Replied {
+    let report = admin.hasty().placement().report().await?;
+    let group = report.groups.into_iter().find(|it| it.name == name);
+    let group = group.ok_or_else(|| no_group(&name))?;
+    let GroupReport {
+        kind,
+        replicas,
+        missing,
+        ..
+    } = &group;
+    let leader = group
+        .leader
+        .as_ref()
+        .map_or("no host".to_owned(), |it| format!("{it:?}"));
+    let mut text =
+        format!("{name:?} of the kind {kind:?} is on {replicas:?}, and {leader} leads it");
+    text.extend(
+        (*missing > 0)
+            .then(|| format!("\nit lacks {missing} of {} replicas", group.policy.replicas)),
+    );
+    text.extend(group.moving.iter().map(|it| {
+        format!(
+            "\nit moves from {:?} to {:?}: {} %",
+            it.from, it.to, it.percent
+        )
+    }));
+    Reply::new(&group, text)
+}

@@ -1,0 +1,212 @@
+//! The routes about the condition of the hosts, about the members, and about upgrades.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use almadia_host::{Machine, State};
+use axum::http::Method;
+use futures_util::future::{Either, select};
+use serde_json::json;
+
+use super::{Admin, Replied, Reply, inputs};
+use crate::error::Error;
+use crate::server::monitoring::why_dead;
+use crate::server::routes::Route;
+
+inputs! {
+    Member { name: String }
+    NewMember { name: String, address: Option<String>, is_learner: Option<bool>, replaces: Option<String> }
+    Members { members: Vec<String> }
+    Voters { count: Option<usize> }
+    Held { version: u32 }
+}
+
+pub(super) fn checks<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
+    vec![
+        admin.route(
+            (Method::GET, "/admin/status"),
+            ("status", "Returns the status of this host"),
+            |it, _, ()| async move { Reply::of(&it.host.status()) },
+        ),
+        admin.route(
+            (Method::GET, "/admin/health"),
+            (
+                "health",
+                "Lists what is wrong with this host and its cluster",
+            ),
+            |it, _, ()| async move { health(&it) },
+        ),
+        admin.route(
+            (Method::GET, "/admin/ready"),
+            (
+                "readyAll",
+                "Lists the groups of this host that have not caught up",
+            ),
+            |it, _, ()| async move {
+                match it.hasty().ready_all().await {
+                    Ok(()) => Reply::new(&json!({ "groups": [] }), "ready"),
+                    Err(unready) => Reply::check(false, &unready, &unready),
+                }
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/can-stop"),
+            (
+                "canStop",
+                "Lists the groups that would lose their majority without these members",
+            ),
+            |it, _, Members { members }| async move {
+                let check = it.hasty().can_stop(members).await?;
+                Reply::check(check.is_safe(), &check, &check)
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/verify"),
+            (
+                "verifyAll",
+                "Compares the replicas of all groups of this host",
+            ),
+            |it, _, ()| async move {
+                let found = it.host.verify_all().await?;
+                Reply::check(found.is_confirmed(), &found, &found)
+            },
+        ),
+    ]
+}
+
+fn health<M: Machine>(admin: &Admin<M>) -> Replied {
+    let status = admin.host.status();
+    let state = (status.state != State::Running).then(|| status.state.to_string());
+    let mut problems = Vec::from_iter(state.or_else(|| why_dead(&status)));
+    problems.extend(status.no_leader.iter().map(|it| format!("no leader: {it}")));
+    problems.extend(
+        status
+            .problems
+            .iter()
+            .map(|it| format!("{it}. {}", it.remedy())),
+    );
+    let changes = status.pending_changes.iter();
+    problems
+        .extend(changes.map(|it| format!("the change of {:?} waits: {}", it.name, it.obstacle)));
+    let text = if problems.is_empty() {
+        "healthy".to_owned()
+    } else {
+        problems.join("\n")
+    };
+    Reply::check(problems.is_empty(), &json!({ "problems": problems }), text)
+}
+
+pub(super) fn members<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
+    vec![
+        admin.route(
+            (Method::POST, "/admin/members/add"),
+            (
+                "addMember",
+                "Adds a member, or replaces one. Returns when it has its data",
+            ),
+            |it, _, new| add(it, new),
+        ),
+        admin.route(
+            (Method::POST, "/admin/members/remove"),
+            (
+                "removeMember",
+                "Moves all replicas away from a member, and removes it",
+            ),
+            |it, _, Member { name }| async move {
+                it.host.remove_member(&name).await?;
+                Reply::done(format!("{name:?} is removed. Stop its host"))
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/members/promote"),
+            ("promoteMember", "Gives a learner a vote"),
+            |it, _, Member { name }| async move {
+                it.host.promote_member(&name).await?;
+                Reply::done(format!("{name:?} votes"))
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/members/demote"),
+            ("demoteMember", "Makes a member a learner"),
+            |it, _, Member { name }| async move {
+                it.host.demote_member(&name).await?;
+                Reply::done(format!("{name:?} is a learner"))
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/members/lead"),
+            ("transferLeader", "Lets a member lead the first group"),
+            |it, _, Member { name }| async move {
+                it.host.transfer_leader(&name).await?;
+                Reply::done(format!("{name:?} leads"))
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/voters"),
+            (
+                "keepVoters",
+                "Lets the cluster keep a number of voters. Without a number, ends this",
+            ),
+            |it, _, Voters { count }| async move {
+                it.host.keep_voters(count).await?;
+                Reply::done("the setting is stored")
+            },
+        ),
+    ]
+}
+
+async fn add<M: Machine>(admin: Arc<Admin<M>>, new: NewMember) -> Replied {
+    let (host, name) = (&admin.host, &new.name);
+    let added = async {
+        match (&new.replaces, new.is_learner == Some(true)) {
+            (Some(old), false) => Ok(host.replace_member(old, name).await?),
+            (None, false) => Ok(host.add_member(name).await?),
+            (None, true) => Ok(host.add_learner(name).await?),
+            (Some(_), true) => Err(Error::invalid(
+                "a replacement takes the role of the old member. Omit `is_learner`",
+            )),
+        }
+    };
+    let call = async {
+        loop {
+            new.address.iter().for_each(|it| host.call_host(it));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let (Either::Left((result, _)) | Either::Right((result, _))) =
+        select(Box::pin(added), Box::pin(call)).await;
+    result?;
+    Reply::done(format!("{name:?} is a member"))
+}
+
+pub(super) fn upkeep<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
+    vec![
+        admin.route(
+            (Method::POST, "/admin/upgrade/hold"),
+            (
+                "holdVersion",
+                "Keeps all services from rising above a version, also after a restart of this host",
+            ),
+            |it, _, Held { version }| async move {
+                it.host.hold_version(version).await?;
+                Reply::done(format!("this host holds version {version}"))
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/upgrade/finish"),
+            ("finishUpgrade", "Ends the hold of this host"),
+            |it, _, ()| async move {
+                it.host.hold_version(None).await?;
+                Reply::done("this host lets the versions rise")
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/stop"),
+            ("stop", "Lets this host hand over its groups, and stop"),
+            |it, _, ()| async move {
+                it.host.shutdown().await;
+                Reply::done("this host has stopped")
+            },
+        ),
+    ]
+}

@@ -1,0 +1,196 @@
+//! The routes for callers: commands, questions and watches.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use axum::extract::Query;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Method};
+use axum::response::IntoResponse;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::Semaphore;
+
+use super::access::Role;
+use super::config::Limits;
+use super::format::{Encoded, Format};
+use super::routes::{Outcome, Route, group_name};
+use super::services::{Key, Services};
+use crate::error::Error;
+use crate::protocol::{AGE, JSON, KEEP_ALIVE_SECONDS, KEY};
+
+const EVENTS: &str = "text/event-stream";
+
+struct Calls {
+    services: Arc<Services>,
+    limits: Limits,
+    watches: Arc<Semaphore>,
+}
+
+pub(super) fn routes(services: Arc<Services>, limits: &Limits) -> Vec<Route> {
+    let calls = Arc::new(Calls {
+        services,
+        limits: *limits,
+        watches: Arc::new(Semaphore::new(limits.watches.min(Semaphore::MAX_PERMITS))),
+    });
+    let post = |path| (Method::POST, path, Role::Caller);
+    let any = |text| json!({ "description": text, "nullable": true });
+    let [call, query, watch, listen] = [(); 4].map(|()| Arc::clone(&calls));
+    vec![
+        Route::new(
+            post("/groups/{name}/call"),
+            ("call", "Applies a command, and returns its reply"),
+            move |request, body| Arc::clone(&call).call(request, body),
+        )
+        .takes(JSON, any("The command"))
+        .parameter(
+            ("header", KEY, false),
+            "string",
+            "Only the first command with this key is applied",
+        )
+        .parameter(
+            ("header", AGE, false),
+            "integer",
+            "In a repetition: the time since the first attempt",
+        ),
+        Route::new(
+            post("/groups/{name}/query"),
+            ("query", "Returns the answer to a question"),
+            move |request, body| Arc::clone(&query).query(request, body),
+        )
+        .takes(JSON, any("The question")),
+        Route::new(
+            post("/groups/{name}/watch"),
+            (
+                "watch",
+                "Sends the answer to a question whenever it changes",
+            ),
+            move |request, body| Arc::clone(&watch).watch(request, Some(body)),
+        )
+        .takes(JSON, any("The question"))
+        .returns(EVENTS),
+        Route::new(
+            (Method::GET, "/groups/{name}/watch", Role::Caller),
+            ("listen", "Like `watch`, for an EventSource"),
+            move |request, _| Arc::clone(&listen).watch(request, None),
+        )
+        .parameter(
+            ("query", "question", false),
+            "string",
+            "The question as JSON. Default: null",
+        )
+        .returns(EVENTS),
+    ]
+}
+
+fn key_in(headers: &HeaderMap) -> Result<Option<Key>, Error> {
+    let first = headers.get(AGE).map(|age| {
+        let age = age.to_str().ok().and_then(|it| it.parse().ok());
+        let first = age.and_then(|it| Instant::now().checked_sub(Duration::from_millis(it)));
+        first.ok_or_else(|| Error::invalid(format!("`{AGE}` must be a number of milliseconds")))
+    });
+    match (headers.get(KEY), first.transpose()?) {
+        (Some(key), first) => Ok(Some(Key(Bytes::copy_from_slice(key.as_bytes()), first))),
+        (None, Some(_)) => Err(Error::invalid(format!("a repetition needs `{KEY}`"))),
+        (None, None) => Ok(None),
+    }
+}
+
+fn question_in(request: &Parts) -> Result<Encoded, Error> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Given {
+        question: Option<String>,
+    }
+    let given = Query::<Given>::try_from_uri(&request.uri);
+    let given = given.map_err(|it| Error::invalid(it.body_text()))?.0;
+    Ok(Encoded(
+        Format::Json,
+        given.question.map_or("null".into(), Bytes::from),
+    ))
+}
+
+fn event(format: Format, answer: Result<Vec<u8>, Error>) -> Event {
+    match (answer, format) {
+        (Ok(answer), Format::Json) => Event::default().data(String::from_utf8_lossy(&answer)),
+        (Ok(answer), Format::MessagePack) => Event::default().data(BASE64_STANDARD.encode(answer)),
+        (Err(error), _) => Event::default()
+            .event("problem")
+            .data(error.unapplied().to_json()),
+    }
+}
+
+impl Calls {
+    async fn in_time<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let late = |_| {
+            let text = "the group has not answered in time. Try another host, or check `almadiactl health`";
+            Error::unavailable(text).maybe_applied(true)
+        };
+        tokio::time::timeout(self.limits.timeout, work)
+            .await
+            .map_err(late)?
+    }
+
+    async fn call(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
+        let (name, key) = (group_name(&mut request).await?, &key_in(&request.headers)?);
+        let command = &Encoded::read(&request.headers, body, &self.limits).await?;
+        let call =
+            self.services.with_group(
+                &name,
+                |it| async move { it.call(command, key.as_ref()).await },
+            );
+        Ok((
+            [(CONTENT_TYPE, command.0.content_type())],
+            self.in_time(call).await?,
+        )
+            .into_response())
+    }
+
+    async fn query(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
+        let name = group_name(&mut request).await?;
+        let question = &Encoded::read(&request.headers, body, &self.limits).await?;
+        let query = self
+            .services
+            .with_group(&name, |it| async move { it.query(question).await });
+        let answer = self.in_time(query).await.map_err(Error::unapplied)?;
+        Ok(([(CONTENT_TYPE, question.0.content_type())], answer).into_response())
+    }
+
+    /// The response begins only with the first answer, so that an early error has its status. A later one is the last event.
+    async fn watch(self: Arc<Self>, mut request: Parts, body: Option<Body>) -> Outcome {
+        let full = |_| {
+            Error::unavailable(
+                "this host has too many watches. Use another host, or raise `limits.watches`",
+            )
+        };
+        let permit = Arc::clone(&self.watches)
+            .try_acquire_owned()
+            .map_err(full)?;
+        let name = group_name(&mut request).await?;
+        let question = &match body {
+            Some(body) => Encoded::read(&request.headers, body, &self.limits).await?,
+            None => question_in(&request)?,
+        };
+        let begin = self.services.with_group(&name, |group| async move {
+            let mut answers = group.watch(question)?;
+            Ok((answers.next().await.transpose()?, answers))
+        });
+        let (first, later) = self.in_time(begin).await.map_err(Error::unapplied)?;
+        let (format, answers) = (question.0, stream::iter(first.map(Ok)).chain(later));
+        let events = stream::unfold(Some((answers, permit)), move |running| async move {
+            let (mut answers, permit) = running?;
+            let answer = answers.next().await?;
+            let rest = answer.is_ok().then_some((answers, permit));
+            Some((Ok::<_, Infallible>(event(format, answer)), rest))
+        });
+        let keep_alive = KeepAlive::new().interval(Duration::from_secs(KEEP_ALIVE_SECONDS));
+        Ok(Sse::new(events).keep_alive(keep_alive).into_response())
+    }
+}

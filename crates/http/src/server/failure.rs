@@ -1,0 +1,155 @@
+//! The responses for errors.
+
+use almadia_host::{BackupError, CallError, PlacementError, ReadError, RecoveryError, WriteError};
+use axum::http::StatusCode;
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::response::{AppendHeaders, IntoResponse, Response};
+use serde::Serialize;
+
+use crate::error::{Error, ErrorKind};
+
+pub(super) const PROBLEM: &str = "application/problem+json";
+
+#[derive(Serialize)]
+struct Problem<'a> {
+    title: Option<&'a str>,
+    status: u16,
+    #[serde(flatten)]
+    error: &'a Error,
+}
+
+impl Error {
+    pub(super) const fn status(&self) -> StatusCode {
+        match self.kind() {
+            ErrorKind::Invalid => StatusCode::BAD_REQUEST,
+            ErrorKind::Unauthorized => StatusCode::UNAUTHORIZED,
+            ErrorKind::Forbidden => StatusCode::FORBIDDEN,
+            ErrorKind::NotFound => StatusCode::NOT_FOUND,
+            ErrorKind::WrongMethod => StatusCode::METHOD_NOT_ALLOWED,
+            ErrorKind::TooSlow => StatusCode::REQUEST_TIMEOUT,
+            ErrorKind::Conflict => StatusCode::CONFLICT,
+            ErrorKind::KeyForgotten => StatusCode::GONE,
+            ErrorKind::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            ErrorKind::WrongFormat => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            ErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            ErrorKind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
+        }
+    }
+
+    pub(super) fn to_json(&self) -> String {
+        let problem = Problem {
+            title: self.status().canonical_reason(),
+            status: self.status().as_u16(),
+            error: self,
+        };
+        serde_json::to_string(&problem).unwrap_or_default()
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let further: &[_] = match self.status() {
+            StatusCode::UNAUTHORIZED => &[
+                (WWW_AUTHENTICATE, "Bearer"),
+                (WWW_AUTHENTICATE, "Basic realm=\"almadia\""),
+            ],
+            StatusCode::SERVICE_UNAVAILABLE => &[(RETRY_AFTER, "1")],
+            _ => &[],
+        };
+        let headers = ([(CONTENT_TYPE, PROBLEM)], AppendHeaders(further.to_vec()));
+        (self.status(), headers, self.to_json() + "\n").into_response()
+    }
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the errors of the host can grow"
+)]
+impl From<WriteError> for Error {
+    fn from(error: WriteError) -> Self {
+        let kind = match error {
+            WriteError::TooLarge(_) => ErrorKind::TooLarge,
+            WriteError::GroupDeleted | WriteError::NoSuchGroup => ErrorKind::NotFound,
+            WriteError::NoSuchMember
+            | WriteError::AlreadyMember
+            | WriteError::Cancelled
+            | WriteError::NeedsUpgrade
+            | WriteError::NotCompared
+            | WriteError::TooFewHosts => ErrorKind::Conflict,
+            _ => ErrorKind::Unavailable,
+        };
+        Self::new(kind, error).maybe_applied(error.may_be_applied())
+    }
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the errors of the host can grow"
+)]
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        let kind = match error {
+            CallError::Write(error) => return error.into(),
+            CallError::Command(_) | CallError::Key => ErrorKind::Invalid,
+            CallError::NeedsVersion(_) | CallError::OtherCommand => ErrorKind::Conflict,
+            CallError::KeyForgotten => ErrorKind::KeyForgotten,
+            _ => ErrorKind::Failed,
+        };
+        Self::new(kind, &error).maybe_applied(error.may_be_applied())
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        Self::unavailable(error)
+    }
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the errors of the host can grow"
+)]
+impl From<PlacementError> for Error {
+    fn from(error: PlacementError) -> Self {
+        let (kind, may_be_applied) = match error {
+            PlacementError::NoSuchGroup(name) => return no_group(&name),
+            PlacementError::Recovery(error) => return error.into(),
+            PlacementError::NotEnabled => {
+                let text = "this cluster has no placed groups yet. Create one with `almadiactl group create`";
+                return Self::new(ErrorKind::NotFound, text);
+            }
+            PlacementError::Name | PlacementError::Backup(_) => (ErrorKind::Invalid, false),
+            PlacementError::Stopped | PlacementError::TimedOut => (ErrorKind::Unavailable, true),
+            PlacementError::Read(_) => (ErrorKind::Unavailable, false),
+            PlacementError::Machine(_) => (ErrorKind::Failed, false),
+            PlacementError::Superseded => (ErrorKind::Conflict, true),
+            _ => (ErrorKind::Conflict, false),
+        };
+        Self::new(kind, error).maybe_applied(may_be_applied)
+    }
+}
+
+impl From<RecoveryError> for Error {
+    fn from(error: RecoveryError) -> Self {
+        match matches!(error, RecoveryError::Stopped | RecoveryError::TimedOut) {
+            true => Self::unavailable(error),
+            false => Self::new(ErrorKind::Conflict, error),
+        }
+    }
+}
+
+impl From<BackupError> for Error {
+    fn from(error: BackupError) -> Self {
+        match matches!(error, BackupError::Stopped) {
+            true => Self::unavailable(error),
+            false => Self::new(ErrorKind::Conflict, error),
+        }
+    }
+}
+
+pub(super) fn no_group(name: &str) -> Error {
+    let text = format!(
+        "there is no group {name:?}. An operator can create it with `almadiactl group create`"
+    );
+    Error::new(ErrorKind::NotFound, text)
+}

@@ -1,0 +1,106 @@
+//! The routes for probes, for Prometheus, and for a browser.
+
+use std::future::ready;
+use std::time::Duration;
+
+use almadia_host::{Machine, Replicated, State, Status};
+use axum::http::Method;
+use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
+use axum::response::IntoResponse;
+
+use super::access::Role;
+use super::routes::{Outcome, Route};
+use crate::MAP_SCRIPT;
+use crate::error::{Error, ErrorKind};
+use crate::metrics::Metrics;
+
+const TEXT: &str = "text/plain";
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// The page loads nothing, calls only this host, and must not appear in a frame.
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
+                      img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+const READY_TIME: Duration = Duration::from_secs(2);
+/// A host updates its status 20 times in each election timeout.
+const STALE_TIME: Duration = Duration::from_secs(30);
+
+/// Returns why only a restart can help a host.
+pub(super) fn why_dead(status: &Status) -> Option<String> {
+    match matches!(
+        status.state,
+        State::Waiting(_) | State::Running | State::Paused(_)
+    ) {
+        true => (status.updated.elapsed() > STALE_TIME).then(|| "the host is stuck".to_owned()),
+        false => Some(status.state.to_string()),
+    }
+}
+
+/// A probe can be open to all, so it does not name its reasons.
+fn verdict(is_good: bool) -> Outcome {
+    match is_good {
+        true => Ok("ok\n".into_response()),
+        false => Err(Error::unavailable("no")),
+    }
+}
+
+pub(super) fn probes<M: Machine>(host: &Replicated<M>) -> Vec<Route> {
+    let (live, host) = (host.clone(), host.with_timeout(READY_TIME));
+    vec![
+        Route::new(
+            (Method::GET, "/live", Role::Probe),
+            ("live", "Fails if this host has stopped, or is stuck"),
+            move |_, _| ready(verdict(why_dead(&live.status()).is_none())),
+        )
+        .returns(TEXT),
+        Route::new(
+            (Method::GET, "/ready", Role::Probe),
+            ("ready", "Fails unless this host takes part in its cluster, and has caught up with the first group"),
+            move |_, _| {
+                let host = host.clone();
+                async move { verdict(host.ready().await.is_ok()) }
+            },
+        )
+        .returns(TEXT),
+    ]
+}
+
+fn metrics() -> Outcome {
+    let other = || {
+        Error::new(
+            ErrorKind::NotFound,
+            "this program has its own recorder for metrics",
+        )
+    };
+    let text = Metrics::global().ok_or_else(other)?.to_string();
+    Ok(([(CONTENT_TYPE, OPEN_METRICS)], text).into_response())
+}
+
+fn page() -> Outcome {
+    let headers = [
+        (CONTENT_TYPE, "text/html; charset=utf-8"),
+        (CONTENT_SECURITY_POLICY, POLICY),
+    ];
+    Ok((
+        headers,
+        include_str!("page.html").replace("/* MAP */", MAP_SCRIPT),
+    )
+        .into_response())
+}
+
+pub(super) fn pages() -> Vec<Route> {
+    let get = |path| (Method::GET, path, Role::Operator);
+    vec![
+        Route::new(
+            get("/"),
+            ("page", "Shows the hosts, the groups and the problems"),
+            |_, _| ready(page()),
+        )
+        .returns("text/html"),
+        Route::new(
+            get("/metrics"),
+            ("metrics", "Returns the metrics for Prometheus"),
+            |_, _| ready(metrics()),
+        )
+        .returns(TEXT),
+    ]
+}

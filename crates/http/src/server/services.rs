@@ -1,0 +1,243 @@
+//! The groups that callers can reach, without their types.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use almadia_host::{
+    Placeable, Placed, Placement, PlacementError, Policy, Served, Service, ServiceHandle,
+    Verification, Watch,
+};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt};
+use parking_lot::RwLock;
+
+use super::failure::no_group;
+use super::format::{Encoded, Format};
+use crate::error::{Error, ErrorKind};
+
+/// The number of handles of placed groups that a server keeps. Finding a handle asks the catalog.
+const MAX_KEPT: usize = 200_000;
+
+type Pending<'a, T> = BoxFuture<'a, Result<T, Error>>;
+pub(super) type Answers = BoxStream<'static, Result<Vec<u8>, Error>>;
+
+/// The key of a call. A repetition also has the time of the first attempt.
+pub(super) struct Key(pub(super) Bytes, pub(super) Option<Instant>);
+
+pub(super) trait Group: Send + Sync {
+    fn call<'a>(&'a self, command: &'a Encoded, key: Option<&'a Key>) -> Pending<'a, Vec<u8>>;
+    fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>>;
+    fn watch(&self, question: &Encoded) -> Result<Answers, Error>;
+    fn verify(&self) -> Pending<'_, Verification>;
+}
+
+struct Exposed<H, S: Service> {
+    handle: H,
+    is_public: fn(&S::Command) -> bool,
+}
+
+fn answers<S>(watch: Watch<Served<S>>, format: Format) -> Answers
+where
+    S: Service + Placeable<Answer: Send>,
+{
+    let next = move |mut watch: Watch<_>| async move {
+        let answer = watch.next().await.map_err(Error::from);
+        Some((answer.and_then(|it| format.encode(&it)), watch))
+    };
+    stream::unfold(watch, next).boxed()
+}
+
+/// Both handles have methods with these names.
+macro_rules! group {
+    ($handle:ty) => {
+        impl<S> Group for Exposed<$handle, S>
+        where
+            S: Service + Placeable<Question: Send, Answer: Send>,
+        {
+            fn call<'a>(
+                &'a self,
+                encoded: &'a Encoded,
+                key: Option<&'a Key>,
+            ) -> Pending<'a, Vec<u8>> {
+                Box::pin(async move {
+                    let (handle, command) = (&self.handle, encoded.decode()?);
+                    if !(self.is_public)(&command) {
+                        return Err(Error::new(
+                            ErrorKind::Forbidden,
+                            "callers may not send this command",
+                        ));
+                    }
+                    let reply = match key {
+                        Some(&Key(ref key, Some(first))) => {
+                            handle.call_again(key, command, first).await
+                        }
+                        Some(Key(key, None)) => handle.call_once(key, command).await,
+                        None => handle.call(command).await,
+                    };
+                    encoded
+                        .0
+                        .encode(&reply?)
+                        .map_err(|it| it.maybe_applied(true))
+                })
+            }
+
+            fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>> {
+                Box::pin(async {
+                    question
+                        .0
+                        .encode(&self.handle.query(question.decode()?).await?)
+                })
+            }
+
+            fn watch(&self, question: &Encoded) -> Result<Answers, Error> {
+                Ok(answers(self.handle.watch(question.decode()?), question.0))
+            }
+
+            fn verify(&self) -> Pending<'_, Verification> {
+                Box::pin(async { Ok(self.handle.verify().await?) })
+            }
+        }
+    };
+}
+
+group!(Placed<Served<S>>);
+group!(ServiceHandle<S>);
+
+/// What a kind does with a name.
+enum Task {
+    Find,
+    Create(Policy),
+    Restore(Policy, PathBuf),
+}
+
+type Found = Result<Arc<dyn Group>, PlacementError>;
+type Kind = Arc<dyn Fn(Task, String) -> BoxFuture<'static, Found> + Send + Sync>;
+
+#[derive(Clone)]
+pub(super) struct Services {
+    placement: Placement,
+    kinds: Vec<(String, Kind)>,
+    unplaced: HashMap<String, Arc<dyn Group>>,
+    kept: Arc<RwLock<HashMap<String, Arc<dyn Group>>>>,
+}
+
+impl Services {
+    pub(super) fn new(placement: Placement) -> Self {
+        Self {
+            placement,
+            kinds: Vec::new(),
+            unplaced: HashMap::new(),
+            kept: Arc::default(),
+        }
+    }
+
+    pub(super) fn add<S>(
+        &mut self,
+        name: String,
+        handle: ServiceHandle<S>,
+        is_public: fn(&S::Command) -> bool,
+    ) where
+        S: Service + Placeable<Question: Send, Answer: Send>,
+    {
+        let group = Exposed::<_, S> { handle, is_public };
+        self.unplaced.insert(name, Arc::new(group));
+    }
+
+    pub(super) fn add_kind<S>(&mut self, name: String, is_public: fn(&S::Command) -> bool)
+    where
+        S: Service + Placeable<Question: Send, Answer: Send>,
+    {
+        let own = Arc::new((self.placement.clone(), name.clone()));
+        let kind = move |task, name: String| {
+            let own = Arc::clone(&own);
+            async move {
+                let (placement, kind) = &*own;
+                let handle: Placed<Served<S>> = match task {
+                    Task::Find => placement.group_of_kind(kind, &name).await,
+                    Task::Create(policy) => placement.create(kind, &name, policy).await,
+                    Task::Restore(policy, file) => {
+                        placement.restore(kind, &name, policy, file).await
+                    }
+                }?;
+                Ok(Arc::new(Exposed::<_, S> { handle, is_public }) as _)
+            }
+            .boxed()
+        };
+        self.kinds.retain(|it| it.0 != name);
+        self.kinds.push((name, Arc::new(kind)));
+    }
+
+    /// Returns an error if the host lacks a kind, or has it with another type. A search reports this before it waits for anything.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        let is_wrong = |it: &_| {
+            matches!(
+                it,
+                PlacementError::UnknownKind(_) | PlacementError::OtherType(..)
+            )
+        };
+        let searches = self.kinds.iter().map(|it| it.1(Task::Find, String::new()));
+        let mut errors = searches.filter_map(|it| it.now_or_never()?.err());
+        errors
+            .find(is_wrong)
+            .map_or(Ok(()), |it| Err(Error::invalid(it)))
+    }
+
+    async fn find(&self, name: &str) -> Result<Arc<dyn Group>, Error> {
+        for (_, kind) in &self.kinds {
+            match kind(Task::Find, name.to_owned()).await {
+                Ok(group) => {
+                    let mut kept = self.kept.write();
+                    if kept.len() >= MAX_KEPT {
+                        kept.clear();
+                    }
+                    kept.insert(name.to_owned(), Arc::clone(&group));
+                    return Ok(group);
+                }
+                Err(PlacementError::NoSuchGroup(_) | PlacementError::NotEnabled) => {}
+                Err(error) => return Err(Error::from(error).unapplied()),
+            }
+        }
+        Err(no_group(name))
+    }
+
+    /// Calls `work` with a group. If a kept handle belongs to a deleted group, calls it again with the current group of this name.
+    pub(super) async fn with_group<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        name: &str,
+        work: impl Fn(Arc<dyn Group>) -> F,
+    ) -> Result<T, Error> {
+        let known = self.unplaced.get(name).cloned();
+        if let Some(group) = known.or_else(|| self.kept.read().get(name).cloned()) {
+            match work(group).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => self.kept.write().remove(name),
+                result => return result,
+            };
+        }
+        work(self.find(name).await?).await
+    }
+
+    /// Creates a group, or restores it from a file. The first group enables placement.
+    pub(super) async fn create(
+        &self,
+        (kind, name): (&str, String),
+        policy: Policy,
+        backup: Option<PathBuf>,
+    ) -> Result<(), Error> {
+        let Some((_, kind)) = self.kinds.iter().find(|it| it.0 == kind) else {
+            let known = Vec::from_iter(self.kinds.iter().map(|it| &it.0));
+            return Err(Error::invalid(format!(
+                "the API has no kind {kind:?}, but only {known:?}"
+            )));
+        };
+        self.placement.enable().await?;
+        let task = match backup {
+            Some(file) => Task::Restore(policy, file),
+            None => Task::Create(policy),
+        };
+        Ok(kind(task, name).await.map(drop)?)
+    }
+}

@@ -1,0 +1,100 @@
+//! The file with the settings of one process, and a cluster on one machine.
+
+use std::path::Path;
+use std::process::{Child, Command};
+use std::{env, fs};
+
+use almadia_host::Config;
+use serde::Deserialize;
+
+use super::config::ServerConfig;
+use crate::error::Error;
+use crate::files::{failure, read_text};
+
+const USAGE: &str = "pass a file with settings, or --local for three hosts on this machine";
+
+/// The settings of one process: a TOML file with the tables `host` and `http`.
+///
+/// ```toml
+/// [host]
+/// name = "a"
+/// directory = "data/a"
+/// listen = "127.0.0.1:7001"
+/// cluster = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
+///
+/// [http]
+/// listen = "127.0.0.1:8001"
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The settings for [`Host::from_config`](almadia_host::Host::from_config).
+    pub host: Config,
+    /// The settings for [`Api::serve`](crate::Api::serve).
+    pub http: ServerConfig,
+}
+
+impl Settings {
+    /// Reads a file in UTF-8 or UTF-16. Its paths are relative to the current directory.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be read, or has a wrong or an unknown setting.
+    pub fn read(path: impl AsRef<Path>) -> Result<Self, Error> {
+        let path = path.as_ref();
+        toml::from_str(&read_text(path)?).map_err(|it| failure(path, it))
+    }
+
+    /// Reads the file that the only argument of the program names.
+    ///
+    /// With the argument `--local`, this starts three hosts on this machine, waits for them, and **ends the process**. It runs the program
+    /// with `data/a.toml`, `data/b.toml` and `data/c.toml`, and creates the files that are missing. The hosts listen on the ports 7001 to
+    /// 7003, and serve HTTP on 8001 to 8003. The variable `PORT` replaces 7000.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`read`](Self::read). Also if the arguments are wrong, or a process cannot be started.
+    pub fn from_arguments() -> Result<Self, Error> {
+        match &Vec::from_iter(env::args_os().skip(1))[..] {
+            [argument] if argument == "--local" => std::process::exit(run_three()?),
+            [path] if !path.as_encoded_bytes().starts_with(b"-") => Self::read(path),
+            _ => Err(Error::invalid(USAGE)),
+        }
+    }
+}
+
+/// Returns the exit code.
+fn run_three() -> Result<i32, Error> {
+    let port = env::var("PORT").map_or(Some(7000), |it| it.trim().parse::<u16>().ok());
+    let port = port.filter(|&it| it <= 64_000);
+    let port = port.ok_or_else(|| Error::invalid("PORT must be a number up to 64000"))?;
+    let cluster = [1, 2, 3].map(|it| format!("127.0.0.1:{}", port + it));
+    let mut processes = Vec::new();
+    for ((name, listen), http) in ["a", "b", "c"].into_iter().zip(&cluster).zip(port + 1001..) {
+        let path = Path::new("data").join(format!("{name}.toml"));
+        let text = format!(
+            "[host]\nname = \"{name}\"\ndirectory = \"data/{name}\"\nlisten = \"{listen}\"\ncluster = {cluster:?}\n\n\
+             [http]\nlisten = \"127.0.0.1:{http}\"\n"
+        );
+        if !path.exists() {
+            let written = fs::create_dir_all("data").and_then(|()| fs::write(&path, text));
+            written.map_err(|it| failure(&path, it))?;
+        }
+        let address = Settings::read(&path)?.http.listen;
+        let process = env::current_exe().and_then(|it| Command::new(it).arg(&path).spawn());
+        let process = process.map_err(|it| failure(&path, it))?;
+        println!(
+            "{}: process {}, http://{address}",
+            path.display(),
+            process.id()
+        );
+        processes.push(process);
+    }
+    let has_failed = |it: &mut Child| !it.wait().is_ok_and(|it| it.success());
+    Ok(processes
+        .iter_mut()
+        .map(has_failed)
+        .max()
+        .map_or(0, i32::from))
+}

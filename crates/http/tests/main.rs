@@ -1,0 +1,10 @@
+//! The tests of `almadia-http`. They all use the wallet of the example.
+
+mod access;
+mod calls;
+mod exactly_once;
+mod operating;
+mod processes;
+mod single;
+#[path = "../examples/wallet/wallet.rs"]
+mod wallet;

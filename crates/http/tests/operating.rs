@@ -1,0 +1,221 @@
+//! The life of a cluster under load, with real processes and only `almadiactl`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use almadia_http::Client;
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+use crate::processes::Cluster;
+use crate::wallet::{Answer, Command, Question, Reply, Transfer, Wallet};
+
+const TENANTS: [&str; 4] = ["t0", "t1", "t2", "t3"];
+const DEPOSIT: u64 = 1000;
+
+/// Sends money around, and sets holds that expire. Returns the number of its commands.
+async fn load(client: Client, is_over: Arc<AtomicBool>) -> usize {
+    for number in 0.. {
+        let (to, amount) = (TENANTS[number / 4 % 4].to_owned(), 1 + number as u64 % 7);
+        let command = match number % 11 {
+            0 => Command::Hold {
+                name: number.to_string(),
+                amount,
+                seconds: 1,
+            },
+            _ => Command::Transfer(Transfer { to, amount }),
+        };
+        client
+            .group::<Wallet>(TENANTS[number % 4])
+            .call(command)
+            .await
+            .unwrap();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        if is_over.load(Relaxed) {
+            return number;
+        }
+    }
+    unreachable!("the load ends")
+}
+
+/// Waits until no money is held or on its way, and returns the sum.
+async fn settled_money(client: &Client) -> u64 {
+    let start = Instant::now();
+    // Without new transfers, nothing changes after the first of two calm rounds.
+    let (mut calm_rounds, mut sum) = (0, 0);
+    while calm_rounds < 2 {
+        assert!(
+            start.elapsed() < Duration::from_secs(120),
+            "money stays on its way"
+        );
+        (calm_rounds, sum) = (calm_rounds + 1, 0);
+        for tenant in TENANTS {
+            match client
+                .group::<Wallet>(tenant)
+                .query(Question::Balance)
+                .await
+                .unwrap()
+            {
+                Answer::Balance {
+                    free,
+                    held: 0,
+                    on_its_way: 0,
+                } => sum += free,
+                Answer::Balance { .. } | Answer::Feed(_) => calm_rounds = 0,
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    sum
+}
+
+struct Life {
+    cluster: Cluster,
+    runtime: Runtime,
+}
+
+impl Life {
+    fn version(&self) -> u32 {
+        let group = self.cluster.client().group::<Wallet>(TENANTS[0]);
+        match self
+            .runtime
+            .block_on(group.call(Command::Deposit(0)))
+            .unwrap()
+        {
+            Reply::Free(_) => 1,
+            Reply::Refused(_) => 2,
+        }
+    }
+
+    fn money(&self, cluster: &Cluster) -> u64 {
+        self.runtime.block_on(settled_money(&cluster.client()))
+    }
+
+    fn begin_load(&self, is_over: &Arc<AtomicBool>) -> JoinHandle<usize> {
+        let client = self.cluster.client();
+        for tenant in TENANTS {
+            self.cluster
+                .ctl("ab", &format!("group create wallet {tenant}"));
+            let group = client.group::<Wallet>(tenant);
+            self.runtime
+                .block_on(group.call(Command::Deposit(DEPOSIT)))
+                .unwrap();
+        }
+        self.runtime.spawn(load(client, Arc::clone(is_over)))
+    }
+
+    fn replace_a_by_d(&mut self) {
+        let cluster = &mut self.cluster;
+        cluster.start('d', false);
+        cluster.ctl("abc", "member add d");
+        let (code, _, messages) = cluster.try_ctl("b", "member drain a");
+        assert!(code == 3 && messages.contains("--yes"), "{messages}");
+        cluster.ctl("b", "member drain a --yes");
+        cluster.kill('a');
+        cluster.wait_for("bcd", "health");
+        assert_eq!(
+            cluster.json("ab", "group show t0")["replicas"],
+            serde_json::json!(["b", "c", "d"])
+        );
+        assert_eq!(cluster.try_ctl("b", "can-stop b,c").0, 1);
+        assert_eq!(cluster.try_ctl("a", "status").0, 4);
+    }
+
+    fn install(&mut self, is_new: bool) {
+        for name in "bcd".chars() {
+            let (cluster, own) = (&mut self.cluster, &name.to_string());
+            cluster.wait_for(own, "stop --yes");
+            cluster.wait_for_end(name);
+            cluster.start(name, is_new);
+            cluster.wait_for(own, "ready");
+        }
+    }
+
+    fn upgrade(&mut self) {
+        self.cluster.ctl("bcd", "upgrade hold 1");
+        self.install(true);
+        self.cluster.wait_for_text("b", "status", "notice: ");
+        thread::sleep(Duration::from_secs(2));
+        assert_eq!(self.version(), 1);
+        self.install(false);
+        self.install(true);
+        assert_eq!(self.version(), 1);
+        self.cluster.ctl("bcd", "upgrade finish --yes");
+        let start = Instant::now();
+        while self.version() == 1 {
+            assert!(
+                start.elapsed() < Duration::from_secs(120),
+                "{}",
+                self.cluster.ctl("bcd", "status")
+            );
+            thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn restore_elsewhere(&self, backup: &Path) {
+        let mut other = Cluster::new("xyz");
+        for name in "xyz".chars() {
+            other.kill(name);
+            other.start(name, true);
+        }
+        other.wait_for("xyz", "health");
+        let restore = format!("restore {}", backup.display());
+        assert_eq!(other.json("x", &restore)["restored"], TENANTS.len());
+        assert_eq!(other.try_ctl("x", &restore).0, 3);
+        assert_eq!(self.money(&other), 4 * DEPOSIT);
+    }
+
+    fn lose_majority(&mut self) {
+        self.cluster.kill('c');
+        self.cluster.kill('d');
+        let (code, _, plan) = self.cluster.try_ctl("b", "recover --lost c,d");
+        assert!(
+            code == 3 && plan.contains("group \"t0\" continues from host b"),
+            "{plan}"
+        );
+        self.cluster.ctl("b", "recover --lost c,d --yes");
+        assert_eq!(self.money(&self.cluster), 4 * DEPOSIT);
+    }
+
+    fn inspect_lost_host(&self) {
+        let files = || {
+            let all = fs::read_dir(self.cluster.path("c"))
+                .unwrap()
+                .map(|it| it.unwrap().path());
+            BTreeMap::<PathBuf, _>::from_iter(all.map(|it| (it.clone(), fs::read(it).unwrap())))
+        };
+        let before = files();
+        assert!(
+            self.cluster
+                .ctl("b", "inspect c")
+                .contains("group \"t3\": term")
+        );
+        assert!(files() == before, "the directory has changed");
+    }
+}
+
+#[test]
+fn an_operator_runs_the_wallet_through_its_life() {
+    let (cluster, runtime, is_over) = (
+        Cluster::new("abcd"),
+        Runtime::new().unwrap(),
+        Arc::default(),
+    );
+    let mut life = Life { cluster, runtime };
+    let load = life.begin_load(&is_over);
+    life.replace_a_by_d();
+    life.upgrade();
+    life.cluster.ctl("b", "backup monday.backup");
+    life.cluster.wait_for("bcd", "verify");
+    is_over.store(true, Relaxed);
+    assert!(life.runtime.block_on(load).unwrap() > 50);
+    assert_eq!(life.money(&life.cluster), 4 * DEPOSIT);
+
+    life.restore_elsewhere(&life.cluster.path("monday.backup"));
+    life.lose_majority();
+    life.inspect_lost_host();
+}
