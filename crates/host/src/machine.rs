@@ -36,7 +36,7 @@ pub(crate) use self::callers::{
     Caller, Callers, Delivery, QUEUE_BYTES, Reader, WRITE_BYTES, Waiter, answer,
 };
 pub(crate) use self::command::{
-    Decoded, LogCommand, child_in, is_routed, is_thaw, is_write, reset_in,
+    Decoded, LogCommand, child_in, is_routed, is_thaw, is_write, reset_in, written_data,
 };
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
 pub(crate) use self::group_file::GroupFile;

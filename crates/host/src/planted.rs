@@ -109,6 +109,8 @@ pub(crate) enum Fault {
     ServiceDivergedStarts,
     ServiceRenamedField,
     ServiceFirstState,
+    ServiceLateCall,
+    ServiceLineage,
     ServiceUnreadLog,
     ServiceKindIgnored,
     ServiceHistoryReplaced,

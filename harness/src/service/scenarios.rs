@@ -265,6 +265,7 @@ scenarios! {
     upgrades::a_split_needs_the_version_of_its_commands: Upgrade, SERVICE;
     upgrades::an_upgraded_host_receives_the_child_that_it_has_missed: Upgrade, SERVICE;
     keys::keys_are_kept_for_their_time: Services(Upgrade::None), SERVICE;
+    keys::an_abandoned_call_does_not_outlast_its_key: Services(Upgrade::None), SERVICE;
     keys::keys_stay_within_their_memory: Services(Upgrade::None), SERVICE;
 }
 

@@ -107,6 +107,8 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-digest-ignored", "different digests count as equal", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-reads", "a diverged replica can be read", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-starts", "a diverged replica starts again", Scenario("a_replica_with_other_replies_stops")),
+    ("service-late-call", "a host sends an abandoned call after the time of its key", Scenario("an_abandoned_call_does_not_outlast_its_key")),
+    ("service-lineage", "the id of an effect depends only on its index and its time", Scenario("effects_of_two_groups_have_other_ids")),
     // An upgrade loses no value.
     ("service-renamed-field", "an old program ignores a renamed field", Test("the_simulator_finds_a_renamed_command_that_is_not_declared")),
     ("service-first-state", "a replica keeps its own first state", Runs(SERVICES, 0)),

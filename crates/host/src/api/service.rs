@@ -70,6 +70,7 @@ impl<S: Service> ServiceHandle<S> {
     /// any host, even if their command differs. So a client can repeat a call after any error.
     ///
     /// The key is a request id of the client, with 1 to 1,024 bytes. [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept.
+    /// If you drop the future, this host soon stops sending the command, so that it cannot arrive after that time.
     ///
     /// # Errors
     ///

@@ -411,6 +411,7 @@ impl RunningGroup {
         if self.readers.is_empty() && !self.raft.has_writes() || self.is_machine_stuck() {
             self.served = now;
         }
+        self.drop_abandoned_calls();
         let full_for = |ticks| self.full_since.is_some_and(|since| now - since >= ticks);
         if full_for(ELECTION_TICKS) {
             // The remaining writes may have to wait for a long time.

@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::machine::{MAX_UNFINISHED, Origin, RequestId, is_write};
-use crate::node::tuning::{FIRST_PATIENCE, MAX_PATIENCE};
+use crate::machine::{MAX_UNFINISHED, Origin, RequestId, is_write, written_data};
+use crate::node::tuning::{ELECTION_TICKS, FIRST_PATIENCE, MAX_PATIENCE};
 use crate::small::grow_queue;
 
 /// Writes that have no result yet.
@@ -161,6 +161,20 @@ impl Writes {
         self.oldest = self.numbers().end;
         self.commands.clear();
         self.rewind();
+    }
+
+    /// Drops the writes of users for which `is_dropped` returns true, if the oldest write has waited for an election timeout.
+    pub(super) fn drop_late(&mut self, now: u64, is_dropped: impl Fn(u64, &[u8]) -> bool) {
+        if now - self.since < ELECTION_TICKS {
+            return;
+        }
+        for number in self.numbers() {
+            let write = self.get(number).filter(|it| is_write(it));
+            if write.is_some_and(|it| is_dropped(number, written_data(it))) {
+                // The remaining writes have waited just as long.
+                self.finish(self.id(number), self.since);
+            }
+        }
     }
 
     /// Sends all unfinished writes again if the oldest one has waited for too long.

@@ -58,6 +58,15 @@ struct Waiting {
     callers: VecDeque<Option<Caller>>,
 }
 
+impl Waiting {
+    fn trim(&mut self) {
+        while let Some(None) = self.callers.front() {
+            self.callers.pop_front();
+            self.first += 1;
+        }
+    }
+}
+
 impl Callers {
     pub(crate) fn new(origin: Origin) -> Self {
         Self {
@@ -95,6 +104,19 @@ impl Callers {
         self.waiting.lock().callers.iter().flatten().count()
     }
 
+    /// Returns whether no caller waits for a write. Then forgets that write.
+    pub(crate) fn release_abandoned(&self, number: u64) -> bool {
+        let mut waiting = self.waiting.lock();
+        let position = number.checked_sub(waiting.first);
+        let Some(caller) = position.and_then(|it| waiting.callers.get_mut(it as usize)) else {
+            return true;
+        };
+        caller.take_if(|it| it.result.is_closed());
+        let is_abandoned = caller.is_none();
+        waiting.trim();
+        is_abandoned
+    }
+
     /// Removes the callers of these applied writes from `waiting`. Returns each removed caller with its result. Pass
     /// these pairs to [`answer`].
     pub(crate) fn take(&self, writes: &[Applied]) -> Vec<(Caller, Option<Bytes>)> {
@@ -108,10 +130,7 @@ impl Callers {
             if let Some(caller) = caller.and_then(Option::take) {
                 taken.push((caller, write.result.clone()));
             }
-            while let Some(None) = waiting.callers.front() {
-                waiting.callers.pop_front();
-                waiting.first += 1;
-            }
+            waiting.trim();
         }
         taken
     }

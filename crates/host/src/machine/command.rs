@@ -85,7 +85,7 @@ pub(crate) fn is_write(command: &[u8]) -> bool {
 }
 
 /// Returns the part of a valid write that the state machine receives.
-pub(super) fn written_data(command: &[u8]) -> &[u8] {
+pub(crate) fn written_data(command: &[u8]) -> &[u8] {
     &command[HEADER_BYTES..]
 }
 

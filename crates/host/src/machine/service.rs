@@ -75,6 +75,8 @@ pub type IsSame = Arc<dyn Fn(CheckKind, &[u8], &[u8], bool) -> Option<bool> + Se
 
 type NeedsVersion = Arc<dyn Fn(&[u8]) -> u32 + Send + Sync>;
 
+type HasKey = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
+
 /// The properties of a service that never change.
 #[derive(Clone)]
 pub struct Rules {
@@ -86,6 +88,8 @@ pub struct Rules {
     pub stamp_command: Bytes,
     /// Returns the version that a command needs.
     pub needs: NeedsVersion,
+    /// Returns whether a command has a key.
+    pub has_key: HasKey,
     /// Compares results and states whose bytes differ.
     pub is_same: IsSame,
     /// What the state lacks.

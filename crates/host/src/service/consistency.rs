@@ -266,6 +266,10 @@ impl Checks {
         self.rules.is_some()
     }
 
+    pub(crate) fn has_key(&self, command: &[u8]) -> bool {
+        self.rules.as_ref().is_some_and(|it| (it.has_key)(command))
+    }
+
     pub(crate) fn losses(&self) -> Option<&Losses> {
         Some(&self.rules.as_ref()?.losses)
     }

@@ -148,6 +148,10 @@ pub fn encode_call<S: Service>(
     })
 }
 
+pub(super) fn has_key(command: &[u8]) -> bool {
+    matches!(command.first(), Some(&(KEYED_CALL | STRICT_CALL)))
+}
+
 pub(super) fn encode_timer<S: Service>(command: &S::Command) -> Result<Bytes, CallError> {
     seal::<S>(TIMER, command, |_| ())
 }

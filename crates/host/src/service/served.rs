@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::envelope::{self, Encoder, Envelope, Key, Kind, NOTHING, REPLY, STAMP};
+use super::envelope::{self, Encoder, Envelope, Key, Kind, NOTHING, REPLY, STAMP, has_key};
 use super::keys::{Digest, Keys};
 use super::snapshot::{self, Header, Lazy, Remarks};
 use super::value::{Value, hash_of};
@@ -256,6 +256,7 @@ impl<S: Service> Machine for Served<S> {
             program: hash_of(type_name::<S>().as_bytes()) ^ u64::from(S::VERSION),
             stamp_command: Bytes::from_static(STAMP),
             needs: Arc::new(|command| Envelope::open(command).map_or(0, |it| it.needs)),
+            has_key: Arc::new(has_key),
             is_same: Arc::new(Self::is_same),
             losses: Arc::clone(&self.losses),
         })

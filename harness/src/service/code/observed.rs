@@ -341,9 +341,12 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
             POINT_BYTES + self.0.padding as usize,
             Arc::clone(&rules.is_same),
         );
-        let needs = Arc::clone(&rules.needs);
+        let (needs, has_key) = (Arc::clone(&rules.needs), Arc::clone(&rules.has_key));
         Some(Rules {
             needs: Arc::new(move |data| needs(decode(&Command::new(LogIndex::ZERO, data)).1.data)),
+            has_key: Arc::new(move |data| {
+                has_key(decode(&Command::new(LogIndex::ZERO, data)).1.data)
+            }),
             stamp_command: encode(0, &rules.stamp_command, 0).into(),
             is_same: Arc::new(move |evidence, own, other, flag| {
                 let head = if evidence == CheckKind::States {

@@ -69,6 +69,30 @@ pub(super) fn keys_are_kept_for_their_time(world: &mut World<'_>) {
     world.cluster.totals.forgotten_keys += 1;
 }
 
+/// The caller has given up, and could have repeated the call on another host.
+pub(super) fn an_abandoned_call_does_not_outlast_its_key(world: &mut World<'_>) {
+    let at = (world.calm() + 1) % 3;
+    let end = world.now() + 20 * SECOND;
+    world.cluster.network.isolate(at, end);
+    world.pass(5 * SECOND);
+    let (mut number, mut dice) = (0, Dice::new(world.dice.below(u64::MAX)));
+    world.use_clients(|_, _, console| {
+        let (handle, key) = (console.handle(at, FIRST).cloned(), key(1, 8000, u64::MAX));
+        let command = console.typed_command((at, FIRST), handle.as_ref(), &mut dice, Some(&key));
+        let (handle, (command, text)) = handle.zip(command).expect("the host runs");
+        let numbered = console.numbered(&command, 0, Some(text));
+        number = numbered.0;
+        let limit = console.now() + SECOND;
+        console.call_until(limit, at, ("abandoned", FIRST), async move {
+            panic!("{:?} without a majority", handle.write(numbered.1).await)
+        });
+    });
+    world.pass(20 * SECOND);
+    call_once(world, at, &key(2, 8000, u64::MAX));
+    let result = world.cluster.history.lock().group(FIRST).result(number);
+    assert_eq!(result, None, "a call is applied after the time of its key");
+}
+
 pub(super) fn keys_stay_within_their_memory(world: &mut World<'_>) {
     world.calm();
     world.cluster.climate.forgets_keys = true;

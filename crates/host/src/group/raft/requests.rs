@@ -145,6 +145,11 @@ impl<F: Files> Group<F> {
         self.reads.retain(|_| false);
     }
 
+    /// Drops the writes that wait for long, and for whose numbers and commands `is_dropped` returns true.
+    pub(crate) fn drop_late_writes(&mut self, is_dropped: impl Fn(u64, &[u8]) -> bool) {
+        self.writes.drop_late(self.now, is_dropped);
+    }
+
     /// Adds a write of a caller, and returns its number. Returns `None` if too many writes are unfinished.
     ///
     /// The group sends the write to the leader, and sends it again to each new leader until there is a result.

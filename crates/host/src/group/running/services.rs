@@ -145,6 +145,7 @@ impl RunningGroup {
         }
         let reign = (settings.seed, self.id(), self.raft.node().current_term());
         let lineage = BuildHasherDefault::<DefaultHasher>::default().hash_one(reign);
+        let lineage = if planted!(ServiceLineage) { 0 } else { lineage };
         let stamp = stamp.map(|it| Stamp { lineage, ..it });
         self.raft.set_stamp(stamp, first_state, now);
     }
@@ -239,6 +240,26 @@ impl RunningGroup {
             different,
             unknown,
         })
+    }
+
+    /// Stops sending the calls with a key whose callers have given up. They repeat them on another host. If this one sent them after
+    /// a long outage, the group would have forgotten their keys, and would apply them again.
+    pub(super) fn drop_abandoned_calls(&mut self) {
+        let Some(checks) = self.checks.as_ref().filter(|it| it.is_service()) else {
+            return;
+        };
+        if !self.raft.has_writes() || planted!(ServiceLateCall) {
+            return;
+        }
+        let callers = &self.applier.callers;
+        self.waiting
+            .retain(|(command, caller)| !(caller.result.is_closed() && checks.has_key(command)));
+        self.raft.drop_late_writes(|number, command| {
+            checks.has_key(command) && callers.release_abandoned(number)
+        });
+        if !self.raft.has_writes() {
+            self.retry_waiting();
+        }
     }
 
     /// Stops applying entries until the host is started again, and ends all writes and reads.

@@ -14,6 +14,7 @@ fn with_state(at: usize, start: u32, byte: u8) -> Checks {
         version: 1,
         stamp_command: Bytes::new(),
         needs: Arc::new(|_| 0),
+        has_key: Arc::new(|_| false),
         is_same: Arc::new(|_, _, other, _| Some(other.iter().all(|&it| it == other[0]))),
         program: 0,
         losses: Arc::default(),
