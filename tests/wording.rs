@@ -4,19 +4,21 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of the published libraries.
-const LIBRARIES: [&str; 5] = [
+const LIBRARIES: [&str; 6] = [
     "src",
     "proto/src",
     "harness/src",
     "crates/host/src",
+    "crates/http/src",
     "crates/raft/src",
 ];
 
 /// The folders of the programs and examples. Only their messages are checked, not their comments.
-const PROGRAMS: [&str; 4] = [
+const PROGRAMS: [&str; 5] = [
     "crates/store/src",
     "crates/store/front/src",
     "crates/host/examples",
+    "crates/http/examples",
     "examples",
 ];
 

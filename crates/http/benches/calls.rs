@@ -154,13 +154,13 @@ async fn measure(client: &Client, hosts: &[Child]) {
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let files = getrlimit(Resource::Nofile).maximum;
-    drop(setrlimit(
+    let _ = setrlimit(
         Resource::Nofile,
         Rlimit {
             current: files,
             maximum: files,
         },
-    ));
+    );
     let arguments = Vec::from_iter(env::args().skip(1));
     if arguments.first().is_some_and(|it| it == "--host") {
         return host(&arguments[1..]).await;

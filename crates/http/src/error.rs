@@ -23,7 +23,7 @@ pub enum ErrorKind {
     Invalid,
     /// The token is missing or wrong. Status 401.
     Unauthorized,
-    /// Callers may not send this command, or the request comes from another site. Status 403.
+    /// The program refuses this command or route, or the request comes from another site. Status 403.
     Forbidden,
     /// There is no such group or route. Status 404.
     NotFound,

@@ -42,6 +42,18 @@ impl Metrics {
         };
         GLOBAL.get_or_init(install).as_ref()
     }
+
+    /// Lets the example database keep an earlier name for a counter. This is not part of the API.
+    #[doc(hidden)]
+    pub fn share_counter(&self, name: &'static str, counter: &Counter) {
+        self.counters.get(&name.into(), || counter.clone());
+    }
+
+    /// Like [`share_counter`](Self::share_counter), for a histogram.
+    #[doc(hidden)]
+    pub fn share_histogram(&self, name: &'static str, histogram: &Histogram) {
+        self.histograms.get(&name.into(), || histogram.clone());
+    }
 }
 
 /// Writes the text format of OpenMetrics.

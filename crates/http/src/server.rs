@@ -29,6 +29,7 @@ use axum::Router;
 
 pub use self::access::Access;
 pub use self::config::{Limits, ServerConfig};
+use self::routes::Guard;
 use self::services::Services;
 pub use self::settings::Settings;
 use crate::error::Error;
@@ -39,7 +40,7 @@ use crate::metrics::Metrics;
 pub struct Api<M> {
     host: Replicated<M>,
     services: Services,
-    has_admin: bool,
+    admin: Option<Guard>,
 }
 
 impl<M> fmt::Debug for Api<M> {
@@ -56,7 +57,7 @@ impl<M: Machine> Api<M> {
         Self {
             host: host.clone(),
             services: Services::new(host.placement()),
-            has_admin: false,
+            admin: None,
         }
     }
 
@@ -105,9 +106,18 @@ impl<M: Machine> Api<M> {
     }
 
     /// Adds the routes for operators, their page, and the metrics. Installs the [recorder](Metrics::global) if the process has none.
-    pub fn admin(mut self) -> Self {
+    pub fn admin(self) -> Self {
+        self.admin_with(|_| Ok(()))
+    }
+
+    /// Like [`admin`](Self::admin), but passes the `operationId` of each request of an operator to `check`. An error refuses the request
+    /// with its text. Use this for the procedures that your program carries out in its own way.
+    pub fn admin_with(
+        mut self,
+        check: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
         Metrics::global();
-        self.has_admin = true;
+        self.admin = Some(Arc::new(check));
         self
     }
 
@@ -115,9 +125,10 @@ impl<M: Machine> Api<M> {
     pub fn router(self, access: Access, limits: Limits) -> Router {
         let mut all = calls::routes(Arc::new(self.services.clone()), &limits);
         all.extend(monitoring::probes(&self.host));
-        if self.has_admin {
-            all.extend(monitoring::pages());
-            all.extend(admin::routes(self.host, self.services, &limits));
+        if let Some(guard) = self.admin {
+            let mut own = monitoring::pages();
+            own.extend(admin::routes(self.host, self.services, &limits));
+            all.extend(own.into_iter().map(|it| it.guarded(Arc::clone(&guard))));
         }
         routes::router(all, access)
     }
@@ -129,11 +140,23 @@ impl<M: Machine> Api<M> {
     /// If a setting or a file cannot be used, or if the host has failed. Also if other machines can reach the address, and TLS or tokens are
     /// missing without [`insecure`](ServerConfig::insecure).
     pub async fn serve(self, config: ServerConfig) -> Result<(), Error> {
+        let end = listener::end_of(self.host.clone())?;
+        self.serve_until(config, end).await?
+    }
+
+    /// Serves the routes until `end` completes, and returns its result. This handles no signals, and does not stop the host.
+    ///
+    /// # Errors
+    ///
+    /// If a setting or a file cannot be used, as for [`serve`](Self::serve).
+    pub async fn serve_until<T>(
+        self,
+        config: ServerConfig,
+        end: impl Future<Output = T>,
+    ) -> Result<T, Error> {
         let (listener, access) = listener::Listener::open(&config).await?;
         self.services.check()?;
-        let host = self.host.clone();
-        listener
-            .serve(self.router(access, config.limits), &host)
-            .await
+        let router = self.router(access, config.limits);
+        Ok(listener.serve(router, end).await)
     }
 }

@@ -4,6 +4,7 @@
 //! disk. `almadia-host` replicates the commands and the list of members. This crate defines the commands, the keys and the
 //! regions. Its README describes the modules.
 
+mod admin;
 mod api;
 mod bench;
 mod check;

@@ -12,6 +12,7 @@ use almadia_store_front::tls::Files;
 use clap::Args;
 
 use crate::Failure;
+use crate::admin::AdminOptions;
 use crate::directory::{NodeDirectory, ONLY_JOINS};
 
 /// By default, the log takes at most 1 / `LOG_PART` of the free disk space.
@@ -90,6 +91,8 @@ pub(crate) struct Options {
     /// With placement: if a node is silent or a replica is damaged for this time, other nodes get its replicas. Default: `--replace-after`.
     #[arg(long, value_name = "SECONDS")]
     repair_after: Option<u64>,
+    #[command(flatten)]
+    pub(crate) admin: AdminOptions,
 }
 
 /// The options of placement that should be the same on all nodes.

@@ -23,7 +23,7 @@ use crate::metrics;
 use crate::options::Options;
 use crate::region::RegionId;
 use crate::state::{FOLDER, RegionFiles, RegionMachine, State as Data};
-use crate::{Failure, upgrade};
+use crate::{Failure, admin, upgrade};
 
 /// The time between two checks whether the directory is an old copy, or damaged.
 const LOOK: Duration = Duration::from_millis(500);
@@ -195,20 +195,22 @@ async fn run(
         id = options.id, clients = %options.listen, peers = options.listen_peers()?, "serving"
     );
     let reason = tokio::select! {
-        () = stop => None,
-        reason = unusable(&database) => Some(reason),
+        () = stop => Ok(None),
+        reason = unusable(&database) => Ok(Some(reason)),
+        error = admin::serve(options, Arc::clone(&database)) => Err(error),
         never = mark_placed(&database, directory) => match never {},
     };
     tracing::info!("stopping, and transferring the leadership to other nodes");
-    drop(timeout(if reason.is_some() { LEAVE } else { STOP }, database.stop()).await);
+    let leaves = matches!(reason, Ok(Some(_)));
+    drop(timeout(if leaves { LEAVE } else { STOP }, database.stop()).await);
     for task in running {
         task.abort();
     }
-    if reason.is_some() {
+    if leaves {
         // Otherwise a copy that is still running could put its file into the emptied directory.
         drop(tokio::task::spawn_blocking(move || database.state.kv.close()).await);
     }
-    Ok(reason)
+    reason
 }
 
 /// The sockets on which a node listens.

@@ -411,7 +411,7 @@ impl DiskStateMachine for RegionMachine {
         layers.set(key_of(POSITION, self.id), Some(position.to_vec()));
         layers.commit();
         drop(layers);
-        ::metrics::counter!(crate::metrics::APPLIED).increment(commands.len() as u64);
+        crate::metrics::count_applied(commands.len());
         if let Some(node) = self.state.notices.get() {
             notices.into_iter().for_each(|it| drop(node.send(it)));
         }

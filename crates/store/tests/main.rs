@@ -6,6 +6,7 @@
 mod common {
     pub(crate) mod pages;
 }
+mod admin;
 mod bad_input;
 mod check;
 mod cli;

@@ -73,6 +73,29 @@ fn tokens(file: &Option<PathBuf>) -> Result<Vec<String>, Error> {
     }
 }
 
+/// Returns the future that ends with the host, and stops the host at a signal.
+pub(super) fn end_of<M: Machine>(
+    host: Replicated<M>,
+) -> Result<impl Future<Output = Result<(), Error>>, Error> {
+    let failed =
+        |it: io::Error| Error::new(ErrorKind::Failed, format!("cannot wait for signals: {it}"));
+    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+    Ok(async move {
+        let (terminate, interrupt) = (pin!(terminate.recv()), pin!(interrupt.recv()));
+        let state = match select(select(terminate, interrupt), pin!(host.stopped())).await {
+            Either::Left(_) => State::Closed,
+            Either::Right((state, _)) => state,
+        };
+        // This ends the calls that wait.
+        host.shutdown().await;
+        match matches!(state, State::Closed | State::Removed) {
+            true => Ok(()),
+            false => Err(Error::new(ErrorKind::Failed, state)),
+        }
+    })
+}
+
 impl Listener {
     pub(super) async fn open(config: &ServerConfig) -> Result<(Self, Access), Error> {
         let unusable = |it| Error::invalid(format!("cannot listen on {:?}: {it}", config.listen));
@@ -109,41 +132,16 @@ impl Listener {
         ))
     }
 
-    pub(super) async fn serve<M: Machine>(
-        self,
-        router: Router,
-        host: &Replicated<M>,
-    ) -> Result<(), Error> {
-        let failed =
-            |it: io::Error| Error::new(ErrorKind::Failed, format!("cannot wait for signals: {it}"));
-        let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+    pub(super) async fn serve<T>(self, router: Router, end: impl Future<Output = T>) -> T {
         let (ending, connections) = watch::channel(());
-        let end = async {
-            let (terminate, interrupt) = (pin!(terminate.recv()), pin!(interrupt.recv()));
-            let state = match select(select(terminate, interrupt), pin!(host.stopped())).await {
-                Either::Left(_) => State::Closed,
-                Either::Right((state, _)) => state,
-            };
-            // This ends the calls that wait.
-            host.shutdown().await;
-            state
-        };
-        let state = match select(
-            pin!(end),
-            pin!(self.accept(router.fallback(unknown), connections)),
-        )
-        .await
-        {
-            Either::Left((state, _)) => state,
+        let accepting = self.accept(router.fallback(unknown), connections);
+        let result = match select(pin!(end), pin!(accepting)).await {
+            Either::Left((result, _)) => result,
             Either::Right((never, _)) => match never {},
         };
         ending.send_replace(());
         drop(timeout(LAST_TIME, ending.closed()).await);
-        match matches!(state, State::Closed | State::Removed) {
-            true => Ok(()),
-            false => Err(Error::new(ErrorKind::Failed, state)),
-        }
+        result
     }
 
     async fn accept(self, router: Router, ending: watch::Receiver<()>) -> Infallible {

@@ -1,5 +1,6 @@
 //! The table of the routes. It becomes the router, and the OpenAPI document.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use axum::Router;
@@ -20,6 +21,9 @@ use crate::protocol::JSON;
 
 pub(super) type Outcome = Result<Response, Error>;
 type Handler = Arc<dyn Fn(Parts, axum::body::Body) -> BoxFuture<'static, Outcome> + Send + Sync>;
+
+/// Gets the id of a route, and returns the reason to refuse it.
+pub(super) type Guard = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
 pub(super) struct Route {
     method: Method,
@@ -57,6 +61,18 @@ impl Route {
             false => route,
         }
         .returns(JSON)
+    }
+
+    pub(super) fn guarded(mut self, guard: Guard) -> Self {
+        let (handler, id) = (self.handler, self.operation["operationId"].clone());
+        self.handler =
+            Arc::new(
+                move |request, body| match guard(id.as_str().unwrap_or_default()) {
+                    Ok(()) => handler(request, body),
+                    Err(reason) => ready(Err(Error::new(ErrorKind::Forbidden, reason))).boxed(),
+                },
+            );
+        self
     }
 
     pub(super) fn parameter(
@@ -136,8 +152,7 @@ fn finish(outcome: Outcome) -> Response {
 
 pub(super) fn router(mut routes: Vec<Route>, access: Access) -> Router {
     let text = bytes::Bytes::from(format!("{:#}\n", document(&routes)));
-    let describe =
-        move |_, _| std::future::ready(Ok(([(CONTENT_TYPE, JSON)], text.clone()).into_response()));
+    let describe = move |_, _| ready(Ok(([(CONTENT_TYPE, JSON)], text.clone()).into_response()));
     routes.push(Route::new(
         (Method::GET, "/openapi.json", Role::Either),
         ("", ""),

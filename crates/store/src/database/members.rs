@@ -81,7 +81,7 @@ impl Database {
     }
 
     /// Returns whether all regions of the cluster are open on this node.
-    pub(super) fn has_all_regions(&self) -> io::Result<bool> {
+    pub(crate) fn has_all_regions(&self) -> io::Result<bool> {
         if self.state.is_vacated()? {
             return Ok(true);
         }

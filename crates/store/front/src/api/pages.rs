@@ -8,7 +8,7 @@ use crate::Database;
 use crate::http::{Response, respond};
 use crate::metrics;
 
-/// The dashboard, which is a single file.
+/// The dashboard, which becomes a single file with the script of the map.
 const DASHBOARD: &str = include_str!("dashboard.html");
 /// The security policy of the dashboard: it loads nothing, calls only this node, and must not appear in a frame.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
@@ -77,5 +77,6 @@ fn dashboard() -> Response {
         (CACHE_CONTROL, "no-cache"),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    respond(StatusCode::OK, &headers, DASHBOARD)
+    let page = DASHBOARD.replace("/* MAP */", almadia_http::MAP_SCRIPT);
+    respond(StatusCode::OK, &headers, page)
 }

@@ -1,0 +1,66 @@
+//! The routes of `almadia-http` for operators, so that `almadiactl` works with a node.
+//!
+//! Owns the choice of these routes. The host does not know the ranges of the regions, so it alone must not create, delete or recover them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use almadia_http::{Api, ServerConfig};
+use clap::Args;
+
+use crate::Failure;
+use crate::database::Database;
+use crate::options::Options;
+
+#[derive(Args)]
+pub(crate) struct AdminOptions {
+    /// Serve the routes for `almadiactl` at this address, with the certificate in `--tls-cert`.
+    #[arg(long, value_name = "ADDRESS")]
+    admin_listen: Option<String>,
+    /// The file with the tokens for `--admin-listen`, one in each line.
+    #[arg(long, value_name = "FILE", requires = "admin_listen")]
+    admin_tokens: Option<PathBuf>,
+}
+
+/// Returns why a node refuses the route with this id. It also refuses the routes that a later release adds.
+fn check(database: &Database, route: &str) -> Result<(), String> {
+    let own = match route {
+        "page" | "metrics" | "status" | "health" | "readyAll" | "canStop" | "report" | "group"
+        | "pausePlanner" | "moveReplica" | "requestLeader" | "transferLeader" => return Ok(()),
+        // The change could not include a region that is not open yet.
+        "addMember" | "removeMember" => {
+            return match database.has_all_regions().map_err(|it| it.to_string())? {
+                true => Ok(()),
+                false => Err("this node has not opened all regions yet; try again".to_owned()),
+            };
+        }
+        "backUp" => "cli backup",
+        "restoreGroup" => "restore",
+        "planRecovery" | "applyRecovery" | "recoverGroup" => "cli recover",
+        "verifyAll" | "verifyGroup" => "cli verify",
+        _ => return Err("the database does this by itself, or does not support it".to_owned()),
+    };
+    Err(format!(
+        "the database does this in its own way; run `almadia-store {own}`"
+    ))
+}
+
+/// Serves the routes, if the options ask for them. Returns only an error.
+pub(crate) async fn serve(options: &Options, database: Arc<Database>) -> Failure {
+    let Some(listen) = &options.admin.admin_listen else {
+        return std::future::pending().await;
+    };
+    let mut config = ServerConfig::new(listen);
+    (config.tls_certificate, config.tls_key) = options.tls().map(|it| (it.cert, it.key)).unzip();
+    config.operator_tokens = options.admin.admin_tokens.clone();
+    config.insecure = options.insecure;
+    // Any program on this machine could otherwise bypass the certificates of the clients.
+    if config.operator_tokens.is_none() && config.tls_key.is_some() && !config.insecure {
+        return "with `--tls-cert`, `--admin-listen` needs `--admin-tokens`".into();
+    }
+    let api = Api::new(&database.first).admin_with(move |it| check(&database, it));
+    let Err(error) = api
+        .serve_until::<std::convert::Infallible>(config, std::future::pending())
+        .await;
+    format!("`--admin-listen`: {error}").into()
+}
