@@ -37,7 +37,7 @@ jobs:
       matrix:
         include:
           - rust: "1.85"
-            packages: -p almadia -p almadia-proto -p almadia-host -p almadia-raft -p almadia-harness
+            packages: -p almadia -p almadia-proto -p almadia-host -p almadia-http -p almadia-raft -p almadia-harness
           - rust: "1.90"
             packages: -p almadia-store
     steps:

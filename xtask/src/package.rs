@@ -6,8 +6,11 @@
 use std::error::Error;
 use std::fmt::Write;
 use std::fs;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
 
 use crate::workspace::{Package, Workspace};
 use crate::{step, tree};
@@ -61,6 +64,7 @@ pub(crate) fn run(root: &Path) -> Outcome<()> {
     write_user(root, &folder, &manifest, &packages, &crates)?;
     let what = "building the packages and a project that uses them from the .crate files";
     step::run(what, &mut build(&target, &folder))?;
+    run_wallet(&target, &folder)?;
 
     let repository = outside.folder.join("repository");
     make_repository(root, &repository)?;
@@ -74,6 +78,7 @@ pub(crate) fn run(root: &Path) -> Outcome<()> {
     write_user(root, &folder, &manifest, &packages, &crates)?;
     let what = "building a project that uses the packages from a git URL";
     step::run(what, &mut build(&target, &folder))?;
+    run_wallet(&target, &folder)?;
 
     println!("{} packages are ready to be published", packages.len());
     Ok(())
@@ -103,7 +108,7 @@ fn example(page: &str) -> Option<&str> {
     code.split_once("\n```").map(|(code, _)| code)
 }
 
-/// Writes a project with one program for each package: the first example of its README.
+/// Writes a project with one program for each package: the first example of its README. The example `wallet` is a further one.
 fn write_user(
     root: &Path,
     folder: &Path,
@@ -114,16 +119,26 @@ fn write_user(
     let programs = folder.join("src/bin");
     fs::create_dir_all(&programs)?;
     let package = "[package]\nname = \"uses-packages\"\nedition = \"2024\"\npublish = false\n";
-    // The README lets users add this for a service. Each manifest ends with its dependencies.
-    let serde = "serde = { version = \"1\", features = [\"derive\"] }\n";
+    // The READMEs let users add these for a service. Each manifest ends with its dependencies.
+    let others = "serde = { version = \"1\", features = [\"derive\"] }\n\
+                  tokio = { version = \"1\", features = [\"macros\", \"rt-multi-thread\"] }\n";
     fs::write(
         folder.join("Cargo.toml"),
-        format!("{package}\n{manifest}{serde}"),
+        format!("{package}\n{manifest}{others}"),
     )?;
     // With the same versions, dependencies that are already built can be used.
     fs::copy(root.join("Cargo.lock"), folder.join("Cargo.lock"))?;
     for package in packages {
-        let readme = fs::read_to_string(crates.join(package.file_stem()).join("README.md"))?;
+        let unpacked = crates.join(package.file_stem());
+        for file in fs::read_dir(unpacked.join("examples/wallet"))
+            .into_iter()
+            .flatten()
+        {
+            let (file, wallet) = (file?, programs.join("wallet"));
+            fs::create_dir_all(&wallet)?;
+            fs::copy(file.path(), wallet.join(file.file_name()))?;
+        }
+        let readme = fs::read_to_string(unpacked.join("README.md"))?;
         let code = example(&readme).unwrap_or_default();
         let code = if code.contains("fn main()") {
             code.to_owned()
@@ -132,6 +147,31 @@ fn write_user(
         };
         fs::write(programs.join(format!("uses-{}.rs", package.name)), code)?;
     }
+    Ok(())
+}
+
+/// Starts one host of the wallet that was just built, and creates a group with the `almadiactl` of the packages.
+fn run_wallet(target: &Path, folder: &Path) -> Outcome<()> {
+    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let settings =
+        format!("[host]\ndirectory = 'data'\nmin_free_bytes = 0\n[http]\nlisten = '{address}'");
+    fs::write(folder.join("one.toml"), settings)?;
+    let mut wallet = Command::new(target.join("debug/wallet"));
+    let mut wallet = wallet.arg("one.toml").current_dir(folder).spawn()?;
+    let operate = |line: &str| {
+        let mut command = Command::new(target.join("debug/almadiactl"));
+        command.args(line.split(' '));
+        step::quietly(command.env("ALMADIA_URL", format!("http://{address}")))
+    };
+    let is_ready = (0..300).any(|_| {
+        sleep(Duration::from_millis(100));
+        operate("ready").is_ok()
+    });
+    let created = operate("group create wallet acme --replicas 1");
+    wallet.kill()?;
+    wallet.wait()?;
+    created.map_err(|it| format!("the wallet does not work (ready: {is_ready}): {it}"))?;
+    println!("  the wallet runs");
     Ok(())
 }
 

@@ -150,6 +150,14 @@ async fn group(session: &Session, command: GroupCommand) -> Result<Reply, Error>
             let body = json!({ "kind": kind, "replicas": policy.replicas, "leader_zone": policy.leader_zone });
             Call::new(Method::PUT, &path(&name, ""), Some(body)).once()
         }
+        GroupCommand::Restore {
+            kind,
+            name,
+            file,
+            policy,
+        } => {
+            return backups::upload(session, &file, (&kind, &name), &policy).await;
+        }
         GroupCommand::Delete { name } => {
             let replicas = session.value(&get(&path(&name, ""))).await?["replicas"].take();
             session.confirm(&format!(

@@ -4,6 +4,7 @@ mod access;
 mod calls;
 mod exactly_once;
 mod operating;
+mod pages;
 mod processes;
 mod single;
 #[path = "../examples/wallet/wallet.rs"]

@@ -7,7 +7,7 @@ use std::process::{self, Child, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, fs};
 
-use almadia_host::{Context, EffectId, Effects, Host, Placeable, Placement, Served, Service, Work};
+use almadia_host::{Context, EffectId, Effects, Placeable, Placement, Served, Service, Work};
 use almadia_http::{Api, Client, Settings};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -78,8 +78,8 @@ where
         + Placeable<Question = Question, Answer = Answer>,
     F: Future<Output = Delivered>,
 {
-    let builder = Host::from_config(settings.host).kind("wallet", |_| Served::new(S::default()));
-    let host = builder.open(()).unwrap();
+    let host = settings.open((), |it| it.kind("wallet", |_| Served::new(S::default())));
+    let host = host.unwrap();
     let placement = host.placement();
     let runner = placement
         .effects::<Served<S>>("wallet")

@@ -259,6 +259,7 @@ scenarios! {
     upgrades::a_backup_contains_ignored_values: Upgrade, SERVICE;
     upgrades::a_version_waits_until_all_logs_are_read: Upgrade, SERVICE;
     upgrades::a_held_version_lets_all_hosts_go_back: Upgrade, SERVICE;
+    upgrades::a_running_host_holds_the_version_of_a_kind: Upgrade, SERVICE;
     upgrades::a_version_belongs_to_the_kind: Upgrade, SERVICE;
     upgrades::a_split_waits_for_the_end_of_an_upgrade: Upgrade, SERVICE;
     upgrades::a_restore_waits_for_the_end_of_an_upgrade: Upgrade, SERVICE;

@@ -2,7 +2,7 @@
 
 mod wallet;
 
-use almadia_host::{Host, Served};
+use almadia_host::Served;
 use almadia_http::{Api, Settings};
 
 use wallet::{Command, Wallet, deliver};
@@ -10,9 +10,9 @@ use wallet::{Command, Wallet, deliver};
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let settings = Settings::from_arguments()?;
-    let host = Host::from_config(settings.host)
-        .kind("wallet", |_| Served::new(Wallet::default()))
-        .open(())?;
+    let host = settings.open((), |it| {
+        it.kind("wallet", |_| Served::new(Wallet::default()))
+    })?;
 
     let placement = host.placement();
     let transfers = placement.effects::<Served<Wallet>>("wallet");

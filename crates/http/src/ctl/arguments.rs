@@ -155,6 +155,14 @@ pub(super) enum GroupCommand {
         #[command(flatten)]
         policy: Policy,
     },
+    /// Creates a group from the backup of one group, such as a file that a host has set aside
+    Restore {
+        kind: String,
+        name: String,
+        file: PathBuf,
+        #[command(flatten)]
+        policy: Policy,
+    },
     /// Deletes a group with its data
     Delete { name: String },
     /// Replaces the policy of a group

@@ -14,7 +14,7 @@ use hyper::body::Frame;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::arguments::Restore;
+use super::arguments::{Policy, Restore};
 use super::session::{Call, Reply, Session};
 use super::terminal::remark;
 use crate::client::connection::{broken, escape, read_all};
@@ -137,7 +137,7 @@ pub(super) async fn restore(session: &Session, given: Restore) -> Result<Reply, 
     }
     if !others.is_empty() {
         remark(
-            "Only placed groups are restored. If other groups have data, start a host with `HostBuilder::cluster_restore`.",
+            "Only placed groups are restored. If other groups have data, start a new cluster with `PROGRAM SETTINGS --restore FILE`, or with `HostBuilder::cluster_restore`.",
         );
     }
     let (count, mut done, mut progress) = (groups.len(), 0, Progress(Instant::now()));
@@ -167,23 +167,38 @@ async fn restore_group(
         .map_err(|it| failed(&it))?
         .into_temp_path();
     backup.extract(group.id, &file).map_err(|it| failed(&it))?;
-    let (policy, kind) = (
-        group.policy.as_ref(),
-        escape(group.kind.as_deref().unwrap_or_default()),
-    );
-    let replicas = replicas.or(policy.map(|it| it.replicas)).unwrap_or(1);
-    let mut path = format!(
-        "groups/{}/restore?kind={kind}&replicas={replicas}",
-        escape(name)
-    );
+    let saved = group.policy.as_ref();
+    let policy = Policy {
+        replicas: replicas.or(saved.map(|it| it.replicas)).unwrap_or(1),
+        leader_zone: saved.and_then(|it| it.leader_zone.clone()),
+    };
+    let named = |it: Error| {
+        let text = format!("group {name:?}: {it}. To continue, pass --skip-existing");
+        Error::new(it.kind(), text)
+    };
+    let kind = group.kind.as_deref().unwrap_or_default();
+    let restored = upload(session, &file, (kind, name), &policy).await;
+    restored.map(drop).map_err(named)
+}
+
+/// Creates a group from the backup of one group.
+pub(super) async fn upload(
+    session: &Session,
+    file: &Path,
+    (kind, name): (&str, &str),
+    policy: &Policy,
+) -> Result<Reply, Error> {
+    let (group, kind, replicas) = (escape(name), escape(kind), policy.replicas);
+    let mut path = format!("groups/{group}/restore?kind={kind}&replicas={replicas}");
     path.extend(
         policy
-            .and_then(|it| it.leader_zone.as_ref())
+            .leader_zone
+            .iter()
             .map(|it| format!("&leader_zone={}", escape(it))),
     );
     let call = Call::new(Method::POST, &path, None).once();
     let request = || {
-        let mut content = std::fs::File::open(&file).map_err(|it| failed(&it))?;
+        let mut content = std::fs::File::open(file).map_err(|it| failure(file, it))?;
         let pieces = std::iter::from_fn(move || {
             let mut piece = Vec::new();
             let read = Read::by_ref(&mut content)
@@ -196,12 +211,7 @@ async fn restore_group(
         request.body = StreamBody::new(stream::iter(pieces)).boxed_unsync();
         Ok(request)
     };
-    let restored = async { read_all(session.first_response(&call, request).await?).await };
-    let named = |it: Error| {
-        Error::new(
-            it.kind(),
-            format!("group {name:?}: {it}. To continue, pass --skip-existing"),
-        )
-    };
-    restored.await.map(drop).map_err(named)
+    read_all(session.first_response(&call, request).await?).await?;
+    let text = format!("{name:?} is restored");
+    Ok(session.reply(&json!({ "done": text }), text))
 }

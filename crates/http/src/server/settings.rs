@@ -1,19 +1,25 @@
-//! The file with the settings of one process, and a cluster on one machine.
+//! The settings and the arguments of one process, and a cluster on one machine.
 
-use std::path::Path;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::{env, fs};
 
-use almadia_host::Config;
+use almadia_host::{BackupFile, BackupProgress, Config, Host, HostBuilder, Machine, Replicated};
 use serde::Deserialize;
 
 use super::config::ServerConfig;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::files::{failure, read_text};
 
-const USAGE: &str = "pass a file with settings, or --local for three hosts on this machine";
+const USAGE: &str = "pass one of these:
+  FILE                              run a host with these settings
+  --local                           run three hosts on this machine
+  FILE --restore BACKUP [NAME...]   start a new cluster from a backup, with these further members
+  FILE --recover NAME... --yes      let this stopped host continue without these lost ones, and exclude all others
+";
 
-/// The settings of one process: a TOML file with the tables `host` and `http`.
+/// The settings of one process: a TOML file with the tables `host` (a [`Config`]) and `http`.
 ///
 /// ```toml
 /// [host]
@@ -29,10 +35,37 @@ const USAGE: &str = "pass a file with settings, or --local for three hosts on th
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The settings for [`Host::from_config`](almadia_host::Host::from_config).
-    pub host: Config,
+    /// Private, so that no program overlooks `start`.
+    host: Config,
     /// The settings for [`Api::serve`](crate::Api::serve).
     pub http: ServerConfig,
+    #[serde(skip)]
+    start: Start,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum Start {
+    #[default]
+    Usual,
+    Restore(PathBuf, Vec<String>),
+    Recover(Vec<String>),
+}
+
+impl Start {
+    fn parse(arguments: &[OsString]) -> Option<Self> {
+        let name = |it: &OsString| Some(it.to_str().filter(|it| !it.starts_with('-'))?.to_owned());
+        let names = |all: &[OsString]| all.iter().map(name).collect::<Option<_>>();
+        match arguments {
+            [] => Some(Self::Usual),
+            [flag, file, rest @ ..] if flag == "--restore" => {
+                Some(Self::Restore(file.into(), names(rest)?))
+            }
+            [flag, rest @ .., yes] if flag == "--recover" && yes == "--yes" => {
+                Some(Self::Recover(names(rest)?))
+            }
+            _ => None,
+        }
+    }
 }
 
 impl Settings {
@@ -46,7 +79,12 @@ impl Settings {
         toml::from_str(&read_text(path)?).map_err(|it| failure(path, it))
     }
 
-    /// Reads the file that the only argument of the program names.
+    /// Reads the file that the first argument of the program names. Further arguments change what [`open`](Self::open) does:
+    ///
+    /// | arguments | effect |
+    /// |---|---|
+    /// | `--restore BACKUP NAME...` | [Starts a new cluster](HostBuilder::cluster_restore) from a backup, with these further members. |
+    /// | `--recover NAME... --yes` | [Recovers](HostBuilder::recover) this stopped host without these lost ones, and **ends the process**. |
     ///
     /// With the argument `--local`, this starts three hosts on this machine, waits for them, and **ends the process**. It runs the program
     /// with `data/a.toml`, `data/b.toml` and `data/c.toml`, and creates the files that are missing. The hosts listen on the ports 7001 to
@@ -58,9 +96,52 @@ impl Settings {
     pub fn from_arguments() -> Result<Self, Error> {
         match &Vec::from_iter(env::args_os().skip(1))[..] {
             [argument] if argument == "--local" => std::process::exit(run_three()?),
-            [path] if !path.as_encoded_bytes().starts_with(b"-") => Self::read(path),
+            [path, rest @ ..] if !path.as_encoded_bytes().starts_with(b"-") => Ok(Self {
+                start: Start::parse(rest).ok_or_else(|| Error::invalid(USAGE))?,
+                ..Self::read(path)?
+            }),
             _ => Err(Error::invalid(USAGE)),
         }
+    }
+
+    /// Starts the host. `machine` is the state machine of its first group, or `()`. `adjust` can add kinds and further settings.
+    ///
+    /// # Errors
+    ///
+    /// If the host cannot start, or if a restore or a recovery fails.
+    pub fn open<M: Machine>(
+        &self,
+        machine: M,
+        adjust: impl FnOnce(HostBuilder) -> HostBuilder,
+    ) -> Result<Replicated<M>, Error> {
+        let builder = adjust(Host::from_config(self.host.clone()));
+        match &self.start {
+            Start::Usual => builder.open(machine).map_err(failed),
+            Start::Restore(file, members) => {
+                let backup = BackupFile::open(file).map_err(failed)?;
+                eprintln!("the restore begins when these hosts have joined: {members:?}");
+                let restore = builder.cluster_restore(&backup).members(members);
+                restore.on_progress(show).open(machine).map_err(failed)
+            }
+            Start::Recover(lost) => {
+                let groups = builder.recover(lost, machine).map_err(failed)?.len();
+                println!(
+                    "{groups} groups are recovered. Start this host, and the others with new directories"
+                );
+                std::process::exit(0)
+            }
+        }
+    }
+}
+
+fn failed(error: impl std::fmt::Display) -> Error {
+    Error::new(ErrorKind::Failed, error)
+}
+
+fn show(progress: BackupProgress) {
+    let (done, all) = (progress.groups_done, progress.groups);
+    if done == all || done % all.div_ceil(20).max(1) == 0 {
+        eprintln!("{done} of {all} groups restored");
     }
 }
 

@@ -195,6 +195,26 @@ pub(super) fn a_version_belongs_to_the_kind(world: &mut World<'_>) {
     finish(world);
 }
 
+/// The host that holds the version has no replica of the group, and restarts meanwhile.
+pub(super) fn a_running_host_holds_the_version_of_a_kind(world: &mut World<'_>) {
+    begin(world);
+    let id = begin_with_group(world, 4);
+    let hold = |world: &mut World<'_>, version| {
+        let held = world.complete_on(0, |it| async move { it.hold_version(version).await });
+        held.expect("the host runs");
+    };
+    hold(world, Some(1));
+    (0..4).for_each(|at| install(world, at, true));
+    for (held, expected) in [(Some(1), 1), (None, 2)] {
+        hold(world, held);
+        world.pass(5 * SECOND);
+        use_group(world, 0, id);
+        let versions = [FIRST, id].map(|it| version(world, 1, it));
+        assert_eq!(versions, [Some(expected); 2], "with the hold {held:?}");
+    }
+    finish(world);
+}
+
 /// The child would begin with a snapshot of the new program, which the old one may be unable to read.
 pub(super) fn a_split_waits_for_the_end_of_an_upgrade(world: &mut World<'_>) {
     begin(world);
