@@ -13,7 +13,7 @@
 //! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader.
 //! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
 //! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
-//! * The `announcer` passes the groups that have changed to the runners of effects.
+//! * The `announcer` passes the groups that have changed to the `inbox` of each runner of effects.
 //! * A recovery tells the catalog its result with an [`Amendment`].
 //! * `surveys` asks all hosts about their replicas, and `sizes` measures them.
 
@@ -24,6 +24,7 @@ mod coordinator;
 mod copy;
 mod error;
 mod health;
+mod inbox;
 pub(crate) mod kinds;
 pub(crate) mod machine;
 mod orders;
@@ -44,12 +45,13 @@ use std::{fmt, io};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::announcer::{Announcer, Inbox, Source};
+pub(crate) use self::announcer::Announcer;
 pub(crate) use self::catalog::{Amendment, Orphan};
 pub(crate) use self::catalog::{Catalog, Change};
 pub(crate) use self::coordinator::{Coordinator, CoordinatorDone};
 pub(crate) use self::copy::CatalogCopy;
 pub use self::error::PlacementError;
+pub(crate) use self::inbox::{Inbox, Source};
 pub(crate) use self::kinds::{Kinds, decode_answer, encode_limited};
 pub(crate) use self::orders::{GroupOrder, Order};
 pub(crate) use self::reconciler::{Local, Mark, Reconciler, read_mark, write_mark};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
-use super::announcer::Inbox;
+use super::inbox::Inbox;
 use super::orders::Order;
 use super::record::Description;
 use super::relay::Question;

@@ -1,0 +1,40 @@
+//! The way from the announcer to a runner of effects.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::api::status::published::GroupStatus;
+use crate::machine::AnyReplica;
+
+/// A replica on this host whose state may have pending effects.
+#[derive(Clone)]
+pub(crate) struct Source {
+    pub(crate) id: u64,
+    /// Only a placed group has a name.
+    pub(crate) name: Option<Arc<str>>,
+    pub(crate) replica: Arc<dyn AnyReplica>,
+    pub(crate) status: Arc<Mutex<GroupStatus>>,
+}
+
+/// The replicas that have changed since a runner has last looked.
+#[derive(Default)]
+pub(crate) struct Inbox {
+    sources: Mutex<BTreeMap<u64, Source>>,
+    filled: Notify,
+}
+
+impl Inbox {
+    pub(crate) fn add(&self, source: Source) {
+        self.sources.lock().insert(source.id, source);
+        self.filled.notify_one();
+    }
+
+    pub(crate) async fn take(&self) -> BTreeMap<u64, Source> {
+        self.filled.notified().await;
+        mem::take(&mut self.sources.lock())
+    }
+}
