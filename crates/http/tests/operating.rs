@@ -219,3 +219,33 @@ fn an_operator_runs_the_wallet_through_its_life() {
     life.lose_majority();
     life.inspect_lost_host();
 }
+
+#[test]
+fn the_arguments_of_a_program_recover_its_host_and_restore_its_cluster() {
+    let (mut cluster, runtime) = (Cluster::new("abc"), Runtime::new().unwrap());
+    let group = cluster.client().group::<Wallet>("acme");
+    let deposit = |amount| {
+        runtime
+            .block_on(group.call(Command::Deposit(amount)))
+            .unwrap()
+    };
+    cluster.ctl("a", "group create wallet acme");
+    deposit(5);
+    cluster.ctl("a", "backup monday.backup");
+    deposit(2);
+    cluster.wait_for("a", "ready");
+    "abc".chars().for_each(|it| cluster.kill(it));
+
+    let run = |arguments| cluster.example('a', arguments).output().unwrap();
+    assert!(!run("--recover b c").status.success());
+    assert!(!run("--restore monday.backup").status.success());
+    let recovered = run("--recover b c --yes");
+    assert!(recovered.status.success(), "{recovered:?}");
+    cluster.start('a', false);
+    assert_eq!(deposit(0), Reply::Free(7));
+
+    cluster.kill('a');
+    fs::rename(cluster.path("a"), cluster.path("old")).unwrap();
+    cluster.start_example('a', "--restore monday.backup");
+    assert_eq!(deposit(0), Reply::Free(5));
+}

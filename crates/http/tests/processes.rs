@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{self, Child, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, fs};
@@ -193,6 +193,26 @@ impl Cluster {
             .stdin(Stdio::piped())
             .stdout(Stdio::null());
         self.machines.get_mut(&name).unwrap().process = Some(command.spawn().unwrap());
+    }
+
+    /// Returns the command that runs the example itself with the settings of a host.
+    pub(crate) fn example(&self, name: char, arguments: &str) -> process::Command {
+        let program = Path::new(env!("CARGO_BIN_EXE_almadiactl")).with_file_name("examples/wallet");
+        assert!(
+            program.exists(),
+            "run `cargo test`, which builds the examples"
+        );
+        let mut command = process::Command::new(program);
+        command
+            .arg(format!("{name}.toml"))
+            .args(arguments.split(' '));
+        command.current_dir(self.folder.path());
+        command
+    }
+
+    pub(crate) fn start_example(&mut self, name: char, arguments: &str) {
+        let process = self.example(name, arguments).spawn().unwrap();
+        self.machines.get_mut(&name).unwrap().process = Some(process);
     }
 
     pub(crate) fn kill(&mut self, name: char) {
