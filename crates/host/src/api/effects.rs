@@ -23,7 +23,7 @@ use crate::machine::{Machine, SharedReplica, guarded};
 use crate::membership::FIRST_GROUP;
 use crate::node::event::Request;
 use crate::placement::{Inbox, PlacementError, PlacementRequest, Source};
-use crate::service::effects::schedule::{Limits, Schedule, WINDOW};
+use crate::service::effects::schedule::{Limits, MAX_WINDOW, Schedule};
 use crate::service::{EffectId, Effects, Served, Work, decode_reply, encode_call};
 use crate::storage::log::GroupId;
 
@@ -149,7 +149,8 @@ impl<S: Effects> EffectRunner<Served<S>> {
 
 enum Event {
     Changed(BTreeMap<u64, Source>),
-    Listed(Source, BTreeSet<EffectId>),
+    /// With the window of the list.
+    Listed(Source, BTreeSet<EffectId>, usize),
     /// With a source, the attempt has not found its effect.
     Ended(u64, EffectId, Option<Source>),
     Ticked,
@@ -270,12 +271,13 @@ impl<M: Machine> EffectRunner<M> {
             let mut changed = Vec::new();
             match race(ended, race(inbox.take().map(Event::Changed), ticked)).await {
                 Event::Changed(sources) => changed.extend(sources.into_values()),
-                Event::Listed(source, pending) => {
+                Event::Listed(source, pending, window) => {
                     changed.extend(listing.remove(&source.id).flatten());
-                    schedule.found(source.id, source, &pending);
+                    schedule.found(source.id, source, &pending, window);
                 }
                 Event::Ended(group, id, doubted) => {
                     schedule.end(group, id, self.now());
+                    let doubted = doubted.or_else(|| schedule.outgrown(group).cloned());
                     changed.extend(doubted.filter(|it| !listing.contains_key(&it.id)));
                 }
                 Event::Ticked => {}
@@ -285,16 +287,16 @@ impl<M: Machine> EffectRunner<M> {
                     Some(later) => *later = Some(source),
                     None => {
                         listing.insert(source.id, None);
-                        lists.push(Self::list(source, errands));
+                        lists.push(Self::list(schedule.window(source.id), source, errands));
                     }
                 }
             }
         }
     }
 
-    async fn list(source: Source, errands: &impl Errands<M>) -> Event {
-        let pending = read_if_leading(&source, |it| errands.list(it, WINDOW)).await;
-        Event::Listed(source, pending.unwrap_or_default())
+    async fn list(window: usize, source: Source, errands: &impl Errands<M>) -> Event {
+        let pending = read_if_leading(&source, |it| errands.list(it, window)).await;
+        Event::Listed(source, pending.unwrap_or_default(), window)
     }
 
     async fn attempt(
@@ -332,7 +334,7 @@ impl<M: Machine> EffectRunner<M> {
         (id, attempt): (EffectId, u32),
         errands: &impl Errands<M>,
     ) -> Option<Result<(), String>> {
-        let effect = read_if_leading(source, |it| errands.find(it, WINDOW, id)).await??;
+        let effect = read_if_leading(source, |it| errands.find(it, MAX_WINDOW, id)).await??;
         let work = Work {
             id,
             effect,

@@ -75,7 +75,7 @@ pub trait Effects: Service {
 
     /// Returns the pending work, the oldest first. The leader calls this after each batch of commands, so it should be fast.
     ///
-    /// The leader looks only at the first 256 effects. Later ones wait until some of these are done.
+    /// The leader looks at the first 256 effects, and at up to 16,384 while many of them fail. Later ones wait until some of these are done.
     fn pending_effects(&self) -> impl Iterator<Item = (&EffectId, &Self::Effect)>;
 }
 

@@ -1,15 +1,16 @@
 //! When each pending effect gets its next attempt.
 //!
 //! The groups take turns, and each can use only a part of the room. So one group whose receiver hangs does not stop the others. An effect
-//! that is still pending after an attempt waits for a pause, which doubles each time.
+//! that is still pending after an attempt waits for a pause, which doubles each time. Then it goes to the end of the line of its group.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::EffectId;
 
-/// The number of effects of a group that a leader looks at.
-pub(crate) const WINDOW: usize = 256;
+/// The number of effects of a group that a leader looks at. It grows by this step while effects fail, so that these block no others.
+const WINDOW: usize = 256;
+pub(crate) const MAX_WINDOW: usize = 64 * WINDOW;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +23,8 @@ pub(crate) struct Limits {
 
 #[derive(Clone, Copy, PartialEq)]
 enum Stage {
-    Due,
+    /// With its place in the line.
+    Due(u64),
     Running,
     /// The attempt still runs, but the state no longer has the effect.
     Obsolete,
@@ -33,9 +35,27 @@ struct Group<T> {
     source: T,
     /// The stage of each effect, and the number of its attempts.
     effects: BTreeMap<EffectId, (Stage, u32)>,
-    due: BTreeSet<EffectId>,
+    due: Line,
     running: usize,
+    /// The number of the effects that have needed a second attempt.
+    retried: usize,
+    /// The window of the last list, if that was full.
+    filled: Option<usize>,
     has_turn: bool,
+}
+
+#[derive(Default)]
+struct Line {
+    waiting: BTreeMap<u64, EffectId>,
+    places: u64,
+}
+
+impl Line {
+    fn push(&mut self, effect: EffectId) -> Stage {
+        self.places += 1;
+        self.waiting.insert(self.places, effect);
+        Stage::Due(self.places)
+    }
 }
 
 /// Keeps a `T` for each group with effects.
@@ -62,6 +82,18 @@ impl<T> Schedule<T> {
         !self.pauses.is_empty()
     }
 
+    /// Returns how many effects of a group to list.
+    pub(crate) fn window(&self, id: u64) -> usize {
+        let retried = self.groups.get(&id).map_or(0, |it| it.retried);
+        MAX_WINDOW.min((retried + WINDOW / 2).next_multiple_of(WINDOW))
+    }
+
+    /// Returns a group if a new list could show further effects.
+    pub(crate) fn outgrown(&self, id: u64) -> Option<&T> {
+        let group = self.groups.get(&id)?;
+        (group.filled? < self.window(id)).then_some(&group.source)
+    }
+
     /// Gives a group a turn if it can use one, and forgets it if it has no effects.
     fn review(&mut self, id: u64) {
         match self.groups.get_mut(&id) {
@@ -69,23 +101,25 @@ impl<T> Schedule<T> {
                 self.groups.remove(&id);
             }
             Some(group) if !group.has_turn && group.running < self.limits.per_group => {
-                group.has_turn = !group.due.is_empty();
+                group.has_turn = !group.due.waiting.is_empty();
                 self.turns.extend(group.has_turn.then_some(id));
             }
             Some(_) | None => {}
         }
     }
 
-    /// Replaces the pending effects of a group.
-    pub(crate) fn found(&mut self, id: u64, source: T, pending: &BTreeSet<EffectId>)
+    /// Replaces the pending effects of a group by those in a list with this window.
+    pub(crate) fn found(&mut self, id: u64, source: T, pending: &BTreeSet<EffectId>, window: usize)
     where
         T: Clone,
     {
         let group = self.groups.entry(id).or_insert_with(|| Group {
             source: source.clone(),
             effects: BTreeMap::new(),
-            due: BTreeSet::new(),
+            due: Line::default(),
             running: 0,
+            retried: 0,
+            filled: None,
             has_turn: false,
         });
         group.source = source;
@@ -94,18 +128,18 @@ impl<T> Schedule<T> {
             match *stage {
                 Stage::Running | Stage::Obsolete if is_pending => *stage = Stage::Running,
                 Stage::Running | Stage::Obsolete => *stage = Stage::Obsolete,
-                Stage::Due | Stage::Paused(_) if is_pending => {}
-                Stage::Due => return !group.due.remove(effect),
+                Stage::Due(_) | Stage::Paused(_) if is_pending => {}
+                Stage::Due(place) => return group.due.waiting.remove(&place).is_none(),
                 Stage::Paused(end) => return !self.pauses.remove(&(end, id, *effect)),
             }
             true
         });
         for &effect in pending {
-            group.effects.entry(effect).or_insert_with(|| {
-                group.due.insert(effect);
-                (Stage::Due, 0)
-            });
+            let entry = group.effects.entry(effect);
+            entry.or_insert_with(|| (group.due.push(effect), 0));
         }
+        group.retried = group.effects.values().filter(|it| it.1 > 1).count();
+        group.filled = (pending.len() >= window).then_some(window);
         self.review(id);
     }
 
@@ -114,21 +148,21 @@ impl<T> Schedule<T> {
         while self.pauses.first().is_some_and(|it| it.0 <= now) {
             let (_, id, effect) = self.pauses.pop_first()?;
             let group = self.groups.get_mut(&id)?;
-            group.effects.get_mut(&effect)?.0 = Stage::Due;
-            group.due.insert(effect);
+            group.effects.get_mut(&effect)?.0 = group.due.push(effect);
             self.review(id);
         }
         while self.running < self.limits.total {
             let id = self.turns.pop_front()?;
             let group = self.groups.get_mut(&id)?;
             group.has_turn = false;
-            let Some(effect) = group.due.pop_first() else {
+            let Some((_, effect)) = group.due.waiting.pop_first() else {
                 self.review(id);
                 continue;
             };
             let (stage, attempts) = group.effects.get_mut(&effect)?;
             (*stage, *attempts) = (Stage::Running, attempts.saturating_add(1));
             let number = *attempts;
+            group.retried += usize::from(number == 2);
             (group.running, self.running) = (group.running + 1, self.running + 1);
             self.review(id);
             return Some((&self.groups.get(&id)?.source, effect, number));
@@ -179,9 +213,9 @@ mod tests {
     #[test]
     fn groups_take_turns_within_the_limits() {
         let (mut schedule, now) = (Schedule::new(LIMITS), Instant::now());
-        schedule.found(7, 7, &ids(0..9));
+        schedule.found(7, 7, &ids(0..9), WINDOW);
         assert_eq!(begun(&mut schedule, now), [(7, 0), (7, 1)]);
-        schedule.found(8, 8, &ids(10..19));
+        schedule.found(8, 8, &ids(10..19), WINDOW);
         assert_eq!(begun(&mut schedule, now), [(8, 10)]);
         schedule.end(7, *ids([0]).first().unwrap(), now);
         assert_eq!(begun(&mut schedule, now), [(8, 11)]);
@@ -190,13 +224,13 @@ mod tests {
     #[test]
     fn the_pauses_double_up_to_their_limit() {
         let (mut schedule, start) = (Schedule::new(LIMITS), Instant::now());
-        schedule.found(7, 7, &ids([1]));
+        schedule.found(7, 7, &ids([1]), WINDOW);
         let mut times = Vec::new();
         for passed in 0..1800 {
             let now = start + Duration::from_millis(passed);
             if let Some((_, effect, _)) = schedule.begin(now) {
                 schedule.end(7, effect, now);
-                schedule.found(7, 7, &ids([1]));
+                schedule.found(7, 7, &ids([1]), WINDOW);
                 times.push(passed);
             }
         }
@@ -204,13 +238,34 @@ mod tests {
     }
 
     #[test]
+    fn effects_that_keep_failing_block_no_later_one() {
+        let (mut schedule, mut now) = (Schedule::new(LIMITS), Instant::now());
+        let list = |schedule: &mut Schedule<u64>| {
+            let window = schedule.window(7);
+            schedule.found(7, 7, &ids((0..=1000).take(window)), window);
+        };
+        list(&mut schedule);
+        let has_begun = (0..10_000).any(|_| {
+            let (_, effect, _) = schedule.begin(now).unwrap();
+            // Each attempt takes longer than a pause.
+            now += 2 * LIMITS.max_pause;
+            schedule.end(7, effect, now);
+            if schedule.outgrown(7).is_some() {
+                list(&mut schedule);
+            }
+            effect.index == 1000
+        });
+        assert!(has_begun);
+    }
+
+    #[test]
     fn nothing_remains_of_removed_effects() {
         let (mut schedule, now) = (Schedule::new(LIMITS), Instant::now());
         let [paused, running] = [0, 1].map(|it| *ids([it]).first().unwrap());
-        schedule.found(7, 7, &ids(0..3));
+        schedule.found(7, 7, &ids(0..3), WINDOW);
         begun(&mut schedule, now);
         schedule.end(7, paused, now);
-        schedule.found(7, 7, &ids([]));
+        schedule.found(7, 7, &ids([]), WINDOW);
         schedule.end(7, running, now);
         assert_eq!(begun(&mut schedule, now + LIMITS.max_pause), []);
         assert!(schedule.groups.is_empty() && !schedule.has_pauses() && schedule.running == 0);
