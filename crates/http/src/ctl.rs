@@ -14,7 +14,7 @@ use clap::Parser;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use self::arguments::{Arguments, Command, GroupCommand, MemberCommand, UpgradeCommand};
+use self::arguments::{Arguments, Command, GroupCommand, MemberCommand, Options, UpgradeCommand};
 use self::session::{Call, Reply, Session};
 use crate::client::connection::escape;
 use crate::error::{Error, ErrorKind};
@@ -23,8 +23,14 @@ use crate::error::{Error, ErrorKind};
 pub async fn run() -> ExitCode {
     let Arguments { options, command } = Arguments::parse();
     let is_json = options.json;
-    let replied = async { carry_out(&Session::new(options)?, command).await };
-    match replied.await {
+    let session = match check_urls(&options, &command).and_then(|()| Session::new(options)) {
+        Ok(session) => session,
+        Err(error) => {
+            terminal::report(&error, is_json);
+            return ExitCode::from(2);
+        }
+    };
+    match carry_out(&session, command).await {
         Ok(reply) => {
             terminal::print(&reply.body, is_json);
             ExitCode::from(u8::from(reply.has_failed))
@@ -37,6 +43,15 @@ pub async fn run() -> ExitCode {
                 3
             })
         }
+    }
+}
+
+fn check_urls(options: &Options, command: &Command) -> Result<(), Error> {
+    match matches!(command, Command::Stop { .. }) && options.url.len() > 1 {
+        true => Err(Error::invalid(
+            "stop one host at a time: pass only its URL in --url",
+        )),
+        false => Ok(()),
     }
 }
 
@@ -80,8 +95,9 @@ async fn carry_out(session: &Session, command: Command) -> Result<Reply, Error> 
                 .await
         }
         Command::Upgrade(UpgradeCommand::Finish) => {
-            session
-                .confirm("When the versions have risen, no host can go back to the old program.")?;
+            session.confirm(
+                "The hosts in --url end their holds. When no member has one, the versions rise, and no host can go back to the old program.",
+            )?;
             session.on_each(&post("upgrade/finish", nothing)).await
         }
         Command::Backup { file, partial } => backups::save(session, &file, partial).await,
@@ -92,21 +108,23 @@ async fn carry_out(session: &Session, command: Command) -> Result<Reply, Error> 
 }
 
 async fn stop(session: &Session, is_forced: bool) -> Result<Reply, Error> {
-    if session.hosts() != 1 {
-        return Err(Error::invalid(
-            "stop one host at a time: pass only its URL in --url",
-        ));
-    }
-    if !is_forced {
-        let name = session.value(&get("status")).await?["name"].take();
-        let check = session
-            .on_any(&post("can-stop", json!({ "members": [name] })))
-            .await?;
-        if check.has_failed {
-            return Ok(check);
+    let objection = async || {
+        if is_forced {
+            return Ok(None);
         }
+        let name = session.value(&get("status")).await?["name"].take();
+        let check = post("can-stop", json!({ "members": [name] }));
+        let check = session.on_any(&check).await?;
+        Ok::<_, Error>(check.has_failed.then_some(check))
+    };
+    if let Some(check) = objection().await? {
+        return Ok(check);
     }
     session.confirm("The host stops. Start its program again to bring it back.")?;
+    // Another host can have stopped during the question.
+    if let Some(check) = objection().await? {
+        return Ok(check);
+    }
     session.on_any(&post("stop", json!({}))).await
 }
 
@@ -200,10 +218,11 @@ async fn recover(
             .await;
     }
     let mut planned = session.value(&post("recovery/plan", lost)).await?;
-    session.confirm(&format!(
-        "{}\n{warning}",
-        planned["text"].as_str().unwrap_or_default()
-    ))?;
+    let text = planned["text"].as_str().unwrap_or_default();
+    if planned["is_needed"] == false {
+        return Ok(session.reply(&planned["plan"], text));
+    }
+    session.confirm(&format!("{text}\n{warning}"))?;
     session
         .on_any(&post(
             "recovery/apply",

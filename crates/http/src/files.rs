@@ -1,4 +1,4 @@
-//! Reads text and PEM files as editors and shells save them.
+//! Reads text, tokens and PEM files as editors and shells save them.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -39,8 +39,35 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
     text.map(Cow::into_owned)
 }
 
+/// Returns at least one token. A line that begins with `#` is a comment.
+#[cfg(any(feature = "server", feature = "cli"))]
+pub(crate) fn read_tokens(path: &Path) -> Result<Vec<String>, Error> {
+    let text = read_text(path)?;
+    let tokens = lines(&text).filter(|it| !it.starts_with('#'));
+    let tokens = Vec::from_iter(tokens.map(str::to_owned));
+    match tokens.iter().position(|it| !is_token(it)) {
+        Some(at) => Err(failure(
+            path,
+            format!("token {} is not usable: {TOKEN_RULE}", at + 1),
+        )),
+        None if tokens.is_empty() => Err(failure(
+            path,
+            "it contains no token. Write one into each line",
+        )),
+        None => Ok(tokens),
+    }
+}
+
+#[cfg(any(feature = "server", feature = "cli"))]
+pub(crate) const TOKEN_RULE: &str = "a token needs at least 16 visible ASCII characters, without spaces. Create one with `openssl rand -hex 16`";
+
+#[cfg(any(feature = "server", feature = "cli"))]
+pub(crate) fn is_token(text: &str) -> bool {
+    text.len() >= 16 && text.bytes().all(|it| it.is_ascii_graphic())
+}
+
 /// Returns the lines that are not blank.
-pub(crate) fn lines(text: &str) -> impl Iterator<Item = &str> {
+fn lines(text: &str) -> impl Iterator<Item = &str> {
     let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim);
     lines.filter(|it| !it.is_empty())
 }
@@ -60,6 +87,13 @@ pub(crate) fn read_pem<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_comment_is_no_token() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "####################\r\n\r\n0123456789abcdef\r\n").unwrap();
+        assert_eq!(read_tokens(file.path()).unwrap(), ["0123456789abcdef"]);
+    }
 
     #[test]
     fn each_encoding_gives_the_same_text() {

@@ -123,7 +123,7 @@ impl<M: Machine> Api<M> {
 
     /// Returns the routes for your own server. That server has to provide TLS, and to limit its connections.
     pub fn router(self, access: Access, limits: Limits) -> Router {
-        let mut all = calls::routes(Arc::new(self.services.clone()), &limits);
+        let mut all = calls::routes(&self.host, Arc::new(self.services.clone()), &limits);
         all.extend(monitoring::probes(&self.host));
         if let Some(guard) = self.admin {
             let mut own = monitoring::pages();

@@ -20,6 +20,29 @@ const fn balance(free: u64, held: u64) -> Answer {
 }
 
 #[tokio::test]
+async fn transfers_that_cannot_arrive_block_no_later_one() {
+    let single = Single::start(|_, _| ()).await;
+    let placement = single.host.placement();
+    let runner = placement.effects::<almadia_host::Served<Wallet>>("wallet");
+    tokio::spawn(runner.run(move |work| crate::wallet::deliver(placement.clone(), work)));
+    single
+        .post("/groups/acme/call", r#"{"deposit": 301}"#)
+        .await;
+    for to in ["missing"; 300].into_iter().chain(["acme"]) {
+        let transfer = format!(r#"{{"transfer": {{"to": "{to}", "amount": 1}}}}"#);
+        assert_eq!(
+            single.post("/groups/acme/call", &transfer).await.status,
+            200
+        );
+    }
+    let mut watch = single
+        .begin("POST /groups/acme/watch", &[JSON], br#""balance""#)
+        .await;
+    let arrived = r#""free":1,"held":0,"on_its_way":300"#;
+    assert!(read_until(&mut watch, arrived).await.contains(arrived));
+}
+
+#[tokio::test]
 async fn json_reaches_placed_and_other_services() {
     let single = Single::start(|_, _| {}).await;
     for group in ["acme", "first"] {

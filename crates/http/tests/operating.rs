@@ -249,3 +249,33 @@ fn the_arguments_of_a_program_recover_its_host_and_restore_its_cluster() {
     cluster.start_example('a', "--restore monday.backup");
     assert_eq!(deposit(0), Reply::Free(5));
 }
+
+#[test]
+fn a_host_without_its_majority_ends_its_watches_and_keeps_earlier_backups() {
+    let (mut cluster, runtime) = (Cluster::new("abc"), Runtime::new().unwrap());
+    cluster.ctl("a", "group create wallet acme");
+    cluster.ctl("a", "backup monday.backup");
+    cluster.ctl("a", "backup monday.backup");
+    assert!(
+        cluster
+            .ctl("a", "inspect monday.backup")
+            .contains("\"acme\"")
+    );
+    for line in ["backup monday.backup --partial", "backup a.toml"] {
+        assert_eq!(cluster.try_ctl("a", line).0, 3, "{line}");
+    }
+    assert_eq!(cluster.try_ctl("ab", "stop --yes").0, 2);
+
+    let client = Client::builder(cluster.urls("a")).timeout(Duration::from_secs(5));
+    let group = client.build().unwrap().group::<Wallet>("acme");
+    let mut watch = group.watch(Question::Balance);
+    runtime.block_on(watch.next()).unwrap();
+    "bc".chars().for_each(|it| cluster.kill(it));
+    let next = async { tokio::time::timeout(Duration::from_secs(90), watch.next()).await };
+    assert!(runtime.block_on(next).expect("the watch ends").is_err());
+    let (code, _, messages) = cluster.try_ctl("a", "recover --group acme --lost b,c --yes");
+    assert!(
+        code == 4 && messages.contains("without --group"),
+        "{messages}"
+    );
+}

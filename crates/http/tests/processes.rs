@@ -179,7 +179,7 @@ impl Cluster {
         );
         let text = format!(
             "[host]\nname = '{name}'\ndirectory = {directory:?}\nlisten = '{peers}'\ncluster = {founders:?}\njoin = {}\n\
-             election_timeout = '500ms'\nmin_free_bytes = 0\nmax_log_bytes = '16MiB'\n[http]\nlisten = '{}'",
+             election_timeout = '500ms'\nmin_free_bytes = 0\nmax_log_bytes = '16MiB'\n[http]\nlisten = '{}'\nlimits.timeout = '5s'",
             !founders.contains(&peers),
             url.trim_start_matches("http://"),
         );

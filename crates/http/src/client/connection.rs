@@ -115,6 +115,19 @@ fn causes<'a>(
     std::iter::successors(Some(error), |&it| it.source())
 }
 
+fn advice(failure: &str) -> &'static str {
+    let has = |it| failure.contains(it);
+    if has("CaUsedAsEndEntity") {
+        ". The host needs a certificate that an authority has signed, and not that of the authority itself"
+    } else if has("certificate") {
+        ". Check the name in the URL, and name the authority of the certificate (--authority)"
+    } else if has("HTTP version") || has("corrupt message") {
+        ". Check whether the URL needs https or http, and the port"
+    } else {
+        ""
+    }
+}
+
 /// The request may have reached the host.
 pub(crate) fn broken(error: &(dyn StdError + 'static)) -> Error {
     let cause = causes(error).last().unwrap_or(error);
@@ -178,7 +191,8 @@ impl Connector {
             .map_err(|it| Error::invalid(format!("the name or the key cannot be sent: {it}")))?;
         let response = self.pool.request(request).await.map_err(|error| {
             let cause = causes(&error).last().unwrap_or(&error);
-            Error::unavailable(format!("{url} does not answer: {cause}"))
+            let text = format!("{url} does not answer: {cause}");
+            Error::unavailable(format!("{text}{}", advice(&text)))
                 .maybe_applied(!error.is_connect())
         })?;
         let status = response.status();

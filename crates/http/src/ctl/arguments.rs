@@ -1,7 +1,9 @@
 //! The command line.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
+use clap::builder::NonEmptyStringValueParser as NotEmpty;
 use clap::{Args, Parser, Subcommand};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 a check has found something wrong, 2 wrong arguments, 3 refused or failed, \
@@ -131,7 +133,7 @@ pub(super) enum MemberCommand {
     /// Lets a member lead the first group
     Lead { name: String },
     /// Lets the cluster keep this number of voters. Without a number, ends this
-    KeepVoters { count: Option<usize> },
+    KeepVoters { count: Option<NonZeroUsize> },
 }
 
 #[derive(Args)]
@@ -151,6 +153,7 @@ pub(super) enum GroupCommand {
     /// Creates a group. The first one enables placement
     Create {
         kind: String,
+        #[arg(value_parser = NotEmpty::new())]
         name: String,
         #[command(flatten)]
         policy: Policy,
@@ -158,6 +161,7 @@ pub(super) enum GroupCommand {
     /// Creates a group from the backup of one group, such as a file that a host has set aside
     Restore {
         kind: String,
+        #[arg(value_parser = NotEmpty::new())]
         name: String,
         file: PathBuf,
         #[command(flatten)]
@@ -205,7 +209,7 @@ pub(super) struct Restore {
     #[arg(long)]
     pub(super) group: Option<String>,
     /// Gives that group another name
-    #[arg(long = "as", requires = "group")]
+    #[arg(long = "as", requires = "group", value_parser = NotEmpty::new())]
     pub(super) new_name: Option<String>,
     /// The number of replicas, in place of the saved one
     #[arg(long)]

@@ -23,6 +23,7 @@ use crate::files::failure;
 
 /// The number of groups that are restored at the same time.
 const RESTORED: usize = 16;
+const FIRST_BYTES: &[u8] = b"almadia cluster backup";
 const PIECE_BYTES: u64 = 256 << 10;
 /// A host gives up a backup much earlier if it makes no progress.
 const SILENCE: Duration = Duration::from_secs(600);
@@ -39,22 +40,39 @@ impl Progress {
     }
 }
 
-fn describe(session: &Session, summary: &BackupSummary) -> Reply {
+/// `first` precedes the summary in the text.
+fn describe(session: &Session, first: &str, summary: &BackupSummary) -> Reply {
     Reply {
         has_failed: !summary.missing.is_empty(),
-        ..session.reply(summary, summary)
+        ..session.reply(summary, format!("{first}{summary}"))
     }
 }
 
-/// An existing file is replaced only by a complete backup.
+/// Only a complete backup replaces a file, and only an earlier backup.
+fn check_target(path: &Path, is_partial: bool) -> Result<(), &'static str> {
+    let is_backup = || {
+        let mut first = [0; FIRST_BYTES.len()];
+        let read = std::fs::File::open(path).and_then(|mut it| it.read_exact(&mut first));
+        read.is_ok() && first == FIRST_BYTES
+    };
+    match path.metadata() {
+        _ if path == Path::new("-") => Err("the backup is checked, so it needs a file. Name one"),
+        Ok(found) if !found.is_file() => Err("it is no regular file. Name a file"),
+        Ok(found) if found.len() == 0 => Ok(()),
+        Ok(_) if is_partial => {
+            Err("it may have groups that a partial backup lacks. Name a new file")
+        }
+        Ok(_) if !is_backup() => Err("it exists, and is no backup. Name another file"),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 pub(super) async fn save(session: &Session, path: &Path, is_partial: bool) -> Result<Reply, Error> {
     let (unwritable, folder) = (
         |it: io::Error| failure(path, it),
         path.parent().unwrap_or(path),
     );
-    if path.metadata().is_ok_and(|it| !it.is_file()) {
-        return Err(failure(path, "it is no regular file. Name a file"));
-    }
+    check_target(path, is_partial).map_err(|it| failure(path, it))?;
     let mut file = NamedTempFile::new_in(Path::new(".").join(folder)).map_err(unwritable)?;
     let call = Call::new(Method::GET, &format!("backup?partial={is_partial}"), None);
     let mut body = session
@@ -83,15 +101,24 @@ pub(super) async fn save(session: &Session, path: &Path, is_partial: bool) -> Re
     let backup = BackupFile::open(file.path()).map_err(|it| failure(path, it))?;
     file.persist(path).map_err(|it| unwritable(it.error))?;
     sync_name(path).map_err(unwritable)?;
-    Ok(describe(session, backup.summary()))
+    Ok(describe(session, "", backup.summary()))
 }
 
 pub(super) fn inspect(session: &Session, path: &Path) -> Result<Reply, Error> {
     if !path.is_dir() {
-        return Ok(describe(
-            session,
-            BackupFile::open(path).map_err(Error::invalid)?.summary(),
-        ));
+        let backup = BackupFile::open(path).map_err(Error::invalid)?;
+        let line = |group: &GroupBackup| match group.name.as_ref().zip(group.kind.as_ref()) {
+            Some((name, kind)) => format!(
+                "group {name:?} of the kind {kind:?}: {} bytes\n",
+                group.size_bytes
+            ),
+            None => format!(
+                "group {} on all hosts: {} bytes\n",
+                group.id, group.size_bytes
+            ),
+        };
+        let list: String = backup.summary().groups.iter().map(line).collect();
+        return Ok(describe(session, &list, backup.summary()));
     }
     let summary = inspect_directory(path).map_err(Error::invalid)?;
     Ok(Reply {
@@ -147,11 +174,19 @@ pub(super) async fn restore(session: &Session, given: Restore) -> Result<Reply, 
         done += 1;
         progress.show(|| format!("{done} of {count} groups restored"));
     }
-    let text = format!("{count} groups restored, {} skipped", skipped.len());
-    Ok(session.reply(
-        &json!({ "restored": count, "skipped": skipped.len() }),
-        text,
-    ))
+    let missing = backup.summary().missing.iter();
+    let missing = Vec::from_iter(missing.filter(|_| given.group.is_none()));
+    let mut text = format!("{count} groups restored, {} skipped", skipped.len());
+    text.extend(
+        missing
+            .iter()
+            .map(|it| format!("\nMISSING in this partial backup: {it}")),
+    );
+    let result = json!({ "restored": count, "skipped": skipped.len(), "missing": missing });
+    Ok(Reply {
+        has_failed: !missing.is_empty(),
+        ..session.reply(&result, text)
+    })
 }
 
 async fn restore_group(

@@ -14,7 +14,7 @@ use super::arguments::Options;
 use super::terminal;
 use crate::client::connection::{Connector, Request, read_all};
 use crate::error::{Error, ErrorKind};
-use crate::files::{lines, read_text};
+use crate::files::read_tokens;
 use crate::protocol::{FAILED, JSON};
 
 const PROGRESS_TIME: Duration = Duration::from_secs(2);
@@ -87,12 +87,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(options: Options) -> Result<Self, Error> {
         let token = match &options.token_file {
-            Some(path) => Some(
-                lines(&read_text(path)?)
-                    .next()
-                    .unwrap_or_default()
-                    .to_owned(),
-            ),
+            Some(path) => Some(read_tokens(path)?.swap_remove(0)),
             None => std::env::var("ALMADIA_TOKEN").ok(),
         };
         let connector =
@@ -100,7 +95,7 @@ impl Session {
         Ok(Self { connector, options })
     }
 
-    pub(super) fn hosts(&self) -> usize {
+    fn hosts(&self) -> usize {
         self.connector.urls.len()
     }
 

@@ -11,8 +11,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use subtle::ConstantTimeEq;
 
 use crate::error::{Error, ErrorKind};
-
-const MIN_TOKEN_BYTES: usize = 16;
+use crate::files::{TOKEN_RULE, is_token};
 
 /// The users for which a route is meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,12 +62,8 @@ impl Access {
     ) -> Result<Self, Error> {
         let callers: Vec<String> = callers.into_iter().map(Into::into).collect();
         let operators: Vec<String> = operators.into_iter().map(Into::into).collect();
-        let is_usable =
-            |it: &String| it.len() >= MIN_TOKEN_BYTES && it.bytes().all(|it| it.is_ascii_graphic());
-        if !callers.iter().chain(&operators).all(is_usable) {
-            return Err(Error::invalid(
-                "a token needs at least 16 visible ASCII characters, without spaces. Create one with `openssl rand -hex 16`",
-            ));
+        if !callers.iter().chain(&operators).all(|it| is_token(it)) {
+            return Err(Error::invalid(TOKEN_RULE));
         }
         if callers.iter().any(|it| operators.contains(it)) {
             return Err(Error::invalid(
@@ -127,9 +122,15 @@ impl Access {
                 let mut tokens = lists.iter().flatten();
                 match tokens.any(|it| it.as_bytes().ct_eq(&given).into()) {
                     true => Ok(()),
+                    false if !given.is_empty() => Err(Error::new(
+                        ErrorKind::Unauthorized,
+                        format!("this is not the token of {whose}"),
+                    )),
                     false => Err(Error::new(
                         ErrorKind::Unauthorized,
-                        format!("send the token of {whose}, as `Authorization: Bearer TOKEN`"),
+                        format!(
+                            "send the token of {whose}, as `Authorization: Bearer TOKEN`. `almadiactl` has --token-file"
+                        ),
                     )),
                 }
             }

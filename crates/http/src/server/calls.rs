@@ -1,9 +1,11 @@
 //! The routes for callers: commands, questions and watches.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Once, Weak};
 use std::time::{Duration, Instant};
 
+use almadia_host::{Machine, Replicated};
 use axum::body::Body;
 use axum::extract::Query;
 use axum::http::header::CONTENT_TYPE;
@@ -13,16 +15,17 @@ use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use super::access::Role;
 use super::config::Limits;
 use super::format::{Encoded, Format};
 use super::routes::{Outcome, Route, group_name};
-use super::services::{Key, Services};
+use super::services::{Answers, Group, Key, Services};
 use crate::error::Error;
 use crate::protocol::{AGE, JSON, KEEP_ALIVE_SECONDS, KEY};
 
@@ -32,13 +35,37 @@ struct Calls {
     services: Arc<Services>,
     limits: Limits,
     watches: Arc<Semaphore>,
+    has_leader: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Asks all watches to check their groups. The first watch starts the task that does this.
+    doubts: Notify,
+    doubter: Once,
 }
 
-pub(super) fn routes(services: Arc<Services>, limits: &Limits) -> Vec<Route> {
+/// A host that is cut off learns of no change. Its watches have to end, so that their callers go to another host.
+async fn doubt_without_leader(calls: Weak<Calls>, period: Duration) {
+    loop {
+        tokio::time::sleep(period).await;
+        match calls.upgrade() {
+            Some(calls) if (calls.has_leader)() => {}
+            Some(calls) => calls.doubts.notify_waiters(),
+            None => return,
+        }
+    }
+}
+
+pub(super) fn routes<M: Machine>(
+    host: &Replicated<M>,
+    services: Arc<Services>,
+    limits: &Limits,
+) -> Vec<Route> {
+    let host = host.clone();
     let calls = Arc::new(Calls {
         services,
         limits: *limits,
         watches: Arc::new(Semaphore::new(limits.watches.min(Semaphore::MAX_PERMITS))),
+        has_leader: Box::new(move || host.status().leader.is_some()),
+        doubts: Notify::new(),
+        doubter: Once::new(),
     });
     let post = |path| (Method::POST, path, Role::Caller);
     let any = |text| json!({ "description": text, "nullable": true });
@@ -163,6 +190,27 @@ impl Calls {
         Ok(([(CONTENT_TYPE, question.0.content_type())], answer).into_response())
     }
 
+    async fn next_answer(
+        &self,
+        answers: &mut Answers,
+        group: &dyn Group,
+        question: &Encoded,
+    ) -> Option<Result<Vec<u8>, Error>> {
+        // A placed group can work while the first one has no leader.
+        let failure = async {
+            loop {
+                self.doubts.notified().await;
+                if let Err(error) = self.in_time(group.query(question)).await {
+                    return error;
+                }
+            }
+        };
+        match select(answers.next(), pin!(failure)).await {
+            Either::Left((answer, _)) => answer,
+            Either::Right((error, _)) => Some(Err(error)),
+        }
+    }
+
     /// The response begins only with the first answer, so that an early error has its status. A later one is the last event.
     async fn watch(self: Arc<Self>, mut request: Parts, body: Option<Body>) -> Outcome {
         let full = |_| {
@@ -174,20 +222,25 @@ impl Calls {
             .try_acquire_owned()
             .map_err(full)?;
         let name = group_name(&mut request).await?;
-        let question = &match body {
+        let question = match body {
             Some(body) => Encoded::read(&request.headers, body, &self.limits).await?,
             None => question_in(&request)?,
         };
-        let begin = self.services.with_group(&name, |group| async move {
-            let mut answers = group.watch(question)?;
-            Ok((answers.next().await.transpose()?, answers))
+        let begin = self.services.with_group(&name, |group| async {
+            let mut answers = group.watch(&question)?;
+            Ok((answers.next().await.transpose()?, answers, group))
         });
-        let (first, later) = self.in_time(begin).await.map_err(Error::unapplied)?;
-        let (format, answers) = (question.0, stream::iter(first.map(Ok)).chain(later));
-        let events = stream::unfold(Some((answers, permit)), move |running| async move {
-            let (mut answers, permit) = running?;
-            let answer = answers.next().await?;
-            let rest = answer.is_ok().then_some((answers, permit));
+        let (first, later, group) = self.in_time(begin).await.map_err(Error::unapplied)?;
+        let doubter = || doubt_without_leader(Arc::downgrade(&self), self.limits.timeout);
+        self.doubter.call_once(|| drop(tokio::spawn(doubter())));
+        // The body can share a large buffer of its connection.
+        let question = Encoded(question.0, Bytes::copy_from_slice(&question.1));
+        let (format, answers) = (question.0, stream::iter(first.map(Ok)).chain(later).boxed());
+        let running = Some((answers, (self, group, question, permit)));
+        let events = stream::unfold(running, move |running| async move {
+            let (mut answers, own) = running?;
+            let answer = own.0.next_answer(&mut answers, &*own.1, &own.2).await?;
+            let rest = answer.is_ok().then_some((answers, own));
             Some((Ok::<_, Infallible>(event(format, answer)), rest))
         });
         let keep_alive = KeepAlive::new().interval(Duration::from_secs(KEEP_ALIVE_SECONDS));

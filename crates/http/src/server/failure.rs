@@ -10,6 +10,27 @@ use crate::error::{Error, ErrorKind};
 
 pub(super) const PROBLEM: &str = "application/problem+json";
 
+/// The calls that the messages of the host recommend, and what an operator has in their place.
+const COMMANDS: [(&str, &str); 12] = [
+    ("`Placement::report`", "`almadiactl groups`"),
+    ("`Placement::names`", "`almadiactl groups --json`"),
+    ("`Placement::group`", "`almadiactl group show`"),
+    ("`Status::notices`", "`almadiactl status`"),
+    ("`BackupFile::extract`", "`almadiactl restore --group`"),
+    ("`status`", "`almadiactl status`"),
+    ("`plan_recovery`", "`almadiactl recover`"),
+    ("`add_member`", "`almadiactl member add`"),
+    ("`remove_member`", "`almadiactl member remove`"),
+    ("`promote_member`", "`almadiactl member promote`"),
+    ("`keep_voters`", "`almadiactl member keep-voters`"),
+    ("`cluster_restore`", "the program with `--restore`"),
+];
+
+pub(super) fn with_commands(message: impl ToString) -> String {
+    let replace = |text: String, (call, command): &(&str, &str)| text.replace(call, command);
+    COMMANDS.iter().fold(message.to_string(), replace)
+}
+
 #[derive(Serialize)]
 struct Problem<'a> {
     title: Option<&'a str>,
@@ -78,7 +99,7 @@ impl From<WriteError> for Error {
             | WriteError::TooFewHosts => ErrorKind::Conflict,
             _ => ErrorKind::Unavailable,
         };
-        Self::new(kind, error).maybe_applied(error.may_be_applied())
+        Self::new(kind, with_commands(error)).maybe_applied(error.may_be_applied())
     }
 }
 
@@ -125,7 +146,7 @@ impl From<PlacementError> for Error {
             PlacementError::Superseded => (ErrorKind::Conflict, true),
             _ => (ErrorKind::Conflict, false),
         };
-        Self::new(kind, error).maybe_applied(may_be_applied)
+        Self::new(kind, with_commands(&error)).maybe_applied(may_be_applied)
     }
 }
 
@@ -133,7 +154,7 @@ impl From<RecoveryError> for Error {
     fn from(error: RecoveryError) -> Self {
         match matches!(error, RecoveryError::Stopped | RecoveryError::TimedOut) {
             true => Self::unavailable(error),
-            false => Self::new(ErrorKind::Conflict, error),
+            false => Self::new(ErrorKind::Conflict, with_commands(error)),
         }
     }
 }
@@ -142,7 +163,7 @@ impl From<BackupError> for Error {
     fn from(error: BackupError) -> Self {
         match matches!(error, BackupError::Stopped) {
             true => Self::unavailable(error),
-            false => Self::new(ErrorKind::Conflict, error),
+            false => Self::new(ErrorKind::Conflict, with_commands(error)),
         }
     }
 }

@@ -26,7 +26,7 @@ use super::access::Access;
 use super::config::{Limits, ServerConfig};
 use super::routes::unknown;
 use crate::error::{Error, ErrorKind};
-use crate::files::{failure, lines, read_pem, read_text};
+use crate::files::{failure, read_pem, read_tokens};
 
 const MAX_HEAD_BYTES: usize = 64 << 10;
 /// The time for the last responses after the end of the host.
@@ -60,17 +60,7 @@ fn acceptor(config: &ServerConfig) -> Result<Option<TlsAcceptor>, Error> {
 }
 
 fn tokens(file: &Option<PathBuf>) -> Result<Vec<String>, Error> {
-    let Some(path) = file else {
-        return Ok(Vec::new());
-    };
-    let all = Vec::from_iter(lines(&read_text(path)?).map(str::to_owned));
-    match all.is_empty() {
-        true => Err(failure(
-            path,
-            "it contains no token. Write one into each line",
-        )),
-        false => Ok(all),
-    }
+    file.as_deref().map_or(Ok(Vec::new()), read_tokens)
 }
 
 /// Returns the future that ends with the host, and stops the host at a signal.

@@ -233,6 +233,11 @@ impl Services {
                 "the API has no kind {kind:?}, but only {known:?}"
             )));
         };
+        if name == "." || name == ".." {
+            return Err(Error::invalid(
+                "clients remove this name from a path. Choose another one",
+            ));
+        }
         self.placement.enable().await?;
         let task = match backup {
             Some(file) => Task::Restore(policy, file),

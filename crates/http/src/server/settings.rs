@@ -7,8 +7,12 @@ use std::{env, fs};
 
 use almadia_host::{BackupFile, BackupProgress, Config, Host, HostBuilder, Machine, Replicated};
 use serde::Deserialize;
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use super::config::ServerConfig;
+use super::failure::with_commands;
 use crate::error::{Error, ErrorKind};
 use crate::files::{failure, read_text};
 
@@ -54,7 +58,16 @@ enum Start {
 impl Start {
     fn parse(arguments: &[OsString]) -> Option<Self> {
         let name = |it: &OsString| Some(it.to_str().filter(|it| !it.starts_with('-'))?.to_owned());
-        let names = |all: &[OsString]| all.iter().map(name).collect::<Option<_>>();
+        let names = |all: &[OsString]| {
+            let lists = all.iter().map(name).collect::<Option<Vec<_>>>()?;
+            let names = lists.iter().flat_map(|it| it.split(',')).map(str::trim);
+            Some(
+                names
+                    .filter(|it| !it.is_empty())
+                    .map(str::to_owned)
+                    .collect(),
+            )
+        };
         match arguments {
             [] => Some(Self::Usual),
             [flag, file, rest @ ..] if flag == "--restore" => {
@@ -90,10 +103,21 @@ impl Settings {
     /// with `data/a.toml`, `data/b.toml` and `data/c.toml`, and creates the files that are missing. The hosts listen on the ports 7001 to
     /// 7003, and serve HTTP on 8001 to 8003. The variable `PORT` replaces 7000.
     ///
+    /// Unless the program has installed a subscriber of `tracing`, warnings go to the standard error output. `RUST_LOG=info` shows more.
+    ///
     /// # Errors
     ///
     /// The same errors as [`read`](Self::read). Also if the arguments are wrong, or a process cannot be started.
     pub fn from_arguments() -> Result<Self, Error> {
+        let levels = env::var("RUST_LOG").ok().and_then(|it| it.parse().ok());
+        let levels: Targets = levels.unwrap_or_else(|| Targets::new().with_default(Level::WARN));
+        let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+        drop(
+            tracing_subscriber::registry()
+                .with(log)
+                .with(levels)
+                .try_init(),
+        );
         match &Vec::from_iter(env::args_os().skip(1))[..] {
             [argument] if argument == "--local" => std::process::exit(run_three()?),
             [path, rest @ ..] if !path.as_encoded_bytes().starts_with(b"-") => Ok(Self {
@@ -135,7 +159,7 @@ impl Settings {
 }
 
 fn failed(error: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::Failed, error)
+    Error::new(ErrorKind::Failed, with_commands(error))
 }
 
 fn show(progress: BackupProgress) {

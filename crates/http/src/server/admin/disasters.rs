@@ -84,7 +84,8 @@ pub(super) fn recoveries<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
             ),
             |it, _, Lost { lost }| async move {
                 let plan = it.host.plan_recovery(lost).await?;
-                Reply::new(&json!({ "plan": plan, "text": plan.to_string() }), &plan)
+                let (text, is_needed) = (plan.to_string(), plan.is_needed());
+                Reply::new(&json!({ "plan": plan, "text": text, "is_needed": is_needed }), &text)
             },
         ),
         admin.route(
@@ -96,7 +97,9 @@ pub(super) fn recoveries<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
             |it, _, Planned { plan }| async move {
                 // The groups would wait for the end of a recovery whose connection has broken.
                 let recovery = tokio::spawn(async move { it.host.apply_recovery(plan).await });
-                Reply::of(&recovery.await.map_err(failed)??)
+                let plan = recovery.await.map_err(failed)??;
+                let text = format!("the recovery is complete. Replace or remove {:?}", plan.lost);
+                Reply::new(&plan, text)
             },
         ),
         admin.route(
@@ -106,6 +109,11 @@ pub(super) fn recoveries<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
                 "Lets one group continue without the replicas on these hosts",
             ),
             |it, name, Lost { lost }| async move {
+                let needs_all = |_| {
+                    let text = "the cluster itself has no leader. Recover all groups: `almadiactl recover --lost`, without --group";
+                    Error::unavailable(text)
+                };
+                it.hasty().ready().await.map_err(needs_all)?;
                 let done = Reply::done(format!("{name:?} continues"));
                 let recovery = tokio::spawn(async move { it.placement.recover(&name, lost).await });
                 recovery.await.map_err(failed)??;

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::{Admin, Replied, Reply, inputs};
 use crate::error::Error;
+use crate::server::failure::with_commands;
 use crate::server::monitoring::why_dead;
 use crate::server::routes::Route;
 
@@ -83,7 +84,7 @@ fn health<M: Machine>(admin: &Admin<M>) -> Replied {
         status
             .problems
             .iter()
-            .map(|it| format!("{it}. {}", it.remedy())),
+            .map(|it| format!("{it}. {}", with_commands(it.remedy()))),
     );
     let changes = status.pending_changes.iter();
     problems
