@@ -1,6 +1,7 @@
 //! Measures remote calls against a route that does nothing, and the cost of idle watches.
 //!
-//! Three hosts run as processes of this program, with one placed wallet for each caller. The figures of processes need Linux.
+//! Three hosts run as processes of this program, with 10,000 placed wallets. Like the example, all processes have the default runtime of
+//! Tokio. Each caller has its own client, which knows all hosts. The figures of processes need Linux.
 
 #[path = "../examples/wallet/wallet.rs"]
 #[expect(dead_code, reason = "the benchmark makes no transfers")]
@@ -68,9 +69,14 @@ async fn host(arguments: &[String]) {
         .unwrap();
 }
 
-async fn calls_per_second(client: &Client, group: impl Fn(usize) -> String) -> f64 {
+fn client(urls: &[String]) -> Client {
+    let builder = Client::builder(urls).timeout(Duration::from_secs(120));
+    builder.build().unwrap()
+}
+
+async fn calls_per_second(urls: &[String], group: impl Fn(usize) -> String) -> f64 {
     let (mut callers, start) = (JoinSet::new(), Instant::now());
-    for group in (0..CALLERS).map(|it| client.group::<Wallet>(&group(it))) {
+    for group in (0..CALLERS).map(|it| client(urls).group::<Wallet>(&group(it))) {
         callers.spawn(async move {
             let mut count = 0;
             while start.elapsed() < CALLING_TIME {
@@ -107,10 +113,11 @@ async fn idle_use(hosts: &[Child]) -> Vec<f64> {
         .collect()
 }
 
-async fn measure(client: &Client, hosts: &[Child]) {
+async fn measure(urls: &[String], hosts: &[Child]) {
     let is_wanted = |name| {
         env::args().all(|it| it != "calls" && it != "watches") || env::args().any(|it| it == name)
     };
+    let client = client(&urls[..1]);
     client
         .group::<Wallet>("0")
         .query(Question::Balance)
@@ -122,8 +129,8 @@ async fn measure(client: &Client, hosts: &[Child]) {
     {
         let mut runs = Vec::new();
         for _ in 0..3 {
-            let nothing = calls_per_second(client, |_| "nothing".to_owned()).await;
-            let calls = calls_per_second(client, |it| (it % groups).to_string()).await;
+            let nothing = calls_per_second(urls, |_| "nothing".to_owned()).await;
+            let calls = calls_per_second(urls, |it| (it % groups).to_string()).await;
             runs.push((calls / nothing, calls, nothing));
         }
         runs.sort_by(|first, second| first.0.total_cmp(&second.0));
@@ -151,7 +158,7 @@ async fn measure(client: &Client, hosts: &[Child]) {
     }
 }
 
-#[tokio::main(flavor = "current_thread")]
+#[tokio::main]
 async fn main() {
     let files = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(
@@ -178,7 +185,7 @@ async fn main() {
             .args([&cluster[at], &http[at]]);
         command.args(cluster).stdin(Stdio::piped()).spawn().unwrap()
     });
-    let client = Client::builder([format!("http://{}", http[0])]).timeout(Duration::from_secs(120));
-    measure(&client.build().unwrap(), &hosts).await;
+    let urls = Vec::from_iter(http.iter().map(|it| format!("http://{it}")));
+    measure(&urls, &hosts).await;
     hosts.iter_mut().for_each(|it| drop(it.wait()));
 }

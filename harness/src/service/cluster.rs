@@ -348,7 +348,9 @@ impl<'a> Cluster<'a> {
     pub(crate) fn finish(&mut self) -> Totals {
         (0..self.machines.len()).for_each(|at| self.end_process(at, false));
         self.totals.bytes = self.network.delivered_bytes;
-        self.totals.timers = self.history.lock().duties;
+        let facts = self.history.lock();
+        self.totals.timers = facts.duties;
+        (self.totals.answers, self.totals.effects) = (facts.answers, facts.effects.len() as u64);
         self.totals
     }
 }

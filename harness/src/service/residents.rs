@@ -13,7 +13,7 @@ use almadia_host::host_engine::Errands;
 use almadia_host::{EffectId, EffectRunner, Machine, Placeable, Watch, Work};
 use bytes::Bytes;
 
-use super::cluster::{Console, Either, Handle, Signal, either};
+use super::cluster::{Console, Either, Handle, Signal, either, name};
 use super::code::{PANIC, Sort, Wrapped, confirmation, encode, outbox_of};
 use super::history::{History, Point};
 use super::operator::{Operator, find_placed};
@@ -89,7 +89,7 @@ impl Residents {
     }
 
     /// Follows a group until the first error.
-    async fn follow<M>(&self, group: u64, mut watch: Watch<M>, history: History)
+    async fn follow<M>(&self, (at, group): (usize, u64), mut watch: Watch<M>, history: History)
     where
         M: Machine + Placeable<Answer = Point>,
     {
@@ -98,7 +98,7 @@ impl Residents {
             let mut facts = history.lock();
             let is_old = last.flatten().is_some_and(|it| it.count >= point.count);
             if is_old && !facts.group(group).is_recovered() {
-                facts.violate(format!("a watch of group {group} has gone back in time"));
+                facts.violate(format!("a watch of group {group} on {} has gone back in time: {point:?} follows {last:?}", name(at)));
             }
             facts.answers += 1;
         }
@@ -118,7 +118,7 @@ impl Residents {
                 (None, local) => local.as_ref().map(Handle::watch),
             };
             if let Some(watch) = watch {
-                either!(watch, it => residents.follow(group, it, history).await);
+                either!(watch, it => residents.follow((at, group), it, history).await);
             }
             residents.watches.borrow_mut().remove(&group);
             Signal::Nothing

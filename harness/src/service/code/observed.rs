@@ -479,6 +479,7 @@ impl<const DISK: bool> Wrapped<DISK> {
         is_stream: bool,
     ) -> io::Result<()> {
         let Self(it) = self;
+        let before = it.point;
         if !DISK {
             // After an error, a state in memory is incomplete. The checks of reads notice this value.
             it.point = Point::default();
@@ -489,10 +490,18 @@ impl<const DISK: bool> Wrapped<DISK> {
         from.read_exact(&mut head)?;
         let point = point_in(&head);
         let position = with_point(point, position);
-        match is_stream {
-            true => it.subject.restore_stream(from, &position)?,
-            false => it.subject.restore(from, &position)?,
+        let restored = match is_stream {
+            true => it.subject.restore_stream(from, &position),
+            false => it.subject.restore(from, &position),
+        };
+        // A program refuses an unknown snapshot before it changes its state.
+        if restored
+            .as_ref()
+            .is_err_and(|it| it.kind() == io::ErrorKind::Unsupported)
+        {
+            it.point = before;
         }
+        restored?;
         it.after_transaction(point, &position);
         let mut facts = it.history.lock();
         facts.restores += 1;
