@@ -126,6 +126,13 @@ fn a_leader_does_not_sleep_before_its_version_has_risen() {
     assert!(totals.programs_changed > 0, "{totals}");
 }
 
+/// In this run, an idle group moves to a host whose log stays full.
+#[test]
+fn a_move_to_a_host_with_a_full_log_gets_another_target() {
+    let (totals, _) = check_world(684, &Selection::default().services(true));
+    assert!(totals.writes > 0, "{totals}");
+}
+
 #[test]
 fn overlaps_of_faults_and_operations_are_counted() {
     let (totals, pairs) = check_world(0, &Selection::default());

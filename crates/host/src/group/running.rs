@@ -6,6 +6,7 @@ mod services;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use almadia::{LogId, LogIndex, NoLeader, NodeId, RoleKind, Term};
@@ -21,7 +22,7 @@ use crate::api::status::State;
 use crate::api::status::published::GroupStatus;
 use crate::jobs::reply;
 use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer};
-use crate::membership::{Cuts, ReplicaKey};
+use crate::membership::{CATALOG, Cuts, ReplicaKey};
 use crate::node::tuning::{
     APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, HELD_TICKS, LOADING_TICKS, MAX_SAVE_FAILURES,
     REFUSAL_TICKS,
@@ -66,6 +67,8 @@ pub(crate) struct RunningGroup {
     steps: u64,
     /// The tick at which the group has last served a caller of this host, or has had none.
     served: u64,
+    /// The tick since which the host has not let this replica lead.
+    barred_since: Option<NonZeroU64>,
     apply_failure: Option<Box<Failure>>,
     save_failure: Option<Box<(Failure, Purpose)>>,
     /// The last error of reading the log or of a snapshot to send, and its tick.
@@ -130,6 +133,7 @@ impl RunningGroup {
             progressed: 0,
             steps: 0,
             served: 0,
+            barred_since: None,
             apply_failure: None,
             save_failure: None,
             read_failure: None,
@@ -447,6 +451,8 @@ impl RunningGroup {
         self.refusals.take_if(|it| now - it.1 > REFUSAL_TICKS);
         let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || self.cannot_save();
         self.raft.set_unfit(is_unfit || !may_lead);
+        let since = self.barred_since.or(NonZeroU64::new(now));
+        self.barred_since = since.filter(|_| !may_lead);
         if self.is_machine_stuck() {
             self.raft.follow_without_machine(self.handed);
         }
@@ -504,9 +510,14 @@ impl RunningGroup {
             && (!is_restoring || self.raft.now() - self.progressed > LOADING_TICKS);
         let has_failed =
             self.is_sealed() || self.apply_failure.is_some() || self.read_failure.is_some();
-        // Such a learner gets no vote, so its move would never end.
-        let node = self.raft.node();
-        let stays_learner = self.cannot_save() && !node.membership().is_voter(node.id());
+        // Such a learner gets no vote, so its move would never end. A full log refuses nothing while the group is idle.
+        let (node, now) = (self.raft.node(), self.raft.now());
+        let is_barred = self.id() != CATALOG
+            && self
+                .barred_since
+                .is_some_and(|it| now - it.get() > LOADING_TICKS);
+        let stays_learner =
+            (self.cannot_save() || is_barred) && !node.membership().is_voter(node.id());
         has_failed
             || hangs
             || stays_learner
