@@ -107,11 +107,11 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-digest-ignored", "different digests count as equal", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-reads", "a diverged replica can be read", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-starts", "a diverged replica starts again", Scenario("a_replica_with_other_replies_stops")),
-    ("service-late-call", "a host sends an abandoned call after the time of its key", Scenario("an_abandoned_call_does_not_outlast_its_key")),
-    ("service-lineage", "the id of an effect depends only on its index and its time", Scenario("effects_of_two_groups_have_other_ids")),
     // An upgrade loses no value.
     ("service-renamed-field", "an old program ignores a renamed field", Test("the_simulator_finds_a_renamed_command_that_is_not_declared")),
     ("service-first-state", "a replica keeps its own first state", Runs(SERVICES, 0)),
+    ("service-late-call", "a host sends an abandoned call after the time of its key", Scenario("an_abandoned_call_does_not_outlast_its_key")),
+    ("service-lineage", "the id of an effect depends only on its index and its time", Scenario("effects_of_two_groups_have_other_ids")),
     ("service-unread-log", "the version rises before a new program has read its log", Scenario("a_version_waits_until_all_logs_are_read")),
     ("service-kind-ignored", "a placed group rises without the other hosts of its kind", Scenario("a_version_belongs_to_the_kind")),
     ("service-history-replaced", "a snapshot replaces entries with ignored values", Scenario("ignored_values_outlast_snapshots")),
