@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use crate::error::{Error, ErrorKind};
 
+#[cfg(any(feature = "server", feature = "cli"))]
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const MESSAGE_PACK: &str = "application/vnd.msgpack";
 
