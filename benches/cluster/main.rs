@@ -124,7 +124,7 @@ fn compare(directory: &Path, has_openraft: bool) -> Result<(), Box<dyn Error>> {
         };
         let openraft = has_openraft.then(|| openraft::start(directory, load));
         let mut openraft = openraft.transpose()?;
-        let (mut reports, mut syncs) = (Vec::new(), Vec::new());
+        let (mut reports, mut syncs) = (Vec::new(), [Vec::new(), Vec::new()]);
         let mut peers = [("etcd", Vec::new()), ("openraft", Vec::new())];
         for _ in 0..PEER_ROUNDS {
             reports.push(hosts.measure(load)?);
@@ -135,16 +135,22 @@ fn compare(directory: &Path, has_openraft: bool) -> Result<(), Box<dyn Error>> {
                 peers[1].1.push(openraft.measure(load)?);
             }
             if writers == 1 {
-                syncs.push(sync_latency(directory)?.as_secs_f64());
+                syncs[0].push(sync_latency(directory, ["a", "b", "c"])?.as_secs_f64());
+                syncs[1].push(sync_latency(directory, ["a"])?.as_secs_f64());
             }
         }
         println!("{writers} writers, 128 bytes");
         println!("host: {}", Report::median_of(reports.clone()));
-        if !syncs.is_empty() {
+        if writers == 1 {
             let latencies = reports.iter().map(|it| it.latency(50) as f64);
-            let (latency, sync) = (median(latencies.collect()), median(syncs) * 1e6);
+            let (latency, [sync, alone]) = (
+                median(latencies.collect()),
+                syncs.map(|it| median(it) * 1e6),
+            );
             println!("one fdatasync while two other threads sync the same disk: {sync:.0} µs");
             println!("RATIO latency_in_syncs {:.2}", latency / sync);
+            println!("one fdatasync on an idle disk: {alone:.0} µs");
+            println!("RATIO latency_in_idle_syncs {:.2}", latency / alone);
         }
         let tails = reports
             .iter()
@@ -209,9 +215,12 @@ fn run(hosts: &mut Hosts, load: Load) -> Result<Report, Box<dyn Error>> {
     Ok(Report::median_of(reports.collect::<Result<_, _>>()?))
 }
 
-/// Measures the time of one `fdatasync` on a disk that is as busy as with three hosts.
-fn sync_latency(directory: &Path) -> Result<Duration, Box<dyn Error>> {
-    let are_ready = Barrier::new(3);
+/// Measures the time of one `fdatasync` while each of these files has a thread that syncs it.
+fn sync_latency<const N: usize>(
+    directory: &Path,
+    files: [&str; N],
+) -> Result<Duration, Box<dyn Error>> {
+    let are_ready = Barrier::new(N);
     let sync = |name: &str| -> std::io::Result<Duration> {
         let mut file = File::create(directory.join(name))?;
         file.write_all(&vec![0; 64 << 20])?;
@@ -229,11 +238,10 @@ fn sync_latency(directory: &Path) -> Result<Duration, Box<dyn Error>> {
         Ok(Duration::from_secs_f64(median(times)))
     };
     let times = scope(|scope| {
-        let running = ["a", "b", "c"].map(|name| scope.spawn(move || sync(name)));
+        let running = files.map(|name| scope.spawn(move || sync(name)));
         running.map(|thread| thread.join().expect("it does not panic"))
     });
-    let [time, ..] = times;
-    Ok(time?)
+    Ok(times.into_iter().next().ok_or("no file")??)
 }
 
 /// Returns the middle of the values.

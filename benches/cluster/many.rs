@@ -36,6 +36,8 @@ struct Sort {
     name: &'static str,
     /// The first argument of its processes.
     program: &'static str,
+    /// The command after which the cluster is ready for such groups.
+    formation: &'static str,
     /// The commands that create the groups, each with the number of the hosts that get it. Afterwards, all hosts have opened all replicas.
     creation: &'static [(&'static str, usize)],
 }
@@ -44,11 +46,13 @@ const SORTS: [Sort; 2] = [
     Sort {
         name: "plain groups",
         program: "many-groups",
+        formation: "read 0",
         creation: &[("open", HOSTS)],
     },
     Sort {
         name: "placed services",
         program: "tenant-host",
+        formation: "enable",
         creation: &[("create", 1), ("replicas", HOSTS)],
     },
 ];
@@ -178,7 +182,7 @@ fn column(
     let (everyone, first, last) = (0..HOSTS, 0..1, HOSTS - 1..HOSTS);
     let seconds = |start: Instant| start.elapsed().as_secs_f64();
     // The formation of the cluster does not count.
-    if !hosts.ask(everyone, "read 0", PATIENCE)? {
+    if !hosts.ask(everyone, sort.formation, PATIENCE)? {
         return Ok(());
     }
     let start = Instant::now();

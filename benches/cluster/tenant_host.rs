@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 use std::rc::Rc;
 use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use almadia_host::{Bytes, Context, Host, Placeable, Placed, Placement, Policy, Served, Service};
 use pollster::block_on;
@@ -67,17 +67,15 @@ fn open(placement: &Placement, count: usize, creates: bool) -> Result<Tenants, B
 }
 
 fn wait_for_replicas(placement: &Placement, count: usize) {
-    let mut start = Instant::now();
     while block_on(placement.local_replicas()).len() < count {
         // A long list takes the time of the host.
-        sleep((10 * start.elapsed()).clamp(Duration::from_millis(10), Duration::from_secs(1)));
-        start = Instant::now();
+        sleep(Duration::from_micros(3 * count as u64));
     }
 }
 
 /// Answers each line of the input with one line. It knows the commands of [`many::serve`](crate::many::serve), and these:
 ///
-/// * `create N` enables placement, and creates N tenants. `open N` only finds them, and continues like `replicas N`.
+/// * `enable` enables placement. `create N` creates N tenants. `open N` only finds them, and continues like `replicas N`.
 /// * `replicas N` waits until this host has opened N replicas, as the creation of plain groups does.
 /// * `read N` also waits until these replicas have caught up, because a query needs only the leader.
 /// * `spread N` lets N writers choose tenants at random, on the first host.
@@ -97,10 +95,8 @@ pub(crate) fn serve(
         let (command, number) = line.split_once(' ').unwrap_or((&line, "0"));
         let (number, each) = (number.parse()?, tenants.iter().cloned());
         match command {
-            "create" => {
-                block_on(placement.enable())?;
-                tenants = open(&placement, number, true)?;
-            }
+            "enable" => block_on(placement.enable())?,
+            "create" => tenants = open(&placement, number, true)?,
             "open" => {
                 tenants = open(&placement, number, false)?;
                 wait_for_replicas(&placement, number);

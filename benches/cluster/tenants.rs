@@ -16,6 +16,7 @@ fn start(directory: &Path, tenants: usize) -> Result<Hosts, Box<dyn Error>> {
     }
     if tenants > 0 {
         eprintln!("creating {tenants} services");
+        hosts.answer(0, "enable")?;
         hosts.answer(0, &format!("create {tenants}"))?;
         hosts.answer(0, "write")?;
     }
