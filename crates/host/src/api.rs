@@ -40,6 +40,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
 pub use self::builder::HostBuilder;
@@ -64,6 +65,8 @@ pub struct Host {
     engine: Address,
     published: Arc<Published>,
     kinds: Kinds,
+    /// The turns of the calls that create placed groups.
+    creations: Semaphore,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 

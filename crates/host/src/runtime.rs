@@ -52,8 +52,7 @@ fn run_engine<'a>(driver: Driver<'a>, runtime: &Runtime, workers: &Workers) {
         while let Some(mut driver) = own.or_else(|| standby.wait()) {
             let start = |job| workers.start_or_claim(job, || standby.is_ready());
             // Tokio would postpone writes beyond its budget, and forget them when `block_on` returns.
-            let drive =
-                tokio::task::unconstrained(driver.drive(start, || workers.appliers.relieve()));
+            let drive = tokio::task::unconstrained(driver.drive(start, Some(&workers.appliers)));
             // After a panic, the engine tells its callers when it is dropped.
             let driven = catch_unwind(AssertUnwindSafe(|| runtime.block_on(drive)));
             let Ok(Some(job)) = driven else {
@@ -134,7 +133,7 @@ impl Environment for Blocking {
             let (runtime, mut mailbox) = (new_runtime()?, Mailbox::new());
             let network = Network::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
             let mut driver = Driver::new(process, &mut mailbox.events, &network, &runtime);
-            runtime.block_on(driver.drive(|_| None::<()>, || ()));
+            runtime.block_on(driver.drive(|_| None::<()>, None));
             Ok(())
         };
         // The caller can be inside another runtime.

@@ -1,11 +1,20 @@
 //! Collections of which each group has some. Most of them stay tiny, and the usual room for four elements would waste memory.
+//!
+//! `id_map` is for the collections that have an element for each group.
+
+mod id_map;
 
 use std::collections::VecDeque;
 
 use litemap::LiteMap;
 
+pub(crate) use self::id_map::{Id, IdMap};
+
 /// Up to this number of elements, a collection has no unused room.
 const FEW: usize = 4;
+
+/// The allocator of glibc is fastest up to this size, above all when many groups have fragmented the memory.
+pub(crate) const SMALL_BYTES: usize = 120;
 
 /// Makes room for one more element.
 pub(crate) fn grow_queue<T>(queue: &mut VecDeque<T>) -> &mut VecDeque<T> {
@@ -15,7 +24,7 @@ pub(crate) fn grow_queue<T>(queue: &mut VecDeque<T>) -> &mut VecDeque<T> {
     queue
 }
 
-/// Moves all elements. The allocator of glibc is fastest up to 120 bytes, above all when many groups have fragmented the memory.
+/// Moves all elements. A single one usually stays within [`SMALL_BYTES`].
 pub(crate) fn append<T>(to: &mut Vec<T>, from: &mut Vec<T>) {
     if to.is_empty() {
         to.reserve_exact(from.len());

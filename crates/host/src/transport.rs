@@ -264,12 +264,13 @@ impl Transport {
         if matches!(frame, Frame::Clock(_) | Frame::Saving(..)) && !lane.has(Features::QUIET) {
             return;
         }
-        if !lane.has(Features::SUPERVISION) {
-            if let Frame::Alive(life) = &mut frame {
-                life.is_unfit = false;
-            } else if matches!(frame, Frame::Unfit(_) | Frame::Needed(..)) {
-                return;
-            }
+        if let Frame::Alive(life) = &mut frame {
+            life.is_unfit &= lane.has(Features::SUPERVISION);
+            life.is_behind &= lane.has(Features::QUIET);
+        } else if matches!(frame, Frame::Unfit(_) | Frame::Needed(..))
+            && !lane.has(Features::SUPERVISION)
+        {
+            return;
         }
         if !lane.push(&frame, &self.connections) {
             self.lose(to, kind);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use super::placed::Placed;
 use super::replicated::Replicated;
 use super::status::Status;
 use super::status::published::{GroupStatus, Published};
+use super::timeout::within;
 use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, host_of};
 use crate::node::tuning::RISE_TICKS;
@@ -22,6 +24,9 @@ use crate::placement::{
     PlacementRequest, Policy,
 };
 use crate::recovery::recover_group;
+
+/// The number of calls of [`Placement::create`] that run at the same time on one host.
+pub(super) const MAX_CREATIONS: usize = 2048;
 
 /// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
 ///
@@ -166,8 +171,15 @@ impl Placement {
         name: &str,
         policy: Policy,
     ) -> Result<Placed<M>, PlacementError> {
-        let order = Order::Create(self.describe::<M>(kind, name, policy)?);
-        let id = self.0.in_time(self.0.order(order)).await?;
+        // A program can create very many groups at once, so a call needs little memory until its turn.
+        let create = pin!(async move {
+            let _turn = self.0.host.creations.acquire().await;
+            let order = self
+                .describe::<M>(kind, name, policy)
+                .map(|it| Box::pin(self.0.order(Order::Create(it))))?;
+            order.await
+        });
+        let id = within(self.0.timeout, create, PlacementError::TimedOut).await?;
         Ok(Placed::new(&self.0, id, name))
     }
 
@@ -180,7 +192,7 @@ impl Placement {
         &self,
         name: &str,
     ) -> Result<Placed<M>, PlacementError> {
-        let (id, kind) = self.look_up(name).await?;
+        let (id, kind) = Box::pin(self.look_up(name)).await?;
         // A command for another type would pause or damage the group.
         self.0.host.kinds.check::<M>(&kind)?;
         Ok(Placed::new(&self.0, id, name))
@@ -197,12 +209,13 @@ impl Placement {
         name: &str,
     ) -> Result<Placed<M>, PlacementError> {
         self.0.host.kinds.check::<M>(kind)?;
-        let (id, own) = self.look_up(name).await?;
+        let (id, own) = Box::pin(self.look_up(name)).await?;
         let group = (own == kind).then(|| Placed::new(&self.0, id, name));
         group.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))
     }
 
     /// Returns the id and the kind of a group.
+    /// Its future is large, and would make each task larger that may need it.
     async fn look_up(&self, name: &str) -> Outcome<(u64, String)> {
         let find = async {
             if !self.0.try_read().await? && self.find(name).await.is_err() {

@@ -21,6 +21,8 @@ use super::status::{State, Status, Verification};
 use super::stopwatch::Stopwatch;
 use super::writing::WritePath;
 use super::{Host, backup};
+
+use super::placement::MAX_CREATIONS;
 use crate::machine::{AnyReplica, Delivery, Machine, QUEUE_BYTES, SharedReplica};
 use crate::membership::CallTarget;
 use crate::node::Engine;
@@ -91,6 +93,7 @@ impl<M: Machine> Replicated<M> {
             engine: mailbox.address(),
             published,
             kinds: engine.kinds(),
+            creations: Semaphore::new(MAX_CREATIONS),
             thread: Mutex::default(),
         };
         let handle = Self::new(Arc::new(host), None, status, room, replica);

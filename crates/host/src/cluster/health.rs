@@ -57,7 +57,8 @@ impl Neighbors {
         self.unvouched.remove(&from);
         self.hosts.set_full(from, life.is_disk_full);
         self.hosts.set_unfit(from, life.is_unfit);
-        was_unable && !life.is_disk_full && !life.is_unfit
+        let has_caught_up = self.hosts.set_behind(from, life.is_behind);
+        (was_unable || has_caught_up) && !life.is_disk_full && !life.is_unfit
     }
 
     /// Returns whether the host has restarted or has lost frames since its last epoch.
@@ -139,6 +140,7 @@ impl Neighbors {
             last_write: storage.log(FIRST_GROUP).last_write(),
             is_disk_full: storage.is_disk_full(),
             is_unfit: groups.is_leaving() || storage.is_failing() || self.lacks_catalog,
+            is_behind: groups.is_behind(),
         };
         let members = groups.member_ids().into_iter();
         for other in members.filter(|it| it.get() != self.me) {

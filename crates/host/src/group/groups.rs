@@ -38,6 +38,7 @@ use crate::machine::{Items, MachineReport, Summary};
 use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, Features, ReplicaKey, Wanted};
 use crate::node::tuning::MOMENT;
 use crate::service::{CheckResult, Clocks};
+use crate::small::IdMap;
 use crate::storage::files::AnyFiles;
 use crate::storage::log::GroupId;
 use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
@@ -64,7 +65,7 @@ pub(crate) struct Groups {
     /// The time of the current event or round.
     pub(crate) instant: Instant,
     /// With the boxes, the map itself stays in the cache of the processor.
-    running: BTreeMap<GroupId, Box<RunningGroup>>,
+    running: IdMap<GroupId, Box<RunningGroup>>,
     touched: BTreeSet<GroupId>,
     timetable: Timetable,
     /// The metrics of all groups except the first one, until one of them has output.
@@ -112,7 +113,7 @@ impl Groups {
             settings,
             now: 0,
             instant,
-            running: BTreeMap::new(),
+            running: IdMap::new(),
             touched: BTreeSet::new(),
             timetable: Timetable::default(),
             further_leaders: None,
@@ -240,6 +241,7 @@ impl Groups {
     ) {
         let (key, id) = (group.key(), group.id());
         group.begin_at(self.now);
+        self.timetable.opened += 1;
         self.has_services |= group.is_service;
         group
             .checks
@@ -386,7 +388,7 @@ impl Groups {
         assert!(all_run, "a group that has ended gets ticks");
         // All groups then wake up at the next tick.
         let has_new_members = self.timetable.conditions.member_changes != self.member_changes;
-        for (id, group) in &self.running {
+        for (id, group) in self.running.iter() {
             let is_due = has_new_members || self.touched.contains(id);
             let is_planned =
                 self.timetable.is_planned(group) && (is_due || group.may_stay_asleep());
@@ -401,7 +403,7 @@ impl Groups {
 
 /// Returns a group whose clock has counted the ticks for which it has rested.
 fn current(
-    running: &mut BTreeMap<GroupId, Box<RunningGroup>>,
+    running: &mut IdMap<GroupId, Box<RunningGroup>>,
     id: GroupId,
     now: u64,
 ) -> Option<&mut RunningGroup> {

@@ -2,7 +2,7 @@
 //!
 //! The lasting memory of a group is then not mixed with the buffers of the engine, whose allocation would become slow.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use almadia::{Config, LogId, LogIndex, NodeId, Term};
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use crate::api::error::OpenError;
 use crate::api::settings::Settings;
 use crate::api::status::published::GroupStatus;
 use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, Summary};
-use crate::membership::{FIRST_GROUP, ReplicaKey};
+use crate::membership::{Directed, FIRST_GROUP, ReplicaKey};
 use crate::node::tuning::{BARREN_TERMS, ELECTION_TICKS};
 use crate::service::{Checks, KindVersion};
 use crate::storage::read_hold;
@@ -56,7 +56,8 @@ impl Opener {
         }
         let lacks_state = is_derived && raft.node().last_log() == LogId::ZERO;
         if campaigns.is_some() {
-            raft.set_directed(summary.directed.clone().unwrap_or_default());
+            static UNDIRECTED: LazyLock<Arc<Directed>> = LazyLock::new(Arc::default);
+            raft.set_directed(Arc::clone(summary.directed.as_ref().unwrap_or(&UNDIRECTED)));
         }
         // So a host that restarts knows its replicas and its routes without a leader.
         raft.stores_commits = is_catalog;

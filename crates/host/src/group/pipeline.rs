@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::machine::Task;
 use crate::node::tuning::HANGING_TICKS;
-use crate::small::append;
+use crate::small::{append, grow_queue};
 use crate::storage::group::write;
 use crate::storage::log::{Batch, GroupId};
 
@@ -97,7 +97,7 @@ impl Pipeline {
         let snapshot = ready.snapshot.as_deref();
         let has_writes = write(batch, group, snapshot, &ready.entries, ready.hard_state);
         let has_to_wait = has_writes || !self.unwritten.is_empty();
-        self.unwritten.push_back(Unwritten {
+        grow_queue(&mut self.unwritten).push_back(Unwritten {
             ready,
             since: now,
             then: Vec::new(),

@@ -549,6 +549,9 @@ impl<F: Files> Group<F> {
         self.node.applied(index.max(self.node.last_applied()))?;
         self.applied = self.applied.max(index);
         self.past = Arc::clone(members);
+        if self.writes.is_empty() {
+            return Ok(Vec::new());
+        }
         let is_awaited = |write: &Applied| self.writes.finish(write.id, self.now).is_some();
         let finished = writes.into_iter().filter(is_awaited);
         Ok(finished.map(|it| (it.id.number, it.result)).collect())

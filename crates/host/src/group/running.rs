@@ -53,6 +53,8 @@ pub(crate) struct RunningGroup {
     pub(super) activity: Activity,
     /// The number of ticks that the group can still do without, because it has slept until now.
     spare_ticks: u8,
+    /// Whether the host has woken the group for a reason that only a tick notices.
+    pub(super) needs_tick: bool,
     /// Whether `checks` needs ticks.
     pub(crate) is_checking: bool,
     pub(crate) is_service: bool,
@@ -109,6 +111,8 @@ pub(crate) struct RunningGroup {
     retentions: BTreeMap<NodeId, Retention>,
     pub(crate) checks: Option<Box<Checks>>,
     duty: Option<Box<Duty>>,
+    /// The time under which the timetable has the group. The timer may have been postponed since.
+    pub(super) planned_timer: Option<NonZeroU64>,
 }
 
 impl RunningGroup {
@@ -150,12 +154,14 @@ impl RunningGroup {
             rested: 0,
             activity: Activity::Asleep,
             spare_ticks: 0,
+            needs_tick: false,
             is_checking: false,
             is_service: false,
             has_near_timer: false,
             pause: None,
             diverged: None,
             duty: None,
+            planned_timer: None,
             verifying: Vec::new(),
             encoding: None,
         }

@@ -34,8 +34,9 @@ impl<T> Schedule<T> {
         }
     }
 
-    pub(crate) fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+    /// Returns the number of jobs that can begin now, up to the number of threads that work at the same time.
+    pub(crate) fn ready_jobs(&self) -> usize {
+        self.ready.len().min(self.sizes.0)
     }
 
     pub(crate) fn wanted_threads(&self) -> usize {
@@ -48,17 +49,12 @@ impl<T> Schedule<T> {
         (self.period, self.by_age) = (self.period + 1, [0, new, old + long]);
     }
 
-    /// Returns whether the job can begin now.
-    pub(crate) fn add(&mut self, queue: u64, job: T) -> bool {
+    pub(crate) fn add(&mut self, queue: u64, job: T) {
         match self.later.entry(queue) {
-            Entry::Occupied(later) => {
-                later.into_mut().push_back(job);
-                false
-            }
+            Entry::Occupied(later) => later.into_mut().push_back(job),
             Entry::Vacant(free) => {
                 free.insert(VecDeque::new());
                 self.ready.push_back((queue, job));
-                true
             }
         }
     }

@@ -126,6 +126,9 @@ impl Applier {
 
     pub(crate) fn add(&self, tasks: Vec<Task>) {
         let mut waiting = self.tasks.lock();
+        if waiting.is_empty() && tasks.len() == 1 {
+            return *waiting = tasks.into();
+        }
         for task in tasks {
             match (waiting.back_mut(), task) {
                 (Some(Task::Apply(runs)), Task::Apply(more)) if are_few(runs) && are_few(&more) => {

@@ -120,8 +120,8 @@ impl Callers {
     /// Removes the callers of these applied writes from `waiting`. Returns each removed caller with its result. Pass
     /// these pairs to [`answer`].
     pub(crate) fn take(&self, writes: &[Applied]) -> Vec<(Caller, Option<Bytes>)> {
-        let mut taken = Vec::with_capacity(writes.len());
         let mut waiting = self.waiting.lock();
+        let mut taken = Vec::with_capacity(writes.len().min(waiting.callers.len()));
         for write in writes {
             let Some(position) = write.id.number.checked_sub(waiting.first) else {
                 continue;

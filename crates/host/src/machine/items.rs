@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::small::grow_queue;
+
 /// The memory that is counted for a block in addition to its bytes.
 const BLOCK_BYTES: usize = 80;
 /// The contents of small batches share a buffer of at most this size. So most batches need no allocation for them.
@@ -61,7 +63,7 @@ impl Items {
 
     pub(crate) fn reserve(&mut self, count: usize) {
         self.list.reserve(count);
-        let is_full = |it: &&mut BytesMut| it.is_empty() && it.capacity() < count;
+        let is_full = |it: &&mut BytesMut| count > 1 && it.is_empty() && it.capacity() < count;
         if let Some(contents) = self.contents.as_mut().filter(is_full) {
             *contents = BytesMut::with_capacity(SHARED_BYTES.min(32 * count));
         }
@@ -76,13 +78,14 @@ impl Items {
 
     /// Removes and returns all items.
     pub(crate) fn take(&mut self) -> Self {
-        let take = |it: &mut BytesMut| match it.capacity() > SHARED_BYTES {
+        // After a single command, the group probably sleeps, and should keep no buffer.
+        let take = |it: &mut BytesMut| match it.capacity() > SHARED_BYTES || self.list.len() <= 1 {
             true => exact(std::mem::take(it).into()),
             false => it.split(),
         };
         Self {
-            list: std::mem::take(&mut self.list),
             contents: self.contents.as_mut().map(take),
+            list: std::mem::take(&mut self.list),
         }
     }
 }
@@ -114,7 +117,7 @@ impl Contents {
             return;
         };
         let mut end = self.offset(self.ends.len());
-        self.blocks.push_back((end, block.freeze()));
+        grow_queue(&mut self.blocks).push_back((end, block.freeze()));
         self.ends.extend(items.list.iter().map(|it| {
             end += it.size_bytes as u64;
             end

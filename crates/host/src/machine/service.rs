@@ -73,9 +73,9 @@ pub enum CheckKind {
 /// if their programs have different versions.
 pub type IsSame = Arc<dyn Fn(CheckKind, &[u8], &[u8], bool) -> Option<bool> + Send + Sync>;
 
-type NeedsVersion = Arc<dyn Fn(&[u8]) -> u32 + Send + Sync>;
+pub(crate) type NeedsVersion = Arc<dyn Fn(&[u8]) -> u32 + Send + Sync>;
 
-type HasKey = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
+pub(crate) type HasKey = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 /// The properties of a service that never change.
 #[derive(Clone)]

@@ -21,6 +21,8 @@ pub struct Liveness {
     full: BTreeSet<NodeId>,
     /// The hosts that must not become leaders, because they are about to stop or their log does not work.
     unfit: BTreeSet<NodeId>,
+    /// The hosts that still have to bring many replicas up to date.
+    behind: BTreeSet<NodeId>,
     cuts: Cuts,
     /// For each host that is cut off from this one, a host that reaches both.
     detours: BTreeMap<NodeId, NodeId>,
@@ -79,10 +81,21 @@ impl Liveness {
         };
     }
 
+    /// Returns whether the host has just caught up.
+    pub(crate) fn set_behind(&mut self, host: NodeId, is_behind: bool) -> bool {
+        self.behind.extend(is_behind.then_some(host));
+        !is_behind && self.behind.remove(&host)
+    }
+
+    pub(crate) fn is_behind(&self, replica: NodeId) -> bool {
+        self.behind.contains(&self.host_of(replica))
+    }
+
     /// Forgets which hosts have reported a full disk, or that they must not lead.
     pub(crate) fn forget_conditions(&mut self) {
         self.full.clear();
         self.unfit.clear();
+        self.behind.clear();
     }
 
     /// Returns the hosts that have reported something that keeps them from working as leaders.

@@ -1,6 +1,5 @@
 //! The connections between the parts that serve placed groups.
 
-use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
@@ -31,7 +30,7 @@ pub(super) struct PlacementParts {
     pub(super) announcer: Announcer,
     /// The messages of these parts. Between two events, it contains only those of this host to itself.
     pub(super) outbox: Outbox,
-    loopback: VecDeque<(GroupId, Relay)>,
+    loopback: Vec<(GroupId, Relay)>,
 }
 
 impl PlacementParts {
@@ -45,7 +44,7 @@ impl PlacementParts {
             surveys: Surveys::new(storage.about.starts),
             announcer: Announcer::default(),
             outbox: Outbox::new(),
-            loopback: VecDeque::new(),
+            loopback: Vec::new(),
         }
     }
 
@@ -191,7 +190,7 @@ impl Engine {
         while let Some((host, id, relay)) = placement.outbox.pop_front() {
             let me = self.storage.me();
             let Some(to) = NodeId::new(host).filter(|_| host != me) else {
-                placement.loopback.push_back((id, relay));
+                placement.loopback.push((id, relay));
                 continue;
             };
             let content = Bytes::from(encode(&relay));
@@ -223,7 +222,7 @@ impl Engine {
         let (transport, outbox) = (&mut self.transport, &mut parts.outbox);
         parts.router.send(catalog, groups, transport, outbox);
         self.follow_up();
-        while let Some((id, relay)) = self.placement.loopback.pop_front() {
+        for (id, relay) in mem::take(&mut self.placement.loopback) {
             self.relayed(self.storage.me(), id, relay);
         }
     }
@@ -269,8 +268,8 @@ impl Engine {
     pub(super) fn offer_leadership(&mut self, host: NodeId) {
         let catalog = &self.placement.catalog;
         if catalog.is_enabled() {
-            self.groups
-                .wake_leaders(|id| catalog.record(id).is_some_and(|it| it.leader == host.get()));
+            let is_own = |id| catalog.record(id).is_some_and(|it| it.leader == host.get());
+            self.groups.offer_leadership(host, is_own);
         }
     }
 }

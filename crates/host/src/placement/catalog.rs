@@ -339,7 +339,8 @@ impl Catalog {
             return None;
         }
         self.head.created += 1;
-        self.set(id, Some(Arc::new(record)));
+        // The lists of a clone have no unused room.
+        self.set(id, Some(Arc::new(record.clone())));
         Some(id)
     }
 

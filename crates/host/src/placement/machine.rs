@@ -14,11 +14,13 @@ use serde::de::DeserializeOwned;
 use super::catalog::{Catalog, Change, Head};
 use super::record::Record;
 use crate::machine::{Command, StateMachine};
+use crate::small::SMALL_BYTES;
 
 const VERSION: u8 = 1;
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = vec![VERSION];
+    let mut bytes = Vec::with_capacity(SMALL_BYTES);
+    bytes.push(VERSION);
     rmp_serde::encode::write(&mut bytes, value).expect("all lengths are known");
     bytes
 }

@@ -41,6 +41,7 @@ use crate::group::{Groups, LifeCycle, LifeDone, RunningGroup};
 use crate::machine::Backup;
 use crate::membership::{CATALOG, ClusterChange, RESERVED};
 use crate::node::tuning::{ELECTION_TICKS, MAX_REOPEN_TICKS};
+use crate::small::IdMap;
 use crate::storage::files::AnyFiles;
 use crate::storage::log::{Batch, GroupId, GroupLog};
 use crate::storage::{PLACED, Storage, Written, read_on_disk, write_to_recover};
@@ -125,7 +126,7 @@ struct Failure {
 pub(crate) struct Reconciler {
     pub(crate) kinds: Kinds,
     versions: Versions,
-    incarnations: BTreeMap<GroupId, Box<Incarnation>>,
+    incarnations: IdMap<GroupId, Box<Incarnation>>,
     failures: BTreeMap<GroupId, Failure>,
     /// The replicas that have just begun to work after a failure: the tick of that failure, and the tick from which it is forgotten.
     on_probation: BTreeMap<GroupId, (u64, u64)>,
@@ -224,7 +225,9 @@ impl Reconciler {
             CATALOG => GroupId(0)..=GroupId(u64::MAX),
             _ => of..=of,
         };
-        self.incarnations.range(ids).map(|it| (it.0, &**it.1))
+        let all = self.incarnations.iter_from(*ids.start());
+        all.take_while(move |it| ids.contains(it.0))
+            .map(|it| (it.0, &**it.1))
     }
 
     /// Records that a replica does not work. Without an error, it runs and reports its problem itself.

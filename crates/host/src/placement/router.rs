@@ -18,12 +18,13 @@ use crate::group::{Groups, Writes};
 use crate::machine::{Caller, Origin};
 use crate::membership::{ROUTE, host_of, replica_id};
 use crate::node::tuning::{CALL_WAITING_TICKS, MAX_INSPECTED, ROUTE_IDLE_TICKS};
+use crate::small::IdMap;
 use crate::storage::log::GroupId;
 use crate::transport::Transport;
 
 pub(crate) struct Router {
     origin: Origin,
-    routes: BTreeMap<GroupId, Box<Route>>,
+    routes: IdMap<GroupId, Box<Route>>,
     /// The routes that may have messages.
     touched: BTreeSet<GroupId>,
     /// The routes that may have calls, in the order of their next ticks.
@@ -37,7 +38,7 @@ impl Router {
         let replica = replica_id(me, ROUTE);
         Self {
             origin: Origin { replica, start },
-            routes: BTreeMap::new(),
+            routes: IdMap::new(),
             touched: BTreeSet::new(),
             active: VecDeque::new(),
             calls: 0,
@@ -51,14 +52,17 @@ impl Router {
     fn route(&mut self, id: GroupId, catalog: &CatalogCopy, now: u64) -> &mut Route {
         self.calls += 1;
         self.touched.insert(id);
-        let route = self.routes.entry(id).or_insert_with(|| {
+        let route = self.routes.get_or_insert_with(id, || {
             let is_led = |it: &&Record| catalog.view.is_running(it.leader);
             let record = catalog.record(id).filter(is_led);
             let leader = record.and_then(|it| it.replica_on(it.leader));
             let first = self.calls * u64::from(!planted!(PlacedNumbers));
             Box::new(Route::new(Writes::new(self.origin, first), leader, now))
         });
-        self.active.extend(route.resume(now).then_some(id));
+        if route.resume(now) {
+            route.queue_behind(self.active.len(), now);
+            self.active.push_back(id);
+        }
         route
     }
 
@@ -163,7 +167,7 @@ impl Router {
 
     /// Looks for the leaders again that are on this host, because frames from it or to it may be lost.
     pub(crate) fn doubt(&mut self, host: NodeId) {
-        for (&id, route) in &mut self.routes {
+        for (&id, route) in self.routes.iter_mut() {
             let doubted = route.leader.take_if(|it| host_of(*it) == host.get());
             self.touched.extend(doubted.map(|_| id));
         }

@@ -24,13 +24,14 @@ use self::watches::{Asked, Changes, Watched, Watches};
 use super::kinds::Kind;
 use super::reconciler::Reconciler;
 use super::relay::{CHECKS_PIECES, Outbox, Question, Relay, Ticket};
+
 use crate::api::error::{MAX_WRITE_BYTES, ReadError};
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::machine::{Applied, Delivery};
 use crate::membership::{host_of, is_route};
 use crate::node::tuning::{ELECTION_TICKS, GUEST_TICKS};
-use crate::small::grow_map;
+use crate::small::{IdMap, grow_map};
 use crate::storage::log::GroupId;
 use crate::transport::in_parts;
 
@@ -86,7 +87,7 @@ enum Finding {
 
 #[derive(Default)]
 pub(crate) struct Server {
-    guests: BTreeMap<GroupId, Guests>,
+    guests: IdMap<GroupId, Guests>,
     verifications: Verifications,
     pub(crate) jobs: Jobs<Answered>,
 }
@@ -155,7 +156,7 @@ impl Server {
         let mark = reconciler.mark_of(id).filter(|it| it.replica == replica);
         let term = mark.and_then(|_| leading_term(id, groups));
         if mark.is_some() {
-            let guests = self.guests.entry(id).or_insert_with(|| Guests {
+            let guests = self.guests.get_or_insert_with(id, || Guests {
                 term,
                 ..Guests::default()
             });
@@ -167,6 +168,7 @@ impl Server {
             return None;
         }
         if term.is_none() {
+            groups.hurry(id);
             outbox.push_back((from, id, Relay::Dropped(replica)));
             return None;
         }
@@ -332,6 +334,7 @@ impl Server {
     }
 
     pub(crate) fn tick(&mut self, groups: &Groups, outbox: &mut Outbox) {
+        outbox.shrink_to(groups.settings.limits.turns);
         self.verifications.tick(groups, outbox);
         let (now, limits) = (groups.now(), &groups.settings.limits);
         if limits.is_time_for(self.guests.len(), ELECTION_TICKS, now) {

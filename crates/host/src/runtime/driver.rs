@@ -12,6 +12,7 @@ use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep_until};
 
 use super::network::Network;
+use super::pool::Pool;
 use crate::node::event::{Effect, Event, Job, Process};
 use crate::node::tuning::RELIEF_PERIOD;
 
@@ -59,7 +60,7 @@ impl<'a> Driver<'a> {
     pub(super) async fn drive<T>(
         &mut self,
         start: impl Fn(Job) -> Option<T>,
-        relieve: impl Fn(),
+        appliers: Option<&Pool<Job>>,
     ) -> Option<T> {
         if self.omissions >= MAX_OMISSIONS {
             self.omissions = 0;
@@ -71,7 +72,7 @@ impl<'a> Driver<'a> {
             let now = Instant::now();
             if now >= self.next_relief {
                 self.next_relief = now + RELIEF_PERIOD;
-                relieve();
+                appliers.inspect(|it| it.relieve());
             }
             while let Some(effect) = self.process.poll(now) {
                 match effect {
@@ -84,6 +85,7 @@ impl<'a> Driver<'a> {
                     }
                 }
             }
+            appliers.inspect(|it| it.wake());
             if self.process.is_finished() {
                 return None;
             }

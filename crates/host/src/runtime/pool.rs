@@ -48,14 +48,6 @@ impl<T> Shared<T> {
         // This thread may leave a job behind.
         self.is_changed.notify_one();
     }
-
-    /// The woken thread needs the lock, so this releases it first.
-    fn wake(&self, state: MutexGuard<'_, State<T>>, is_needed: bool) {
-        drop(state);
-        if is_needed {
-            self.is_changed.notify_one();
-        }
-    }
 }
 
 impl<T: Send + 'static> Pool<T> {
@@ -95,15 +87,19 @@ impl<T: Send + 'static> Pool<T> {
     pub(super) fn relieve(&self) {
         let mut state = self.0.state.lock();
         state.schedule.age();
-        if state.schedule.has_ready() {
+        if state.schedule.ready_jobs() > 0 {
             drop(self.fill(&mut state));
         }
     }
 
-    pub(super) fn send(&self, queue: u64, job: T) {
-        let mut state = self.0.state.lock();
-        let is_ready = state.schedule.add(queue, job);
-        self.0.wake(state, is_ready);
+    /// The job may wait for [`wake`](Self::wake). A woken thread often takes the processor, so add all jobs first.
+    pub(super) fn add(&self, queue: u64, job: T) {
+        self.0.state.lock().schedule.add(queue, job);
+    }
+
+    pub(super) fn wake(&self) {
+        let count = self.0.state.lock().schedule.ready_jobs();
+        (0..count).for_each(|_| _ = self.0.is_changed.notify_one());
     }
 
     /// Returns a function that runs a job on the calling thread, or the job if others come first.
@@ -113,10 +109,8 @@ impl<T: Send + 'static> Pool<T> {
         }
         Ok(move || {
             (self.0.run)(job);
-            let mut state = self.0.state.lock();
-            state.schedule.release(queue);
-            let has_ready = state.schedule.has_ready();
-            self.0.wake(state, has_ready);
+            self.0.state.lock().schedule.release(queue);
+            self.wake();
         })
     }
 }

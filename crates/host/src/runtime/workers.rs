@@ -81,10 +81,15 @@ impl Workers {
                 return None;
             }
         };
+        let is_one_of_many = matches!(job.queue, Queue::Apply(_));
         let claimed = match job.is_inline && may_claim() {
             true => pool.claim(queue, job),
             false => Err(job),
         };
-        claimed.map_err(|job| pool.send(queue, job)).ok()
+        let claimed = claimed.map_err(|job| pool.add(queue, job));
+        if !is_one_of_many {
+            pool.wake();
+        }
+        claimed.inspect(|_| self.appliers.wake()).ok()
     }
 }

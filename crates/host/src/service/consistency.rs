@@ -36,7 +36,7 @@ use crate::node::tuning::{
     BUSY_STANDING_TICKS, ELECTION_TICKS, FRESH_STANDING_TICKS, IDLE_STANDING_TICKS, RESULT_LIMITS,
     STATE_LIMITS, UNANSWERED_TICKS,
 };
-use crate::small::grow_map;
+use crate::small::{SMALL_BYTES, grow_map};
 
 const MAX_UNANSWERED: u8 = UNANSWERED_TICKS.len() as u8 - 1;
 const KINDS: [CheckKind; 2] = [CheckKind::Results, CheckKind::States];
@@ -50,8 +50,8 @@ enum Note {
     Answer(CheckKind, u32, Answer),
     /// All results that a sleeping follower keeps.
     Digest(Offer),
-    /// All members have the same results up to this index.
-    Settled(u64),
+    /// All members have the same results up to this index. The flag asks for a pause before the next digest.
+    Settled(u64, bool),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -193,10 +193,10 @@ pub(crate) enum Likeness {
 struct Schedule {
     agenda: Agenda,
     /// The time of a timer that is still due after commands, and the ticks of the first and the last of them.
-    overdue: Option<(u64, u64, u64)>,
+    overdue: Option<Box<(u64, u64, u64)>>,
     /// Only a placed group has this.
     kind: Option<KindVersion>,
-    rise: Option<versions::Rise>,
+    rise: Option<Box<versions::Rise>>,
     /// The last tick at which a host may have run a newer program.
     newer_seen: u64,
     /// The tick since which this leader has asked the other replicas about their programs.
@@ -305,7 +305,8 @@ impl Checks {
     }
 
     fn send(&mut self, to: NodeId, note: &Note, more: Option<Supplement>) {
-        let mut bytes = rmp_serde::to_vec(note).expect("it contains only numbers and bytes");
+        let mut bytes = Vec::with_capacity(SMALL_BYTES);
+        rmp_serde::encode::write(&mut bytes, note).expect("it contains only numbers and bytes");
         if let Some(more) = more {
             rmp_serde::encode::write(&mut bytes, &more).expect("it contains only numbers");
         }
@@ -320,6 +321,7 @@ impl Checks {
             Some(items) => stream.extend(items, last, tick),
             None => stream.skip(last),
         }
+        self.limit_pause(tick);
     }
 
     /// Ends the long waits for replicas that have not answered.
@@ -454,12 +456,12 @@ impl Checks {
         }
     }
 
-    /// Passes the clock of the sender to `note_clock`, if the note contains it.
+    /// Passes the clock of the sender to `note_clock`, if the note contains it. `is_busy` says whether this host wakes many groups.
     pub(crate) fn receive(
         &mut self,
         (from, note): (NodeId, &[u8]),
         members: &Membership,
-        tick: u64,
+        (tick, is_busy): (u64, bool),
         note_clock: impl FnOnce(u64),
     ) -> Option<DecodedCheck> {
         let mut check = None;
@@ -481,8 +483,8 @@ impl Checks {
                 }
                 grow_map(&mut self.peers, from).insert(from, peer);
             }
-            Note::Digest(offer) => self.receive_digest(from, offer, members),
-            Note::Settled(last) => self.receive_settled(last),
+            Note::Digest(offer) => self.receive_digest(from, offer, members, (tick, is_busy)),
+            Note::Settled(last, pauses) => self.settle(last, pauses, tick),
             Note::Question(kind, question) => {
                 let answer = self.streams[kind as usize].answer(question, self.max_note_bytes);
                 self.send(from, &Note::Answer(kind, self.start, answer), None);

@@ -47,6 +47,7 @@ const COMMAND_BLOCK_BYTES: usize = 8 << 10;
 
 thread_local! {
     static COMMANDS: Cell<Encoder> = Cell::default();
+    static REPLIES: Cell<Encoder> = Cell::default();
 }
 
 /// The results for all replies of one byte, such as `()`, `true` and small numbers. Their clones cost nothing.
@@ -153,7 +154,8 @@ pub(super) fn has_key(command: &[u8]) -> bool {
 }
 
 pub(super) fn encode_timer<S: Service>(command: &S::Command) -> Result<Bytes, CallError> {
-    seal::<S>(TIMER, command, |_| ())
+    // A distant timer would keep its whole block.
+    seal::<S>(TIMER, command, |_| ()).map(|it| Bytes::copy_from_slice(&it))
 }
 
 fn seal<S: Service>(
@@ -182,7 +184,7 @@ fn seal<S: Service>(
 
 /// Memory for encoding. Small values share a block, because an allocation would cost more than their encoding.
 #[derive(Default)]
-pub(super) struct Encoder {
+struct Encoder {
     encoded: Vec<u8>,
     block: BytesMut,
 }
@@ -215,10 +217,7 @@ impl Encoder {
         }
     }
 
-    pub(super) fn encode_reply<R: Serialize + DeserializeOwned + PartialEq>(
-        &mut self,
-        reply: &R,
-    ) -> Bytes {
+    fn encode_reply<R: Serialize + DeserializeOwned + PartialEq>(&mut self, reply: &R) -> Bytes {
         self.encoded.push(REPLY);
         let encoded = format::encode(reply, &mut self.encoded).map(|()| self.check_reply(reply));
         let reason = match (encoded, &self.encoded[..]) {
@@ -235,6 +234,13 @@ impl Encoder {
         self.encoded = Vec::new();
         [&[BAD_REPLY], reason.as_bytes()].concat().into()
     }
+}
+
+pub(super) fn encode_reply<R: Serialize + DeserializeOwned + PartialEq>(reply: &R) -> Bytes {
+    let mut encoder = REPLIES.try_with(Cell::take).unwrap_or_default();
+    let bytes = encoder.encode_reply(reply);
+    let _ = REPLIES.try_with(|it| it.set(encoder));
+    bytes
 }
 
 pub(super) fn encode_refusal(needs: u32) -> Bytes {

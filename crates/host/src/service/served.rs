@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::io::{self, Read};
 use std::ops::Deref;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use almadia::LogIndex;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::envelope::{self, Encoder, Envelope, Key, Kind, NOTHING, REPLY, STAMP, has_key};
+use super::envelope::{self, Envelope, Key, Kind, NOTHING, REPLY, STAMP, has_key};
 use super::keys::{Digest, Keys};
 use super::snapshot::{self, Header, Lazy, Remarks};
 use super::value::{Value, hash_of};
@@ -21,7 +21,8 @@ use super::{Context, Service, equality, format, milliseconds_of, reading, time_o
 use crate::api::error::MAX_WRITE_BYTES;
 use crate::api::notice::LostValue;
 use crate::machine::{
-    Agenda, CheckKind, Command, Flaw, Inspection, Losses, Machine, Mismatch, Rules, Stamp, Steps,
+    Agenda, CheckKind, Command, Flaw, HasKey, Inspection, Losses, Machine, Mismatch, NeedsVersion,
+    Rules, Stamp, Steps,
 };
 
 /// A [`Service`] as a state machine. [`HostBuilder::serve`](crate::HostBuilder::serve) creates it for you.
@@ -37,12 +38,12 @@ pub struct Served<S: Service> {
     passed: u64,
     /// That of the last [stamp](Stamp::lineage).
     lineage: u64,
-    keys: Keys,
-    replies: Encoder,
+    /// `None` until the first key.
+    keys: Option<Box<Keys>>,
     /// The last decoded command. This is never locked: the type only makes the command `Sync`.
     prepared: Mutex<Option<Action<S::Command>>>,
     /// The encoding of the supplied state, until the first stamp.
-    supplied: Option<OnceLock<Option<Bytes>>>,
+    supplied: Option<Box<OnceLock<Option<Bytes>>>>,
     losses: Arc<Losses>,
 }
 
@@ -62,10 +63,9 @@ impl<S: Service> Served<S> {
             version: 1,
             passed: 0,
             lineage: 0,
-            keys: Keys::default(),
-            replies: Encoder::default(),
+            keys: None,
             prepared: Mutex::new(None),
-            supplied: Some(OnceLock::new()),
+            supplied: Some(Box::default()),
             losses: Arc::new(Losses::new(S::VERSION)),
         }
     }
@@ -174,7 +174,7 @@ impl<S: Service> Served<S> {
     fn apply(&mut self, index: LogIndex) -> Bytes {
         let action = self.prepared.get_mut().take();
         let action = action.expect("each command is prepared before it is applied");
-        self.keys.expire(self.passed);
+        self.keys.iter_mut().for_each(|it| it.expire(self.passed));
         let (key, command, digest) = match action {
             Action::Nothing => (None, None, None),
             Action::Refuse(needs) => return envelope::encode_refusal(needs),
@@ -182,7 +182,7 @@ impl<S: Service> Served<S> {
         };
         if let Some(result) = key
             .as_ref()
-            .and_then(|it| self.keys.result(&it.name, digest))
+            .and_then(|it| self.keys.as_ref()?.result(&it.name, digest))
         {
             return result;
         }
@@ -194,10 +194,12 @@ impl<S: Service> Served<S> {
             ..Context::new(index, time_of(self.time), self.version)
         };
         let reply = self.state.apply(command, &context);
-        let result = self.replies.encode_reply(&reply);
+        let result = envelope::encode_reply(&reply);
         planted!(ServiceKeyForgotten => return result);
         if let Some(key) = key {
-            self.keys.add(*key, digest, result.clone(), self.passed);
+            self.keys
+                .get_or_insert_default()
+                .add(*key, digest, result.clone(), self.passed);
         }
         result
     }
@@ -223,9 +225,9 @@ impl<S: Service> Served<S> {
             version: header.version,
             passed: header.passed,
             lineage: remarks.lineage,
-            keys: Keys::of(header.keys),
+            keys: (!header.keys.is_empty()).then(|| Box::new(Keys::of(header.keys))),
             // Other replicas may still have their own first states.
-            supplied: (header.time == 0).then(OnceLock::new),
+            supplied: (header.time == 0).then(Box::default),
             losses: Arc::clone(&self.losses),
             ..Self::new(state)
         };
@@ -251,12 +253,15 @@ impl<S: Service> Machine for Served<S> {
     const SERVICE_VERSION: u32 = S::VERSION;
 
     fn rules(&self) -> Option<Rules> {
+        static NEEDS: LazyLock<NeedsVersion> =
+            LazyLock::new(|| Arc::new(|command| Envelope::open(command).map_or(0, |it| it.needs)));
+        static HAS_KEY: LazyLock<HasKey> = LazyLock::new(|| Arc::new(has_key));
         Some(Rules {
             version: S::VERSION,
             program: hash_of(type_name::<S>().as_bytes()) ^ u64::from(S::VERSION),
             stamp_command: Bytes::from_static(STAMP),
-            needs: Arc::new(|command| Envelope::open(command).map_or(0, |it| it.needs)),
-            has_key: Arc::new(has_key),
+            needs: Arc::clone(&NEEDS),
+            has_key: Arc::clone(&HAS_KEY),
             is_same: Arc::new(Self::is_same),
             losses: Arc::clone(&self.losses),
         })
@@ -328,7 +333,9 @@ impl<S: Service> Machine for Served<S> {
     }
 
     fn key_span(&self, limits: (u64, u64)) -> u64 {
-        self.keys.span(limits, self.passed)
+        self.keys
+            .as_ref()
+            .map_or(limits.0, |it| it.span(limits, self.passed))
     }
 
     fn apply_now(&mut self, command: &Command<'_>) -> Option<Bytes> {
@@ -353,7 +360,7 @@ impl<S: Service> Machine for Served<S> {
             version: self.version,
             time: self.time,
             passed: self.passed,
-            keys: self.keys.list(),
+            keys: self.keys.as_deref().map(Keys::list).unwrap_or_default(),
         };
         let remarks = Remarks {
             dropped_by: self.losses.lacks().dropped_by_snapshot(),

@@ -4,7 +4,6 @@
 //! machine in memory is first restored from the snapshot. Then the remaining log entries are applied again.
 
 use std::io;
-use std::sync::Arc;
 
 use almadia::{
     ConfState, Entries, EntriesRequest, HardState, InitialState, LogId, LogIndex, Membership,
@@ -49,11 +48,21 @@ pub struct GroupStorage<F: Files = Directory> {
     /// snapshot, or for the first one.
     members: Option<Box<ConfState>>,
     /// `None` if the Raft node reads from the disk itself.
-    fetches: Option<Arc<Mutex<Fetches>>>,
+    fetches: Option<OwnFetches>,
     /// The paced replicas, and the first entry that each of them does not get yet.
     pub(crate) ends: Box<[(NodeId, LogIndex)]>,
     /// Whether a replica that was added after the last snapshot gets this one, because no later one can be written.
     pub(crate) has_final_snapshot: bool,
+}
+
+/// A clone of the storage has to make its own requests.
+#[derive(Debug, Default)]
+struct OwnFetches(Mutex<Fetches>);
+
+impl Clone for OwnFetches {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
 }
 
 /// Returns whether this error of the log means that the disk does not work at the moment.
@@ -94,19 +103,19 @@ impl<F: Files> GroupStorage<F> {
             let request = EntriesRequest::new(committed.next(), last, TAIL_BYTES, Purpose::Scan);
             fetches.finish(Purpose::Scan, self.log.entries(&request).ok());
         }
-        self.fetches = Some(Arc::new(Mutex::new(fetches)));
+        self.fetches = Some(OwnFetches(Mutex::new(fetches)));
     }
 
     /// See [`Fetches::review`].
     pub(crate) fn take_fetches(&self, applied: LogIndex, start: impl FnMut(EntriesRequest)) {
         if let Some(fetches) = &self.fetches {
-            fetches.lock().review(applied, start);
+            fetches.0.lock().review(applied, start);
         }
     }
 
     pub(crate) fn finish_fetch(&self, purpose: Purpose, entries: Option<Entries>) {
         if let Some(fetches) = &self.fetches {
-            fetches.lock().finish(purpose, entries);
+            fetches.0.lock().finish(purpose, entries);
         }
     }
 
@@ -166,7 +175,7 @@ impl<F: Files> Storage for GroupStorage<F> {
             request.last = request.last.min(end.previous());
         }
         if let Some(fetches) = &self.fetches {
-            return fetches.lock().entries(&self.log, request);
+            return fetches.0.lock().entries(&self.log, request);
         }
         match self.log.entries(&request) {
             // The disk may work again later, so the Raft node has to try again.

@@ -37,6 +37,7 @@ mod reserve;
 mod reuse;
 mod segment;
 
+use crate::small::{Id, IdMap};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
@@ -212,7 +213,7 @@ pub(crate) struct Need {
 
 /// The data that the writer shares with the readers.
 struct Shared<F> {
-    groups: RwLock<BTreeMap<GroupId, Arc<RwLock<GroupIndex>>>>,
+    groups: RwLock<IdMap<GroupId, Arc<RwLock<GroupIndex>>>>,
     segments: RwLock<BTreeMap<u64, Arc<F>>>,
     /// The number of the last durable write.
     last_write: AtomicU64,
@@ -235,7 +236,7 @@ impl<F> Shared<F> {
         if let Some(group) = self.groups.read().get(&id) {
             return Arc::clone(group);
         }
-        Arc::clone(self.groups.write().entry(id).or_default())
+        Arc::clone(self.groups.write().get_or_insert_with(id, Arc::default))
     }
 
     fn groups(&self) -> Vec<GroupId> {
@@ -251,6 +252,12 @@ impl<F> Shared<F> {
         read_batch(batch, |id, record| {
             self.group(id).write().apply(record, place)
         })
+    }
+}
+
+impl Id for GroupId {
+    fn number(self) -> u64 {
+        self.0
     }
 }
 
@@ -559,7 +566,7 @@ impl<F: Files> Log<F> {
 
     fn values_of_all_groups(&self) -> Batch {
         let mut batch = Batch::default();
-        for (&id, group) in &*self.shared.groups.read() {
+        for (&id, group) in self.shared.groups.read().iter() {
             let group = group.read();
             if group.is_empty() {
                 continue;

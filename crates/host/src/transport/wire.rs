@@ -167,6 +167,8 @@ pub(crate) struct Life {
     pub(crate) is_disk_full: bool,
     /// Whether the sender must lead no group, because it is about to stop or its log does not work.
     pub(crate) is_unfit: bool,
+    /// Whether many replicas still wait for their turns, so that the host should not get its leaders back yet. Needs [`Features::QUIET`].
+    pub(crate) is_behind: bool,
 }
 
 /// The error for bytes that are not a frame of this format.
@@ -255,7 +257,8 @@ impl Frame {
                 out.put_slice(&json);
             }
             Self::Alive(life) => {
-                out.put_u8(u8::from(life.is_disk_full) | u8::from(life.is_unfit) << 1);
+                let flags = [life.is_disk_full, life.is_unfit, life.is_behind].map(u8::from);
+                out.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2);
             }
             Self::Needed(_, content)
             | Self::Note(_, content)
@@ -319,10 +322,11 @@ impl Frame {
                 Ok(Self::Candidate(group, replica, member))
             }
             ALIVE => match *content {
-                [flags @ 0..=3] => Ok(Self::Alive(Life {
+                [flags @ 0..=7] => Ok(Self::Alive(Life {
                     last_write: group.0,
                     is_disk_full: flags & 1 != 0,
                     is_unfit: flags & 2 != 0,
+                    is_behind: flags & 4 != 0,
                 })),
                 _ => Err(Malformed),
             },
@@ -419,6 +423,7 @@ mod tests {
                 last_write: u64::MAX,
                 is_disk_full: true,
                 is_unfit: true,
+                is_behind: true,
             }),
             Frame::Ping,
             Frame::Epoch(u64::MAX),

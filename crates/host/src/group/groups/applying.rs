@@ -64,7 +64,8 @@ impl Collected {
             group.handed = last.map_or(group.handed, |it| it.index);
             group.applier.add(tasks);
         }
-        if group.has_time() && !restores {
+        // No further task follows those of a group that has fallen asleep.
+        if group.has_time() && !restores && !group.raft.is_asleep() {
             self.groups.extend(has_new.then_some(id));
         } else if self.groups.remove(&id) || has_new {
             let mut job = apply_job(&group.applier, false);

@@ -53,8 +53,9 @@ impl Groups {
         self.clocks.tick(cluster, now);
         while let Some(id) = self.timetable.take_timer(self.clocks.horizon()) {
             if let Some(group) = self.running.get_mut(&id) {
-                group.has_near_timer = true;
-                if group.is_leader() {
+                group.planned_timer = None;
+                self.timetable.set_timer(group, self.clocks.horizon());
+                if group.has_near_timer && group.is_leader() {
                     self.timetable.line_up(group, Line::Callers);
                 }
             }
@@ -98,16 +99,19 @@ impl Groups {
         storage: &mut Storage,
         transport: &mut Transport,
     ) {
+        let is_busy = self.is_busy();
         let Some(group) = current(&mut self.running, id, self.now) else {
             return;
         };
-        let (key, tick, from) = (group.key(), group.raft.now(), group.raft.replica_on(host));
+        let (tick, from) = (group.raft.now(), group.raft.replica_on(host));
         let mut needs_plan = group.activity == Activity::Asleep;
         if let Some(checks) = &mut group.checks {
             let (members, due) = (group.raft.node().membership(), checks.until_due(tick));
             checks.ask_soon();
             let note_clock = |clock| self.clocks.note(host, clock, self.instant);
-            if let Some(check) = checks.receive((from, note), members, tick, note_clock) {
+            if let Some(check) = checks.receive((from, note), members, (tick, is_busy), note_clock)
+            {
+                let key = group.applier.key;
                 self.jobs.push(TypedJob::background(move || {
                     Some(GroupDone::Checked(key, check.run()))
                 }));
@@ -120,10 +124,8 @@ impl Groups {
             }
             needs_plan |= (is_earlier || !group.is_checking) && group.activity == Activity::Dozing;
         }
-        // The group is in the cache of the processor now, and its next tick would only do the same.
-        if group.activity == Activity::Awake && !group.is_checking && group.is_at_rest() {
-            needs_plan = true;
-            self.publish(id);
+        if !group.is_checking && group.is_done() {
+            self.rest_at_once(id, hosts);
         }
         self.conclude(id, storage, transport);
         if needs_plan {
@@ -154,6 +156,7 @@ impl Groups {
             let has_news = losses.take_news();
             self.with_losses.extend(has_news.then_some(id));
             group.is_checking |= has_news;
+            group.needs_tick |= has_news;
             self.untried
                 .extend((!mem::replace(&mut group.is_untried, true)).then_some(id));
         }
@@ -182,10 +185,9 @@ impl Groups {
                 write_version(storage.report(Written::Nothing), id, version);
             }
         }
-        let earlier = checks.timer_time();
+
         checks.set_agenda(agenda, group.raft.now());
-        self.timetable
-            .set_timer(group, earlier, self.clocks.horizon());
+        self.timetable.set_timer(group, self.clocks.horizon());
         let ((copy, inspection), is_decoded) = (findings.copy?, group.is_service);
         group.begin_encoding(last, Arc::clone(&inspection));
         let applier = Arc::clone(&group.applier);

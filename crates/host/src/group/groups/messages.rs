@@ -86,7 +86,7 @@ impl Groups {
 
     /// Sends the writes for the groups that a host leads again, because some of them were lost on the way.
     pub(crate) fn reachable(&mut self, host: NodeId) {
-        for (&id, group) in &mut self.running {
+        for (&id, group) in self.running.iter_mut() {
             if group.raft.has_writes() && group.other_leader() == Some(group.raft.replica_on(host))
             {
                 group.raft.send_again();
@@ -175,12 +175,18 @@ impl Groups {
                 transport.send(leader, Frame::Commands(id, part));
             }
         }
+        if group.is_done() {
+            self.rest_at_once(id, hosts);
+        }
         if let Some(lull) = lull {
             self.announce_sleep(id, lull, transport);
         }
         if is_busy {
             self.note_busy(id);
         }
+        // After a single read, the group can sleep again.
+        self.touched
+            .extend((is_brief && !work.reads.is_empty()).then_some(id));
         self.forget_leaders(id);
         self.charge(id, (storage.batch.size_bytes() - before) as u64);
         Some(GroupOutput {

@@ -65,13 +65,24 @@ impl Groups {
     }
 
     /// Wakes those groups that this host leads, and that another host should lead.
-    pub(crate) fn wake_leaders(&mut self, has_successor: impl Fn(GroupId) -> bool) {
+    pub(crate) fn wake_leaders(&mut self, has_successor: impl Fn(&RunningGroup) -> bool) {
         let leaders = self.running.values_mut().filter(|it| it.is_leader());
-        for group in leaders.filter(|it| has_successor(it.id())) {
+        for group in leaders.filter(|it| has_successor(it)) {
             group.catch_up(self.now);
             group.raft.wake();
             self.timetable.line_up(group, Line::Host);
         }
+    }
+
+    /// Wakes the leaders of the groups that a host should lead. A replica that lacks entries does this by itself, as soon as it is open.
+    pub(crate) fn offer_leadership(&mut self, to: NodeId, is_wanted: impl Fn(GroupId) -> bool) {
+        self.wake_leaders(|group| {
+            let (node, replica) = (group.raft.node(), group.raft.replica_on(to));
+            let lacks_entries = node
+                .progress(replica)
+                .is_some_and(|it| it.match_index() < node.last_log().index);
+            !(lacks_entries && group.raft.is_asleep()) && is_wanted(group.id())
+        });
     }
 
     /// Informs the supporters of a leader that it sleeps. This must follow its last heartbeats.

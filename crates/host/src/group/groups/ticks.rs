@@ -70,6 +70,14 @@ impl Groups {
         }
     }
 
+    /// Moves a group that waits for its turn to the line of the callers. It may need its first election.
+    pub(crate) fn hurry(&mut self, id: GroupId) {
+        let group = self.running.get_mut(&id);
+        if let Some(group) = group.filter(|it| it.activity == Activity::InLine(Line::Host)) {
+            self.timetable.line_up(group, Line::Callers);
+        }
+    }
+
     pub(super) fn wake_all(&mut self) {
         for group in self.running.values_mut() {
             self.timetable.check_members(group);
@@ -80,6 +88,16 @@ impl Groups {
 
     fn load(&self) -> Load {
         self.timetable.load(self.settings.limits.turns)
+    }
+
+    /// Returns whether this host wakes many groups for single requests.
+    pub(super) fn is_busy(&self) -> bool {
+        self.load().is_many(self.timetable.served)
+    }
+
+    /// Returns whether many groups wait for a turn that no caller has asked for, as after a restart.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.timetable.turns.waiting(Line::Host) > 4 * self.settings.limits.turns
     }
 
     pub(crate) fn has_due_turns(&self) -> bool {
@@ -110,6 +128,8 @@ impl Groups {
         transport: &Transport,
     ) -> Vec<GroupId> {
         self.now += 1;
+        self.timetable.opened /= 2;
+        self.timetable.served /= 2;
         let own = self.first().filter(|it| it.is_member());
         let complete = own.filter(|it| it.is_complete());
         let watched = if has_placement { own } else { complete };
@@ -133,7 +153,8 @@ impl Groups {
             let group = self.running.get(&id);
             group.is_some_and(|it| it.activity == Activity::Awake && !it.has_just_woken())
         };
-        self.timetable.turns.tick(self.now, lingers);
+        let load = self.load();
+        self.timetable.turns.tick(self.now, load, lingers);
         let mut due = self.timetable.resting.remove(&self.now).unwrap_or_default();
         let activity = |id| self.get(id).map(|it| it.activity);
         due.retain(|&id| matches!(activity(id), Some(Activity::Resting | Activity::Dozing)));
@@ -181,6 +202,13 @@ impl Groups {
         if group.is_checking {
             let clock = Moment::of(&self.settings, self.instant).clock;
             group.tick_checks(clock, self.timetable.may_be_quiet(id), hosts);
+            let pause = group
+                .checks
+                .as_ref()
+                .and_then(|it| it.pause_end(group.raft.now()));
+            if pause.is_some() {
+                self.offer_results(id, transport);
+            }
             self.conclude(id, storage, transport);
             group = self.running.get_mut(&id)?;
         } else if group.has_near_timer && group.has_duty() {
@@ -208,6 +236,13 @@ impl Groups {
         self.touched
             .extend((ticked.has_work && !is_resting).then_some(id));
         ticked.has_work && is_resting
+    }
+
+    /// Lets a group rest that [is done](RunningGroup::is_done), because it is in the cache of the processor now.
+    pub(super) fn rest_at_once(&mut self, id: GroupId, hosts: &Liveness) {
+        self.timetable.served += 1;
+        self.publish(id);
+        self.plan_next_tick(id, hosts);
     }
 
     pub(super) fn plan_next_tick(&mut self, id: GroupId, hosts: &Liveness) -> bool {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::num::NonZeroU64;
 
 use almadia::{Membership, NodeId};
 
@@ -21,6 +22,9 @@ pub(super) struct Timetable {
     /// The resting groups, by their next tick. Some of them may have woken up or ended.
     pub(super) resting: BTreeMap<u64, Vec<GroupId>>,
     pub(super) turns: Turns,
+    /// The numbers of the groups that were opened, and that have rested right after their work. Each tick halves them.
+    pub(super) opened: usize,
+    pub(super) served: usize,
     /// The timers of services that are not near yet, by their times.
     timers: BTreeSet<(u64, GroupId)>,
     /// The groups whose members are not [`Conditions::members`], and the placed groups that move or rely on other hosts.
@@ -47,40 +51,52 @@ pub(super) struct Conditions {
 impl Timetable {
     pub(super) fn load(&self, turns: usize) -> Load {
         let awake = self.awake.len();
-        Load { turns, awake }
+        Load {
+            turns,
+            awake,
+            opened: self.opened,
+        }
     }
 
     pub(super) fn wake(&mut self, group: &mut RunningGroup) {
+        group.needs_tick = true;
+        self.wake_for_work(group);
+    }
+
+    fn wake_for_work(&mut self, group: &mut RunningGroup) {
         if mem::replace(&mut group.activity, Activity::Awake) != Activity::Awake {
             self.awake.insert(group.id());
         }
     }
 
-    /// Plans the timer of a service, in the place of an `earlier` one. Timers up to the `horizon` are near.
-    pub(super) fn set_timer(
-        &mut self,
-        group: &mut RunningGroup,
-        earlier: Option<u64>,
-        horizon: u64,
-    ) {
-        let (id, time) = (group.id(), group.service().and_then(Checks::timer_time));
-        if time != earlier {
-            earlier.inspect(|&it| _ = self.timers.remove(&(it, id)));
-            group.has_near_timer = time.is_some_and(|it| it <= horizon);
-            self.timers
-                .extend(time.filter(|&it| it > horizon).map(|it| (it, id)));
+    /// Plans the timer of a service. Timers up to the `horizon` are near. Many services postpone theirs with each command, which changes no plan.
+    pub(super) fn set_timer(&mut self, group: &mut RunningGroup, horizon: u64) {
+        let time = group.service().and_then(Checks::timer_time);
+        group.has_near_timer = time.is_some_and(|it| it <= horizon);
+        let is_earlier =
+            |&time: &u64| time > horizon && group.planned_timer.is_none_or(|it| time < it.get());
+        if let Some(time) = time.filter(is_earlier) {
+            self.remove_timer(group);
+            self.timers.insert((time, group.id()));
+            group.planned_timer = NonZeroU64::new(time);
         }
     }
 
-    /// Returns the next group whose timer has come near.
+    fn remove_timer(&mut self, group: &RunningGroup) {
+        if let Some(time) = group.planned_timer {
+            self.timers.remove(&(time.get(), group.id()));
+        }
+    }
+
+    /// Returns the next group whose planned timer has come near.
     pub(super) fn take_timer(&mut self, horizon: u64) -> Option<GroupId> {
         self.timers.first().filter(|it| it.0 <= horizon)?;
         self.timers.pop_first().map(|it| it.1)
     }
 
     pub(super) fn forget(&mut self, group: &RunningGroup) {
-        let (id, timer) = (group.id(), group.service().and_then(Checks::timer_time));
-        timer.inspect(|&it| _ = self.timers.remove(&(it, id)));
+        let id = group.id();
+        self.remove_timer(group);
         self.awake.remove(&id);
         self.irregular.remove(&id);
         self.turns.end(id);
@@ -88,6 +104,7 @@ impl Timetable {
 
     /// Makes a group wait for its turn, unless it is awake.
     pub(super) fn line_up(&mut self, group: &mut RunningGroup, line: Line) {
+        group.needs_tick |= line == Line::Host;
         match group.activity {
             Activity::Awake => {}
             Activity::InLine(earlier) if earlier <= line => {}
@@ -139,7 +156,7 @@ impl Timetable {
             Activity::Resting | Activity::InLine(_) => group.rest(hosts).is_some(),
         };
         if !stays {
-            self.wake(group);
+            self.wake_for_work(group);
         }
         if !group.raft.is_occupied() && !self.irregular.contains(&group.id()) {
             self.turns.end(group.id());
@@ -154,11 +171,14 @@ impl Timetable {
     pub(super) fn plan(&mut self, group: &mut RunningGroup, hosts: &Liveness, now: u64) -> bool {
         let activity = match group.rest(hosts) {
             None => {
-                self.wake(group);
+                self.wake_for_work(group);
                 return false;
             }
             Some(Rest::Ticks(rest)) => {
                 self.resting.entry(now + rest).or_default().push(group.id());
+                if group.raft.is_asleep() && group.is_settling() {
+                    group.doze();
+                }
                 match group.raft.is_asleep() {
                     true => Activity::Dozing,
                     false => Activity::Resting,
@@ -176,6 +196,14 @@ impl Timetable {
     }
 
     pub(super) fn is_planned(&self, group: &RunningGroup) -> bool {
+        let planned = group
+            .planned_timer
+            .map(NonZeroU64::get)
+            .filter(|&it| self.timers.contains(&(it, group.id())));
+        let timer = group.service().and_then(Checks::timer_time);
+        if !group.has_near_timer && timer.is_some_and(|time| planned.is_none_or(|it| it > time)) {
+            return false;
+        }
         match group.activity {
             Activity::Awake => self.awake.contains(&group.id()),
             Activity::Resting | Activity::Dozing => {

@@ -19,6 +19,7 @@ use crate::storage::log::GroupId;
 const LINGERING_TICKS: usize = SPARE_TICKS as usize + WOKEN_TICKS as usize + 2;
 /// The number of turns in a tick for which this is checked.
 const SAMPLES: usize = 32;
+const LINES: [Line; 2] = [Line::Callers, Line::Host];
 
 /// Each [`Line`] has its own turns. So callers do not wait for the elections in other groups.
 #[derive(Default)]
@@ -35,6 +36,8 @@ struct Queue {
     recent: VecDeque<Vec<GroupId>>,
     /// The number of turns that a crowded host begins in a tick, unless this is below the lowest rate.
     rate: usize,
+    /// The number of awake groups that the host is used to. It rises only slowly.
+    usual: usize,
 }
 
 /// The number of turns in a line of a host that is not crowded, and the number of the groups that are awake.
@@ -42,6 +45,8 @@ struct Queue {
 pub(crate) struct Load {
     pub(crate) turns: usize,
     pub(crate) awake: usize,
+    /// The number of the groups that were opened in about the last two ticks.
+    pub(crate) opened: usize,
 }
 
 impl Load {
@@ -51,7 +56,11 @@ impl Load {
 
     /// The groups that spare their ticks sleep sooner, so this begins before the host is crowded.
     pub(crate) const fn can_spare_ticks(self) -> bool {
-        self.awake > self.turns / 4 + 1
+        self.is_many(self.awake)
+    }
+
+    pub(crate) const fn is_many(self, groups: usize) -> bool {
+        groups > self.turns / 4 + 1
     }
 
     pub(crate) const fn is_overcrowded(self) -> bool {
@@ -71,9 +80,16 @@ impl Load {
 }
 
 impl Queue {
-    fn is_due(&self, load: Load) -> bool {
-        let is_too_fast =
-            load.is_crowded() && self.begun.len() >= self.rate.max(load.lowest_rate());
+    fn is_due(&self, line: Line, load: Load) -> bool {
+        let is_too_fast = match line {
+            // The other hosts are probably opening the same groups, and would miss their messages.
+            Line::Host if load.is_many(load.opened) => self.begun.len() >= load.lowest_rate(),
+            // The rate follows only after some ticks.
+            _ if load.awake > self.usual + 4 * load.turns => self.begun.len() >= load.lowest_rate(),
+            Line::Host | Line::Callers => {
+                load.is_crowded() && self.begun.len() >= self.rate.max(load.lowest_rate())
+            }
+        };
         self.running.len() < load.open_turns() && !is_too_fast && !self.waiting.is_empty()
     }
 
@@ -96,9 +112,16 @@ impl Turns {
         self.0[line as usize].waiting.push_back(id);
     }
 
+    pub(crate) fn waiting(&self, line: Line) -> usize {
+        self.0[line as usize].waiting.len()
+    }
+
     /// Returns whether a group waits although it could have a turn.
     pub(crate) fn is_due(&self, load: Load) -> bool {
-        self.0.iter().any(|it| it.is_due(load))
+        LINES
+            .into_iter()
+            .zip(&self.0)
+            .any(|(line, it)| it.is_due(line, load))
     }
 
     /// Begins all turns that are due. `wake` returns false if the group no longer waits.
@@ -108,8 +131,8 @@ impl Turns {
         tick: u64,
         mut wake: impl FnMut(GroupId) -> bool,
     ) {
-        for queue in &mut self.0 {
-            while queue.is_due(load) {
+        for (line, queue) in LINES.into_iter().zip(&mut self.0) {
+            while queue.is_due(line, load) {
                 if let Some(id) = queue.waiting.pop_front().filter(|&it| wake(it)) {
                     queue.running.insert(id, tick);
                     queue.begun.push(id);
@@ -126,13 +149,14 @@ impl Turns {
     }
 
     /// `lingers` returns whether a group has been awake for some time.
-    pub(crate) fn tick(&mut self, tick: u64, lingers: impl Fn(GroupId) -> bool) {
+    pub(crate) fn tick(&mut self, tick: u64, load: Load, lingers: impl Fn(GroupId) -> bool) {
         for queue in &mut self.0 {
             queue.running.retain(|_, since| tick - *since < TURN_TICKS);
             if queue.waiting.is_empty() {
                 queue.waiting.shrink_to_fit();
             }
             queue.adapt_rate(&lingers);
+            queue.usual = load.awake.min(queue.usual + load.lowest_rate());
         }
     }
 }
@@ -147,17 +171,40 @@ mod tests {
         (0..1_000_000).for_each(|id| turns.add(Line::Host, GroupId(id)));
         for tick in 0..300 {
             since.retain(|_, it| tick - *it < awake_ticks);
-            turns.tick(tick, |id| since.contains_key(&id));
+
             let load = Load {
                 turns: 256,
                 awake: 1000,
+                opened: 0,
             };
+            turns.tick(tick, load, |id| since.contains_key(&id));
             for _ in 0..10 {
                 turns.begin(load, tick, |id| since.insert(id, tick).is_none());
                 turns.0[Line::Host as usize].running.clear();
             }
         }
         turns.0[Line::Host as usize].begun.len()
+    }
+
+    #[test]
+    fn few_turns_begin_beside_many_openings_and_after_a_sudden_crowd() {
+        for (awake, opened, expected) in [(0, 100, [256, 32]), (2000, 0, [32, 32])] {
+            let mut turns = Turns::default();
+            for line in LINES {
+                (0..1000).for_each(|id| turns.add(line, GroupId(id)));
+                turns.0[line as usize].rate = 1000;
+            }
+            turns.begin(
+                Load {
+                    turns: 256,
+                    awake,
+                    opened,
+                },
+                0,
+                |_| true,
+            );
+            assert_eq!(turns.0.map(|it| it.begun.len()), expected);
+        }
     }
 
     #[test]

@@ -20,20 +20,20 @@ use crate::storage::log::Files;
 pub(super) struct Placed {
     directed: Arc<Directed>,
     /// The target of the current move and the wanted leader, as this host has them from the catalog.
-    target: Option<Target>,
+    target: Option<Box<Target>>,
     leader: u64,
-    /// Whether the wanted leader reaches fewer replicas than this one.
-    is_leader_cut: bool,
+    /// Whether the wanted leader reaches fewer replicas than this one, or its host has to catch up first.
+    leader_waits: bool,
     last_directive: LogId,
     next_transfer: u64,
     /// The command that waits for the stamp of a service.
-    thaw: Option<Bytes>,
+    thaw: Option<Box<Bytes>>,
 }
 
 impl Placed {
     /// Returns the target from the catalog, if the log of the group does not contain it yet.
     fn unassigned(&self) -> Option<&Target> {
-        let target = self.target.as_ref();
+        let target = self.target.as_deref();
         target.filter(|it| self.directed.is_older_than(it))
     }
 }
@@ -46,9 +46,9 @@ impl<F: Files> Group<F> {
     /// Returns whether the goal is new.
     pub(crate) fn set_goal(&mut self, target: Option<&Target>, leader: u64) -> bool {
         let placed = self.placed.get_or_insert_default();
-        let is_new = (placed.target.as_ref(), placed.leader) != (target, leader);
+        let is_new = (placed.target.as_deref(), placed.leader) != (target, leader);
         if is_new {
-            (placed.target, placed.leader) = (target.cloned(), leader);
+            (placed.target, placed.leader) = (target.cloned().map(Box::new), leader);
         }
         is_new
     }
@@ -142,7 +142,11 @@ impl<F: Files> Group<F> {
     /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split.
     pub(crate) fn thaw(&mut self, child: u64, command: &[u8]) {
         self.wake();
-        self.placed.get_or_insert_default().thaw = Some(LogCommand::thaw(child, command));
+        self.placed.get_or_insert_default().thaw = Some(Box::new(LogCommand::thaw(child, command)));
+    }
+
+    pub(super) fn has_thaw(&self) -> bool {
+        self.placed.as_ref().is_some_and(|it| it.thaw.is_some())
     }
 
     pub(super) fn append_thaw(&mut self) {
@@ -169,15 +173,16 @@ impl<F: Files> Group<F> {
 
     pub(super) fn review_wanted_leader(&mut self, hosts: &Liveness) {
         let wanted = self.placed.as_ref().and_then(|it| NodeId::new(it.leader));
-        let is_cut =
-            wanted.is_some_and(|it| self.misses(it, hosts) > self.misses(self.node.id(), hosts));
+        let waits = wanted.is_some_and(|it| {
+            hosts.is_behind(it) || self.misses(it, hosts) > self.misses(self.node.id(), hosts)
+        });
         self.placed
             .iter_mut()
-            .for_each(|it| it.is_leader_cut = is_cut);
+            .for_each(|it| it.leader_waits = waits);
     }
 
     fn wanted_leader(&self) -> Option<NodeId> {
-        let wanted = NodeId::new(self.placed.as_ref().filter(|it| !it.is_leader_cut)?.leader)?;
+        let wanted = NodeId::new(self.placed.as_ref().filter(|it| !it.leader_waits)?.leader)?;
         (wanted != self.node.id() && self.node.membership().is_voter(wanted)).then_some(wanted)
     }
 

@@ -127,6 +127,15 @@ impl<F: Files> Group<F> {
         };
     }
 
+    /// Returns whether this leader has commands, or does not count the time of its term yet.
+    pub(crate) fn needs_stamp(&self) -> bool {
+        let counted = || self.stamping.stamps.as_ref()?.counted.map(|it| it.0);
+        self.has_writes()
+            || self.stamping.waits
+            || self.has_thaw()
+            || counted() != Some(self.node.current_term())
+    }
+
     /// Lets the writes wait for a stamp, in case this replica becomes the leader. Returns whether it has led until now.
     pub(crate) fn stop_stamping(&mut self) -> bool {
         self.stamping.waits = true;
@@ -155,7 +164,7 @@ impl<F: Files> Group<F> {
     /// The group sends the write to the leader, and sends it again to each new leader until there is a result.
     /// [`applied`](Self::applied) returns the number together with the result.
     pub fn write(&mut self, data: &[u8]) -> Option<u64> {
-        self.wake_for_write();
+        self.wake_for_request();
         let chunk = &mut self.chunk;
         let encode = |id, oldest| LogCommand::write(chunk, id, oldest, data);
         self.writes.add(encode, self.now)
@@ -185,7 +194,7 @@ impl<F: Files> Group<F> {
     /// Adds a linearizable read of a caller, and returns its number. When the read can be answered, [`Work::reads`] contains this
     /// number.
     pub fn read(&mut self) -> u64 {
-        self.wake();
+        self.wake_for_request();
         self.note_read();
         self.reads.add()
     }
@@ -193,7 +202,7 @@ impl<F: Files> Group<F> {
     /// Adds a read like [`read`](Self::read), but without the use of leases: a majority always confirms that the leader still
     /// leads.
     pub fn read_confirmed(&mut self) -> u64 {
-        self.wake();
+        self.wake_for_request();
         self.reads.add_confirmed()
     }
 
@@ -223,7 +232,7 @@ impl<F: Files> Group<F> {
 
     /// Like [`propose`](Self::propose), but the writes wait until [`work_within`](Self::work_within) has room for them.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
-        self.wake_for_write();
+        self.wake_for_request();
         // The leader itself sends the results of routed writes.
         if !commands.first().is_some_and(|it| is_routed(it)) {
             self.requested();

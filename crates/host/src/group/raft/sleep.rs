@@ -52,8 +52,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Wakes the node for a write. If it has slept through a tick, no further one is likely, so it may sleep again as soon as it is done.
-    pub(super) fn wake_for_write(&mut self) {
+    /// Wakes the node for a write or a read. If it has slept through a tick, no further one is likely, so it may sleep again as soon as it is done.
+    pub(super) fn wake_for_request(&mut self) {
         if self.is_asleep() && self.now > self.slept_at && self.node.role() == RoleKind::Leader {
             self.end_sleep();
             self.is_brief = true;
@@ -99,7 +99,7 @@ impl<F: Files> Group<F> {
             }
             supporters.push(peer);
         }
-        if !self.has_quorum(&supporters) || self.node.status().transferee.is_some() {
+        if !self.has_quorum(&supporters) || self.node.basic_status().transferee.is_some() {
             return None;
         }
         if self.awaits_successor(&supporters, hosts) || self.better_leader(hosts).is_some() {

@@ -46,12 +46,36 @@ impl RunningGroup {
     pub(crate) fn rest(&self, hosts: &Liveness) -> Option<Rest> {
         let checks = self.checks.as_deref().filter(|_| self.is_checking);
         let rest = match self.raft.is_asleep() {
-            true => checks.map_or(Rest::Sleep, |it| Rest::Ticks(it.until_due(self.raft.now()))),
+            true => checks.map_or(Rest::Sleep, |it| Rest::Ticks(self.until_checks(it))),
             // The members cannot change during the rest.
             false if self.activity != Activity::Resting && !self.raft.is_member() => return None,
             false => Rest::Ticks(self.raft.rest(hosts)?),
         };
         self.is_well().then_some(rest)
+    }
+
+    fn until_checks(&self, checks: &Checks) -> u64 {
+        let now = self.raft.now();
+        match checks.pause_end(now).filter(|_| !self.is_leader()) {
+            Some(end) => end.saturating_sub(now).max(1),
+            None => checks.until_due(now),
+        }
+    }
+
+    /// Returns whether the group waits for nothing but the short way to compare its results.
+    pub(crate) fn is_settling(&self) -> bool {
+        self.checks
+            .as_ref()
+            .is_some_and(|it| it.is_settling(self.raft.now()))
+    }
+
+    /// Returns whether the next tick of this group would only let it rest.
+    pub(crate) fn is_done(&self) -> bool {
+        self.activity == Activity::Awake
+            && !self.needs_tick
+            && self.is_at_rest()
+            && self.is_well()
+            && (!self.is_checking || self.is_settling() && !self.has_duty())
     }
 
     /// Returns false if the group gets no ticks although it needs some.
@@ -111,12 +135,19 @@ impl RunningGroup {
 
     /// Frees the memory that a sleeping group does not need.
     pub(crate) fn fall_asleep(&mut self) {
-        self.spare_ticks = SPARE_TICKS;
-        self.free_buffers();
-        self.readers = BTreeMap::new();
+        if self.spare_ticks < SPARE_TICKS || self.activity != Activity::Dozing {
+            self.doze();
+        }
         if let Some(checks) = &mut self.checks {
             checks.forget_if_done();
         }
+    }
+
+    /// Like [`fall_asleep`](Self::fall_asleep), while results wait for their comparison.
+    pub(crate) fn doze(&mut self) {
+        self.spare_ticks = SPARE_TICKS;
+        self.free_buffers();
+        self.readers = BTreeMap::new();
     }
 
     /// Starts the clock of a group at this tick of the engine.
@@ -136,7 +167,7 @@ impl RunningGroup {
     /// Returns false if the group has had this tick of the engine.
     pub(crate) fn begin_tick(&mut self, tick: u64) -> bool {
         self.catch_up(tick - 1);
-        self.spare_ticks = 0;
+        (self.spare_ticks, self.needs_tick) = (0, false);
         std::mem::replace(&mut self.ticked, tick) < tick
     }
 }

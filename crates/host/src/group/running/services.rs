@@ -119,6 +119,9 @@ impl RunningGroup {
         let Some(is_ahead) = self.service().map(Checks::is_ahead) else {
             return;
         };
+        if !(is_ahead || self.raft.needs_stamp() || self.duty.is_some() || self.has_duty()) {
+            return;
+        }
         let tick = self.raft.now();
         let own = is_ahead.then(|| Progress {
             is_complete: self.raft.is_complete(),

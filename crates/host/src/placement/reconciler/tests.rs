@@ -183,7 +183,7 @@ fn the_mark_of_a_deleted_replica_stays_until_its_data_is_removed() {
     subject.removals.1.store(false, Relaxed);
     subject.run(30);
     assert!(!subject.parts.storage.logged_groups().contains(&id));
-    assert!(subject.reconciler.incarnations.is_empty() && subject.reconciler.failures.is_empty());
+    assert!(subject.reconciler.incarnations.len() == 0 && subject.reconciler.failures.is_empty());
 }
 
 #[test]

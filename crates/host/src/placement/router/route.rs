@@ -20,6 +20,9 @@ use crate::node::tuning::{
 use crate::placement::relay::{Question, Relay, Ticket};
 use crate::placement::request::Asker;
 
+/// A leader that answers fewer sleeping groups than this in a tick is probably not only busy.
+const SLOWEST_RATE: u64 = 64;
+
 pub(super) struct Route {
     /// The replica that receives the calls. `None` during a search.
     pub(super) leader: Option<u64>,
@@ -38,6 +41,7 @@ pub(super) struct Route {
     quit: Vec<u64>,
     /// The numbers of the oldest write and of the oldest question, and the ticks since which they have been the oldest.
     fronts: [(Option<u64>, u64); 2],
+    /// The tick from which the leader has had time for the calls.
     sent_at: u64,
     /// Whether the route gets ticks, and the tick at which it has last looked for callers that have given up.
     pub(super) is_active: bool,
@@ -78,6 +82,11 @@ impl Route {
             self.fronts = [(None, now); 2];
         }
         !std::mem::replace(&mut self.is_active, true)
+    }
+
+    /// Gives the leader more time, because this number of other groups may get their turns first. Repeated calls would only delay it.
+    pub(super) fn queue_behind(&mut self, routes: usize, now: u64) {
+        self.sent_at = now + (routes as u64 / SLOWEST_RATE).min(MAX_ROUTE_PATIENCE);
     }
 
     pub(super) fn ask(&mut self, number: u64, question: Question, caller: Asker) {
@@ -144,7 +153,8 @@ impl Route {
         if self.leader.replace(leader) != Some(leader) {
             self.recall_held(now);
             self.writes.rewind();
-            (self.sent_bytes, self.unasked, self.sent_at) = (0, 0, now);
+            self.next_search = self.next_search.min(now + self.pause);
+            (self.sent_bytes, self.unasked, self.sent_at) = (0, 0, self.sent_at.max(now));
         }
     }
 
@@ -208,7 +218,7 @@ impl Route {
                 *known = (front, now);
             }
         }
-        let waited = self.waited(now).min(now - self.sent_at);
+        let waited = self.waited(now).min(now.saturating_sub(self.sent_at));
         self.leader
             .take_if(|_| self.writes.is_overdue(waited, MAX_ROUTE_PATIENCE));
     }
@@ -241,7 +251,7 @@ impl Route {
             }
         } else if now >= self.next_search {
             self.pause = (2 * self.pause).clamp(1, MAX_SEARCH_PAUSE);
-            self.next_search = now + self.pause;
+            self.next_search = now + self.pause + self.sent_at.saturating_sub(now) / 4;
             for &replica in replicas {
                 send(replica, Relay::Calls(replica, Vec::new(), Vec::new()));
             }
@@ -281,5 +291,39 @@ impl Route {
         }
         *room = room.saturating_sub(bytes);
         (commands.len() + questions.len() > 0).then_some(Relay::Calls(leader, commands, questions))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::Origin;
+
+    #[test]
+    fn a_leader_gets_more_time_behind_many_groups_but_not_forever() {
+        let patience = |routes| {
+            let mut route = Route::new(
+                Writes::new(
+                    Origin {
+                        replica: 1,
+                        start: 1,
+                    },
+                    0,
+                ),
+                Some(2),
+                0,
+            );
+            let (caller, _answer) = tokio::sync::oneshot::channel();
+            route.queue_behind(routes, 0);
+            route.ask(0, Question::Ready, caller);
+            (0..1000).find(|&now| {
+                route.tick(now);
+                route.leader.is_none()
+            })
+        };
+        assert_eq!(
+            [10, 6400, 1_000_000].map(patience),
+            [50, 150, 450].map(Some)
+        );
     }
 }

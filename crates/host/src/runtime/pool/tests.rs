@@ -32,6 +32,13 @@ fn next(pool: &Pool<Job>, results: &Receiver<u64>, limit: usize) -> Option<u64> 
     })
 }
 
+impl<T: Send + 'static> Pool<T> {
+    fn send(&self, queue: u64, job: T) {
+        self.add(queue, job);
+        self.wake();
+    }
+}
+
 #[test]
 fn the_jobs_of_each_queue_run_in_order() {
     let (pool, (done, results)) = (pool((3, 8)), channel());

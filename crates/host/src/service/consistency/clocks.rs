@@ -92,6 +92,11 @@ impl Clocks {
 
     /// Returns the time for the commands of the leader `me`. `None` if it knows too few clocks.
     pub(super) fn time(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
+        let is_close = |it: &Reading| it.at(now.instant).abs_diff(now.clock) <= self.max_offset;
+        if members.has_quorum(|id| id == me || self.reading(id).is_some_and(is_close)) {
+            // Majorities overlap, so the agreed time is close too.
+            return Some(now.clock);
+        }
         let agreed = self.agreed_time(members, me, now)?;
         Some(now.clock.clamp(
             agreed.saturating_sub(self.max_offset),

@@ -2,20 +2,27 @@
 //!
 //! Each follower sends its leader a digest of all results that it keeps. If the leader has the same one from all of them, it tells them so,
 //! and all replicas drop these results. In any other case nothing happens, until the standings begin.
+//!
+//! These notes cost as much as the messages of the write. So the leader on a busy host asks for a pause, in which a few results gather.
 
 use almadia::{Membership, NodeId};
 
 use super::stream::Offer;
 use super::{Checks, Note};
 use crate::machine::CheckKind;
-use crate::node::tuning::SETTLING_TICKS;
+use crate::node::tuning::{ELECTION_TICKS, SETTLING_TICKS};
 
 const RESULTS: usize = CheckKind::Results as usize;
+const PAUSE_TICKS: u64 = 5 * ELECTION_TICKS;
+/// A pause ends early when the results need more memory than this.
+const GATHERED_BYTES: usize = 2048;
 
 #[derive(Default)]
 pub(super) struct Settling {
     /// No standings are sent before this tick, unless another replica begins.
     pub(super) until: u64,
+    /// The end of the pause, or 0.
+    pause_end: u64,
     /// The last applied entry of the leader, and the followers that have its results, as bits in the order of the members.
     agreeing: (u64, u64),
 }
@@ -24,19 +31,46 @@ impl Checks {
     /// Lets the standings wait for the short way, unless they have begun. Call this before new results are added.
     pub(crate) fn begin_settling(&mut self, tick: u64) {
         if self.peers.is_empty() && self.is_done() {
-            self.settling.until = tick + SETTLING_TICKS;
+            self.settling.until = tick.max(self.settling.pause_end) + SETTLING_TICKS;
         }
+    }
+
+    /// Call this after new results were added.
+    pub(super) fn limit_pause(&mut self, tick: u64) {
+        if tick < self.settling.pause_end && self.streams[RESULTS].size_bytes() > GATHERED_BYTES {
+            self.settling.pause_end = 0;
+            self.settling.until = self.settling.until.min(tick + SETTLING_TICKS);
+        }
+    }
+
+    pub(crate) const fn is_settling(&self, tick: u64) -> bool {
+        tick < self.settling.until
+    }
+
+    /// Returns the tick at which the gathered results have to be offered.
+    pub(crate) fn pause_end(&self, tick: u64) -> Option<u64> {
+        Some(self.settling.pause_end).filter(|&it| it > 0 && self.is_settling(tick))
     }
 
     /// Sends the digest of a follower that has applied its whole log.
     pub(crate) fn offer_results(&mut self, leader: NodeId, tick: u64) {
+        if tick < self.settling.pause_end {
+            return;
+        }
+        self.settling.pause_end = 0;
         let offer = self.streams[RESULTS].offer_of_all();
-        if let Some(offer) = offer.filter(|_| tick < self.settling.until) {
+        if let Some(offer) = offer.filter(|_| self.is_settling(tick)) {
             self.send(leader, &Note::Digest(offer), None);
         }
     }
 
-    pub(super) fn receive_digest(&mut self, from: NodeId, offer: Offer, members: &Membership) {
+    pub(super) fn receive_digest(
+        &mut self,
+        from: NodeId,
+        offer: Offer,
+        members: &Membership,
+        (tick, is_busy): (u64, bool),
+    ) {
         let (stream, me) = (&mut self.streams[RESULTS], self.me);
         let all = members.incoming().iter().chain(members.learners());
         let others = all.copied().filter(move |&it| it != me);
@@ -55,12 +89,17 @@ impl Checks {
         };
         *last = stream.end();
         if agreeing.count_ones() as usize == others.clone().count() {
-            stream.settle(offer.span.1);
-            others.for_each(|to| self.send(to, &Note::Settled(offer.span.1), None));
+            self.settle(offer.span.1, is_busy, tick);
+            others.for_each(|to| self.send(to, &Note::Settled(offer.span.1, is_busy), None));
         }
     }
 
-    pub(super) fn receive_settled(&mut self, last: u64) {
+    pub(super) fn settle(&mut self, last: u64, pauses: bool, tick: u64) {
         self.streams[RESULTS].settle(last);
+        if pauses && self.is_settling(tick) {
+            self.settling.pause_end = tick + PAUSE_TICKS;
+            self.settling.until = tick + PAUSE_TICKS + SETTLING_TICKS;
+            self.limit_pause(tick);
+        }
     }
 }

@@ -34,15 +34,16 @@ impl Checks {
         let time = agenda.timer.as_ref().map(|it| it.0);
         let due = time.filter(|&it| it <= agenda.time);
         let schedule = self.schedule.get_or_insert_default();
-        let same = schedule.overdue.filter(|it| Some(it.0) == due);
+        let same = schedule.overdue.as_ref().filter(|it| Some(it.0) == due);
         let since = same.map_or(tick, |it| it.1);
-        (schedule.overdue, schedule.agenda) = (due.map(|time| (time, since, tick)), agenda);
+        (schedule.overdue, schedule.agenda) =
+            (due.map(|time| Box::new((time, since, tick))), agenda);
     }
 
     /// Returns what is wrong with the next timer.
     pub(crate) fn timer_fault(&self) -> Option<String> {
         let schedule = self.schedule.as_ref()?;
-        match (&schedule.agenda.timer, schedule.overdue) {
+        match (&schedule.agenda.timer, schedule.overdue.as_deref()) {
             (Some((_, Err(error))), _) => Some(format!("the command of its timer is {error}")),
             (_, Some((_, first, last))) if last - first > OVERDUE_TICKS => {
                 Some("its timer stays due, although the command was applied. That command must remove or postpone the timer".to_owned())

@@ -146,7 +146,7 @@ impl Stream {
         }
     }
 
-    fn size_bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         self.items.len() * size_of::<Item>()
             + self.contents.as_ref().map_or(0, |it| it.size_bytes())
     }
@@ -206,7 +206,7 @@ impl Stream {
     fn drop_up_to(&mut self, index: u64) {
         self.drop_first(self.position(index));
         if self.items.is_empty() {
-            (self.items, self.arrivals) = Default::default();
+            (self.items, self.contents, self.arrivals) = Default::default();
         }
     }
 

@@ -42,7 +42,7 @@ fn members() -> Membership {
 
 fn deliver(from: &mut Checks, to: &mut Checks) -> Option<DecodedCheck> {
     let (_, note) = from.outbox.pop().expect("there is a note");
-    to.receive((from.me, &note), &members(), 0, drop)
+    to.receive((from.me, &note), &members(), (0, false), drop)
 }
 
 #[test]
@@ -109,4 +109,61 @@ fn a_returning_host_is_asked_once_and_then_rarely() {
         assert_eq!(checks.ask_once(true), can_be_cut);
         tick += wait * IDLE_STANDING_TICKS;
     }
+}
+
+fn apply(checks: &mut Checks, index: u64, result: &[u8], tick: u64) {
+    checks.begin_settling(tick);
+    checks.add(
+        CheckKind::Results,
+        Some(Items::single(index, result.to_vec(), true)),
+        index,
+        tick,
+    );
+}
+
+/// Returns whether the follower has offered its results to a leader on a busy host.
+fn settle([leader, follower]: &mut [Checks; 2], tick: u64) -> bool {
+    follower.offer_results(leader.me, tick);
+    let Some((_, digest)) = follower.outbox.pop() else {
+        return false;
+    };
+    leader.receive((follower.me, &digest), &members(), (tick, true), drop);
+    for (_, note) in leader.outbox.drain(..) {
+        follower.receive((leader.me, &note), &members(), (tick, false), drop);
+    }
+    true
+}
+
+fn in_pause() -> [Checks; 2] {
+    let mut both = [0, 1].map(|at| {
+        let mut checks = with_state(at, 1, 0);
+        checks.add(CheckKind::States, None, 2, 0);
+        apply(&mut checks, 1, b"first", 0);
+        checks
+    });
+    assert!(settle(&mut both, 0) && both.iter().all(Checks::is_done));
+    both
+}
+
+#[test]
+fn results_from_a_pause_are_compared_at_its_end() {
+    for other in [b"a", b"b"] {
+        let mut both = in_pause();
+        apply(&mut both[0], 2, b"a", 1);
+        apply(&mut both[1], 2, other, 1);
+        both.iter_mut().for_each(|it| apply(it, 3, b"c", 50));
+        let end = both[1].pause_end(50).unwrap();
+        assert!(!settle(&mut both, end - 1) && settle(&mut both, end));
+        for checks in both {
+            assert_eq!(checks.is_done(), other == b"a");
+            assert!(checks.is_done() || checks.until_due(end) <= ELECTION_TICKS);
+        }
+    }
+}
+
+#[test]
+fn large_results_end_a_pause() {
+    let mut both = in_pause();
+    both.iter_mut().for_each(|it| apply(it, 2, &[0; 4096], 1));
+    assert!(settle(&mut both, 1) && both.iter().all(Checks::is_done));
 }

@@ -180,10 +180,12 @@ impl Checks {
             return (!(is_new && may_rise_soon && tick < ELECTION_TICKS)).then_some(current);
         }
         let last_entry = own.last_entry;
-        let rise = *schedule.rise.get_or_insert(Rise {
-            version,
-            tick,
-            last_entry,
+        let rise = **schedule.rise.get_or_insert_with(|| {
+            Box::new(Rise {
+                version,
+                tick,
+                last_entry,
+            })
         });
         // A host can have gone back after its last standing. And the last entries can be from an old program.
         let has_confirmed =

@@ -159,7 +159,7 @@ impl<F: Files> Log<F> {
     /// Returns the groups that have entries in a log file. The group with the most data comes first.
     fn users_of(&self, number: u64) -> Vec<Need> {
         let mut users = Vec::new();
-        for (&group, index) in &*self.shared.groups.read() {
+        for (&group, index) in self.shared.groups.read().iter() {
             let index = index.read();
             let need = index.runs_in(number).fold(None, |need: Option<Need>, run| {
                 let bytes = need.map_or(0, |it| it.bytes) + u64::from(run.length);

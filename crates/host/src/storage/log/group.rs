@@ -3,7 +3,6 @@
 //! Finds the position of an entry in the index, and reads the entry from the log files. This code never writes.
 
 use std::fmt;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -64,9 +63,7 @@ impl<F: Files> GroupLog<F> {
     /// Returns a reader for the group that follows this id. Its log can be empty.
     pub(crate) fn after(&self, id: GroupId) -> Option<Self> {
         let groups = self.shared.groups.read();
-        let (&id, index) = groups
-            .range((Bound::Excluded(id), Bound::Unbounded))
-            .next()?;
+        let (&id, index) = groups.iter_from(GroupId(id.0.checked_add(1)?)).next()?;
         let (shared, index) = (Arc::clone(&self.shared), Arc::clone(index));
         Some(Self { id, shared, index })
     }

@@ -261,7 +261,7 @@ impl<F: Files> Log<F> {
     }
 
     fn check_for_gaps(&self) -> Result<(), LogError> {
-        for (&group, index) in &*self.shared.groups.read() {
+        for (&group, index) in self.shared.groups.read().iter() {
             if let Some(index) = index.read().gap() {
                 return Err(LogError::Incomplete { group, index });
             }

@@ -168,3 +168,30 @@ fn the_output_of_a_follower_whose_disk_hangs_stops_growing() {
     groups[1].written(unwritten.pop().unwrap()).unwrap();
     assert!(!groups[1].awaits_disk());
 }
+
+#[test]
+fn a_single_read_needs_no_tick() {
+    let (mut groups, mut hosts) = (leader_and_follower(), Liveness::default());
+    (0..ABSENT_TICKS).for_each(|_| hosts.tick());
+    hosts.heard(groups[1].node.id());
+    groups[0].skip(MOMENT);
+    assert!(groups[0].sleep_as_leader(&hosts, true).is_some());
+    groups[0].skip(1);
+    groups[0].read();
+    assert!(groups[0].sleep_as_leader(&hosts, true).is_none());
+    settle(&mut groups);
+    assert!(groups[0].sleep_as_leader(&hosts, true).is_some());
+}
+
+#[test]
+fn a_host_gets_its_leaders_back_only_when_it_has_caught_up() {
+    let ([mut leader, wanted], mut hosts) = (leader_and_follower(), Liveness::default());
+    let wanted = wanted.node.id();
+    hosts.heard(wanted);
+    leader.set_goal(None, wanted.get());
+    for is_behind in [true, false] {
+        assert_eq!(hosts.set_behind(wanted, is_behind), !is_behind);
+        leader.tick(1, &hosts).unwrap();
+        assert_eq!(leader.awaits_successor(&[wanted], &hosts), !is_behind);
+    }
+}

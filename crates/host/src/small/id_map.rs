@@ -1,0 +1,203 @@
+//! An ordered map for the ids of groups, most of which are consecutive numbers.
+//!
+//! Each write looks its group up many times. With thousands of groups, a `BTreeMap` misses the cache of the processor on several of its levels.
+//! Here, 64 neighbouring ids share a *page*, so the tree is small. A hash map would lose the order, on which repeatable simulations depend.
+
+use std::collections::BTreeMap;
+use std::ops::Index;
+
+pub(crate) trait Id: Copy {
+    fn number(self) -> u64;
+}
+
+pub(crate) struct IdMap<K, V> {
+    /// No page is empty.
+    pages: BTreeMap<u64, Page<K, V>>,
+    len: usize,
+}
+
+struct Page<K, V> {
+    /// One bit for each id in `pairs`.
+    bits: u64,
+    pairs: Vec<(K, V)>,
+}
+
+/// Returns the number of the page of an id, and its bit.
+fn place(id: impl Id) -> (u64, u64) {
+    (id.number() / 64, 1 << (id.number() % 64))
+}
+
+impl<K, V> Page<K, V> {
+    const EMPTY: Self = Self {
+        bits: 0,
+        pairs: Vec::new(),
+    };
+
+    const fn position(&self, bit: u64) -> usize {
+        (self.bits & (bit - 1)).count_ones() as usize
+    }
+
+    fn find(&self, bit: u64) -> Option<usize> {
+        (self.bits & bit != 0).then(|| self.position(bit))
+    }
+}
+
+impl<K: Id, V> IdMap<K, V> {
+    pub(crate) const fn new() -> Self {
+        Self {
+            pages: BTreeMap::new(),
+            len: 0,
+        }
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn contains_key(&self, id: &K) -> bool {
+        self.get(id).is_some()
+    }
+
+    pub(crate) fn get_key_value(&self, id: &K) -> Option<(&K, &V)> {
+        let (page, bit) = place(*id);
+        let page = self.pages.get(&page)?;
+        let (id, value) = &page.pairs[page.find(bit)?];
+        Some((id, value))
+    }
+
+    pub(crate) fn get(&self, id: &K) -> Option<&V> {
+        self.get_key_value(id).map(|it| it.1)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: &K) -> Option<&mut V> {
+        let (page, bit) = place(*id);
+        let page = self.pages.get_mut(&page)?;
+        page.find(bit).map(|at| &mut page.pairs[at].1)
+    }
+
+    pub(crate) fn get_or_insert_with(&mut self, id: K, make: impl FnOnce() -> V) -> &mut V {
+        let (page, bit) = place(id);
+        let page = self.pages.entry(page).or_insert(Page::EMPTY);
+        let at = page.position(bit);
+        if page.bits & bit == 0 {
+            // Ids that are far apart get a page each.
+            page.pairs.reserve_exact(page.pairs.is_empty().into());
+            page.pairs.insert(at, (id, make()));
+            (page.bits, self.len) = (page.bits | bit, self.len + 1);
+        }
+        &mut page.pairs[at].1
+    }
+
+    pub(crate) fn insert(&mut self, id: K, value: V) {
+        self.remove(&id);
+        self.get_or_insert_with(id, || value);
+    }
+
+    pub(crate) fn remove(&mut self, id: &K) -> Option<V> {
+        let (number, bit) = place(*id);
+        let page = self.pages.get_mut(&number)?;
+        let (_, value) = page.pairs.remove(page.find(bit)?);
+        (page.bits, self.len) = (page.bits ^ bit, self.len - 1);
+        if page.bits == 0 {
+            self.pages.remove(&number);
+        }
+        Some(value)
+    }
+
+    pub(crate) fn retain(&mut self, mut keeps: impl FnMut(&K, &mut V) -> bool) {
+        self.pages.retain(|_, Page { bits, pairs }| {
+            pairs.retain_mut(|(id, value)| {
+                let is_kept = keeps(id, value);
+                if !is_kept {
+                    (*bits, self.len) = (*bits ^ place(*id).1, self.len - 1);
+                }
+                is_kept
+            });
+            *bits != 0
+        });
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        let pairs = self.pages.values().flat_map(|it| &it.pairs);
+        pairs.map(|(id, value)| (id, value))
+    }
+
+    /// Returns the pairs from the id `first` on.
+    pub(crate) fn iter_from(&self, first: K) -> impl Iterator<Item = (&K, &V)> {
+        let pairs = self
+            .pages
+            .range(place(first).0..)
+            .flat_map(|it| &it.1.pairs);
+        let later = pairs.skip_while(move |it| it.0.number() < first.number());
+        later.map(|(id, value)| (id, value))
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
+        let pairs = self.pages.values_mut().flat_map(|it| &mut it.pairs);
+        pairs.map(|(id, value)| (&*id, value))
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
+        self.iter().map(|it| it.1)
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.iter_mut().map(|it| it.1)
+    }
+}
+
+impl<K: Id, V> Default for IdMap<K, V> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<K: Id, V> Index<&K> for IdMap<K, V> {
+    type Output = V;
+
+    fn index(&self, id: &K) -> &V {
+        self.get(id).expect("the map contains the id")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    impl Id for u64 {
+        fn number(self) -> u64 {
+            self
+        }
+    }
+
+    #[test]
+    fn it_behaves_like_a_tree() {
+        let (mut own, mut tree) = (IdMap::new(), BTreeMap::new());
+        let mut random = SmallRng::seed_from_u64(1);
+        for step in 0..20_000_u64 {
+            let id = random.random_range(0..200_u64).wrapping_sub(66);
+            match random.random_range(0..100) {
+                0 => {
+                    own.retain(|id, _| id % 3 == step % 4);
+                    tree.retain(|id, _| id % 3 == step % 4);
+                }
+                1..30 => assert_eq!(own.remove(&id), tree.remove(&id)),
+                30..60 => assert_eq!(
+                    own.get_or_insert_with(id, || step),
+                    tree.entry(id).or_insert(step)
+                ),
+                _ => {
+                    assert_eq!(own.get_mut(&id), tree.get_mut(&id));
+                    own.insert(id, step);
+                    tree.insert(id, step);
+                }
+            }
+            assert_eq!((own.len(), own.get(&id)), (tree.len(), tree.get(&id)));
+            assert!(own.iter().eq(&tree) && own.iter_from(id).eq(tree.range(id..)));
+            assert!(own.pages.values().all(|it| !it.pairs.is_empty()));
+        }
+    }
+}
