@@ -112,7 +112,7 @@ async fn stop(session: &Session, is_forced: bool) -> Result<Reply, Error> {
         if is_forced {
             return Ok(None);
         }
-        let name = session.value(&get("status")).await?["name"].take();
+        let name = session.value(&get("status")).await?["name"].clone();
         let check = post("can-stop", json!({ "members": [name] }));
         let check = session.on_any(&check).await?;
         Ok::<_, Error>(check.has_failed.then_some(check))
@@ -177,7 +177,7 @@ async fn group(session: &Session, command: GroupCommand) -> Result<Reply, Error>
             return backups::upload(session, &file, (&kind, &name), &policy).await;
         }
         GroupCommand::Delete { name } => {
-            let replicas = session.value(&get(&path(&name, ""))).await?["replicas"].take();
+            let replicas = session.value(&get(&path(&name, ""))).await?["replicas"].clone();
             session.confirm(&format!(
                 "The group {name:?} loses all its data, on {replicas}."
             ))?;
@@ -217,16 +217,13 @@ async fn recover(
             .on_any(&post(&format!("groups/{}/recover", escape(&name)), lost))
             .await;
     }
-    let mut planned = session.value(&post("recovery/plan", lost)).await?;
+    let planned = session.value(&post("recovery/plan", lost)).await?;
     let text = planned["text"].as_str().unwrap_or_default();
     if planned["is_needed"] == false {
         return Ok(session.reply(&planned["plan"], text));
     }
     session.confirm(&format!("{text}\n{warning}"))?;
     session
-        .on_any(&post(
-            "recovery/apply",
-            json!({ "plan": planned["plan"].take() }),
-        ))
+        .on_any(&post("recovery/apply", json!({ "plan": planned["plan"] })))
         .await
 }

@@ -279,3 +279,34 @@ fn a_host_without_its_majority_ends_its_watches_and_keeps_earlier_backups() {
         "{messages}"
     );
 }
+
+#[tokio::test]
+async fn a_slow_request_to_a_healthy_host_shows_its_progress() {
+    let single = crate::single::Single::open().await;
+    let api = almadia_http::Api::new(&single.host).admin();
+    let routes = api.router(almadia_http::Access::local(), Default::default());
+    let delay = async |request: axum::extract::Request| {
+        if request.uri().path().ends_with("/verify") {
+            tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+        }
+        request
+    };
+    let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_almadiactl"));
+    command.arg("verify").env(
+        "ALMADIA_URL",
+        format!("http://{}", socket.local_addr().unwrap()),
+    );
+    tokio::spawn(
+        axum::serve(socket, routes.layer(axum::middleware::map_request(delay))).into_future(),
+    );
+    let output = tokio::task::spawn_blocking(move || command.output())
+        .await
+        .unwrap()
+        .unwrap();
+    let messages = String::from_utf8(output.stderr).unwrap();
+    assert!(
+        output.status.success() && messages.contains("waiting for"),
+        "{messages}"
+    );
+}

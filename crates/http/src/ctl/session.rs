@@ -134,7 +134,7 @@ impl Session {
             let Ok(health) = timeout(STATUS_TIME, health).await else {
                 return Error::unavailable(format!("{url} does not answer")).maybe_applied(true);
             };
-            let first = health.ok().map(|mut it| it["problems"][0].take());
+            let first = health.ok().map(|it| it["problems"][0].clone());
             let reason = first
                 .as_ref()
                 .and_then(Value::as_str)
