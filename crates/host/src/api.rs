@@ -60,6 +60,9 @@ use crate::node::event::{Call, Event, Request};
 use crate::placement::Kinds;
 use crate::runtime::mailbox::Address;
 
+/// The number of calls of [`Placement::create`] that run at the same time on one host.
+const MAX_CREATIONS: usize = 2048;
+
 /// A running host. It keeps a replica of each group in its directory, and runs the Raft nodes of these replicas.
 pub struct Host {
     engine: Address,

@@ -25,9 +25,6 @@ use crate::placement::{
 };
 use crate::recovery::recover_group;
 
-/// The number of calls of [`Placement::create`] that run at the same time on one host.
-pub(super) const MAX_CREATIONS: usize = 2048;
-
 /// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
 ///
 /// All calls work on every host. Changes wait while the *catalog*, which lists the groups, has no leader. Existing groups work without one.

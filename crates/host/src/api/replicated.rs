@@ -22,7 +22,7 @@ use super::stopwatch::Stopwatch;
 use super::writing::WritePath;
 use super::{Host, backup};
 
-use super::placement::MAX_CREATIONS;
+use super::MAX_CREATIONS;
 use crate::machine::{AnyReplica, Delivery, Machine, QUEUE_BYTES, SharedReplica};
 use crate::membership::CallTarget;
 use crate::node::Engine;

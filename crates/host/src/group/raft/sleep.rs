@@ -102,10 +102,13 @@ impl<F: Files> Group<F> {
         if !self.has_quorum(&supporters) || self.node.basic_status().transferee.is_some() {
             return None;
         }
+        let are_all = supporters.len() + 1 == members.incoming().len() + members.learners().len();
+        // A leader that has woken briefly has had no tick.
+        self.review_wanted_leader(hosts);
         if self.awaits_successor(&supporters, hosts) || self.better_leader(hosts).is_some() {
             return None;
         }
-        let are_all = supporters.len() + 1 == members.incoming().len() + members.learners().len();
+
         if !(is_lull_enough && are_all) {
             self.node.ping();
         }

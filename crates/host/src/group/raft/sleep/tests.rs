@@ -187,11 +187,13 @@ fn a_single_read_needs_no_tick() {
 fn a_host_gets_its_leaders_back_only_when_it_has_caught_up() {
     let ([mut leader, wanted], mut hosts) = (leader_and_follower(), Liveness::default());
     let wanted = wanted.node.id();
+    (0..ABSENT_TICKS).for_each(|_| hosts.tick());
     hosts.heard(wanted);
     leader.set_goal(None, wanted.get());
     for is_behind in [true, false] {
         assert_eq!(hosts.set_behind(wanted, is_behind), !is_behind);
-        leader.tick(1, &hosts).unwrap();
-        assert_eq!(leader.awaits_successor(&[wanted], &hosts), !is_behind);
+        leader.wake();
+        leader.skip(2);
+        assert_eq!(leader.sleep_as_leader(&hosts, true).is_some(), is_behind);
     }
 }
