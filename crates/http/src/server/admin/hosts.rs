@@ -27,7 +27,10 @@ pub(super) fn checks<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
         admin.route(
             (Method::GET, "/admin/status"),
             ("status", "Returns the status of this host"),
-            |it, _, ()| async move { Reply::of(&it.host.status()) },
+            |it, _, ()| async move {
+                let status = it.host.status();
+                Reply::new(&status, with_commands(&status))
+            },
         ),
         admin.route(
             (Method::GET, "/admin/health"),
