@@ -97,6 +97,15 @@ impl GroupList {
         content.filed = None;
     }
 
+    /// Lets the next news name the groups that only an earlier list has. A snapshot can skip the recovery that has forgotten them.
+    pub(super) fn follow(&mut self, earlier: &Self) {
+        for &id in earlier.ids().created.keys() {
+            if self.ids().fate(id).is_none() {
+                self.0.get_or_insert_default().unreported.push(id);
+            }
+        }
+    }
+
     /// Returns the existing groups for a change outside of the log. The file no longer describes them afterwards.
     pub(crate) fn rewrite(&mut self) -> &mut BTreeMap<u64, Arc<[NodeId]>> {
         let content = self.0.get_or_insert_default();

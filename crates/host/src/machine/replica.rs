@@ -622,6 +622,7 @@ impl<M: Machine> Replica<M> {
         // Reading to the end of a file shows whether the file has changed.
         io::copy(&mut from, &mut io::sink())?;
         self.stored = state.last_applied;
+        state.groups.follow(&self.state.groups);
         self.state = state;
         self.pending.clear();
         self.applying = None;
@@ -635,4 +636,24 @@ pub fn first_voters(result: &[u8]) -> ConfState {
     let ids = result.chunks_exact(8);
     let ids = ids.filter_map(|id| NodeId::new(u64::from_le_bytes(id.try_into().ok()?)));
     ConfState::of_voters(ids)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_reports_the_groups_that_a_recovery_has_forgotten() {
+        let [mut ahead, mut behind] = [(); 2].map(|()| {
+            let mut replica = Replica::new(());
+            replica.state.replicas = ConfState::of_voters(NodeId::new(1));
+            (2..4).for_each(|id| drop(replica.state.create_group(GroupId(id))));
+            replica.take_group_news(1);
+            replica
+        });
+        ahead.state.groups.forget(2);
+        let (snapshot, content) = ahead.snapshot().unwrap();
+        behind.restore(&snapshot, content).unwrap();
+        assert_eq!(behind.take_group_news(1).forgotten, [2]);
+    }
 }
