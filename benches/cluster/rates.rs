@@ -10,17 +10,18 @@ const RUNS: usize = 3;
 const BYTES: usize = 128;
 
 pub(crate) fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
-    let single = Load {
-        groups: 1,
-        writers: 1,
-        bytes: BYTES,
-    };
-    let mut clusters = [
-        ("polling", Hosts::start(directory)?),
-        ("sleeping", Hosts::start_as("sleeping host", directory)?),
-        ("openraft", openraft::start(directory, single)?),
-    ];
-    for rate in [100, 1000, 10_000] {
+    // The peer gets the tuning for about the number of writes that overlap at this rate.
+    for (rate, writers) in [(100, 1), (1000, 1), (10_000, 16)] {
+        let load = Load {
+            groups: 1,
+            writers,
+            bytes: BYTES,
+        };
+        let mut clusters = [
+            ("polling", Hosts::start(directory)?),
+            ("sleeping", Hosts::start_as("sleeping host", directory)?),
+            ("openraft", openraft::start(directory, load)?),
+        ];
         let mut reports = [const { Vec::new() }; 3];
         for _ in 0..RUNS {
             for ((_, cluster), reports) in clusters.iter_mut().zip(&mut reports) {
