@@ -126,6 +126,13 @@ fn a_leader_does_not_sleep_before_its_version_has_risen() {
     assert!(totals.programs_changed > 0, "{totals}");
 }
 
+/// In this run, a recovery continues with a host that knows nothing of an adoption.
+#[test]
+fn a_group_whose_adoption_is_lost_continues_on_all_hosts() {
+    let (totals, _) = check_world(30274, &Selection::default().services(true).placement(true));
+    assert!(totals.recovered > 0, "{totals}");
+}
+
 /// In this run, an idle group moves to a host whose log stays full.
 #[test]
 fn a_move_to_a_host_with_a_full_log_gets_another_target() {

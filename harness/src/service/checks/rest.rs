@@ -78,9 +78,14 @@ fn differences(
         let snapshots = names
             .iter()
             .filter_map(|it| u64::from_str_radix(it.split_once('-')?.0, 16).ok());
+        // A recovery can take back an adoption.
+        let is_on_all_hosts = |id| {
+            view.handle(at, id)
+                .is_some_and(|it| it.status().state == almadia_host::State::Running)
+        };
         let placed = snapshots
             .chain(running.engine.logged_groups())
-            .filter(|&id| id > FIRST && replicas.name(id).is_some());
+            .filter(|&id| id > FIRST && replicas.name(id).is_some() && !is_on_all_hosts(id));
         files.extend(placed.map(|id| (id, at)));
     }
     let all = [

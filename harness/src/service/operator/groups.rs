@@ -103,7 +103,10 @@ impl Operator {
                 Err(OpenError::GroupPlaced(_) | OpenError::GroupClosed(_))
                     if operator.placed.adopting.contains(&group) =>
                 {
-                    operator.groups.remove(&group);
+                    operator
+                        .placed
+                        .closed
+                        .extend(operator.groups.remove_entry(&group));
                     Presence::Closed(Time::MAX)
                 }
                 Err(OpenError::Stopped) => Presence::Closed(console.now() + SECOND),

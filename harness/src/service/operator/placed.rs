@@ -38,6 +38,8 @@ pub(crate) struct Placing {
     pub(crate) deleted: BTreeSet<String>,
     /// The groups on all hosts for which an adoption has begun.
     pub(crate) adopting: BTreeSet<u64>,
+    /// Those of them that a host has called placed, although their adoption has not returned.
+    pub(super) closed: BTreeMap<u64, super::Group>,
     /// The names of the members whose replicas the operator takes for lost.
     pub(crate) lost: BTreeSet<String>,
     /// The time between two reports, if the operator asks for them. While it is not patient, it then also ends a pause of the planner.
@@ -190,8 +192,10 @@ impl Operator {
         report: (PlacementReport, Time),
     ) {
         // The call of an adoption may have ended with its host.
-        self.groups
-            .retain(|id, _| report.0.groups.iter().all(|it| it.id != *id));
+        let listed = report.0.groups.iter();
+        self.placed
+            .closed
+            .extend(listed.filter_map(|it| self.groups.remove_entry(&it.id)));
         // A pause would also keep a member from being drained.
         let is_watching = !self.is_patient && self.placed.report_period.is_some();
         let needs_repair = report.0.groups.iter().any(|it| it.missing > 0);

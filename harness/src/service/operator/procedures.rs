@@ -99,6 +99,7 @@ impl Operator {
 
     pub(super) fn continue_procedure(&mut self, console: &mut Console<'_, '_>) {
         self.notice_new_voters(console);
+        self.notice_lost_adoptions(console);
         match &mut self.procedure {
             Some(Procedure::Recovery(_)) => self.continue_recovery(console),
             Some(Procedure::Recovered(directories, until))

@@ -124,6 +124,25 @@ impl Operator {
             && !self.placed.adopting.contains(&group)
     }
 
+    /// A recovery takes back an adoption that only the lost hosts knew. New members then ask for the group, so the operator opens it again.
+    pub(super) fn notice_lost_adoptions(&mut self, console: &Console<'_, '_>) {
+        if !self.has_begun_recovery || self.is_patient || self.placed.closed.is_empty() {
+            return;
+        }
+        let hosts = self
+            .members
+            .iter()
+            .filter_map(|&at| console.handle(at, FIRST));
+        for change in hosts.flat_map(|it| it.status().pending_changes) {
+            if let almadia_host::Obstacle::ClosedGroups(ids) = change.obstacle {
+                self.groups.extend(
+                    ids.iter()
+                        .filter_map(|id| self.placed.closed.remove_entry(id)),
+                );
+            }
+        }
+    }
+
     /// A learner becomes a voter if the first group continues with its copy.
     pub(super) fn notice_new_voters(&mut self, console: &Console<'_, '_>) {
         if !self.has_begun_recovery || self.learners.is_empty() || !self.changes.is_empty() {
