@@ -24,7 +24,9 @@ use wallet::{Command, Question, Reply, Wallet};
 
 const CALLERS: usize = 64;
 const WATCHES: usize = 10_000;
-const CALLING_TIME: Duration = Duration::from_secs(5);
+/// The routes take many turns, because a shared machine is faster at some times than at others.
+const TURNS: usize = 15;
+const CALLING_TIME: Duration = Duration::from_secs(1);
 /// This contains one keepalive and one renewal of each watch.
 const IDLE_TIME: Duration = Duration::from_secs(130);
 
@@ -74,9 +76,9 @@ fn client(urls: &[String]) -> Client {
     builder.build().unwrap()
 }
 
-async fn calls_per_second(urls: &[String], group: impl Fn(usize) -> String) -> f64 {
+async fn calls_per_second(clients: &[Client], group: impl Fn(usize) -> String) -> f64 {
     let (mut callers, start) = (JoinSet::new(), Instant::now());
-    for group in (0..CALLERS).map(|it| client(urls).group::<Wallet>(&group(it))) {
+    for group in (0..CALLERS).map(|it| clients[it].group::<Wallet>(&group(it))) {
         callers.spawn(async move {
             let mut count = 0;
             while start.elapsed() < CALLING_TIME {
@@ -117,6 +119,7 @@ async fn measure(urls: &[String], hosts: &[Child]) {
     let is_wanted = |name| {
         env::args().all(|it| it != "calls" && it != "watches") || env::args().any(|it| it == name)
     };
+    let clients = Vec::from_iter((0..CALLERS).map(|_| client(urls)));
     let client = client(&urls[..1]);
     client
         .group::<Wallet>("0")
@@ -128,13 +131,13 @@ async fn measure(urls: &[String], hosts: &[Child]) {
         .filter(|_| is_wanted("calls"))
     {
         let mut runs = Vec::new();
-        for _ in 0..3 {
-            let nothing = calls_per_second(urls, |_| "nothing".to_owned()).await;
-            let calls = calls_per_second(urls, |it| (it % groups).to_string()).await;
+        for _ in 0..TURNS {
+            let nothing = calls_per_second(&clients, |_| "nothing".to_owned()).await;
+            let calls = calls_per_second(&clients, |it| (it % groups).to_string()).await;
             runs.push((calls / nothing, calls, nothing));
         }
         runs.sort_by(|first, second| first.0.total_cmp(&second.0));
-        let (ratio, calls, nothing) = runs[1];
+        let (ratio, calls, nothing) = runs[TURNS / 2];
         println!("RATIO calls, {name}: {ratio:.2} ({calls:.0} against {nothing:.0} per second)");
     }
     if is_wanted("watches") {

@@ -1,8 +1,10 @@
 //! The client: typed calls to a cluster of which it is no member.
 //!
-//! `connection` sends one request to one host. This module chooses the host, and repeats the request. `watch` follows a question.
+//! `connection` sends one request to one host. This module chooses the host, and repeats the request. `leaders` knows the best
+//! host for each group. `watch` follows a question.
 
 pub(crate) mod connection;
+mod leaders;
 mod watch;
 
 use std::fmt;
@@ -15,13 +17,15 @@ use std::time::{Duration, Instant};
 use almadia_host::{Placeable, Service};
 use bytes::Bytes;
 use hyper::Method;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
 use self::connection::{Connector, Request, escape, read_all};
+use self::leaders::Leaders;
 pub use self::watch::RemoteWatch;
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{AGE, KEY, MESSAGE_PACK, to_message_pack};
+use crate::protocol::{AGE, HOST_ID, KEY, LEADER, MESSAGE_PACK, to_message_pack};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -32,8 +36,9 @@ pub struct Client(Arc<Shared>);
 
 struct Shared {
     connector: Connector,
-    /// The position of the host that gets the next request.
+    /// The position of the host that gets the next request for a group without a known leader.
     current: AtomicUsize,
+    leaders: Mutex<Leaders>,
     timeout: Duration,
     attempt_timeout: Duration,
 }
@@ -95,7 +100,8 @@ impl ClientBuilder {
                 self.authority.as_deref(),
             )?,
             // So the clients of many processes spread over the hosts.
-            current: AtomicUsize::new(rand::random::<u16>().into()),
+            current: AtomicUsize::new(rand::random_range(0..self.urls.len())),
+            leaders: Mutex::new(Leaders::new(self.urls.len())),
             timeout: self.timeout,
             attempt_timeout: self.attempt_timeout,
         })))
@@ -141,10 +147,42 @@ impl Client {
         }
     }
 
+    /// Lets the next requests avoid the host at this position.
+    fn leave(&self, at: usize) {
+        self.0.leaders.lock().set_host(at, None);
+        let next = (at + 1) % self.0.connector.urls.len();
+        _ = self.0.current.compare_exchange(at, next, Relaxed, Relaxed);
+    }
+
+    /// Records that the host at this position has passed a call to the leader of a group.
+    fn follow(&self, at: usize, group: &str, leader: u64) {
+        if self
+            .0
+            .leaders
+            .lock()
+            .passed_on(at, (group, leader), Instant::now())
+        {
+            for at in 0..self.0.connector.urls.len() {
+                tokio::spawn(timeout(self.0.attempt_timeout, self.clone().identify(at)));
+            }
+        }
+    }
+
+    async fn identify(self, at: usize) -> Result<(), Error> {
+        let response = self
+            .0
+            .connector
+            .send(at, Request::new(Method::GET, HOST_ID));
+        let id = id_in(&read_all(response.await?).await?);
+        self.0.leaders.lock().set_host(at, id);
+        Ok(())
+    }
+
     /// Makes attempts on one host after the other, while they are unavailable. `attempt` gets the position of the host, and whether an
     /// earlier attempt may have been applied.
     async fn persist<T, F: Future<Output = Result<T, Error>>>(
         &self,
+        group: &str,
         attempt: impl Fn(usize, bool) -> F,
     ) -> Result<T, Error> {
         let (
@@ -154,7 +192,8 @@ impl Client {
             start,
         ) = (&*self.0, Instant::now());
         let (hosts, mut pause, mut may_be_applied) = (connector.urls.len(), FIRST_PAUSE, false);
-        let (mut at, mut failures) = (current.load(Relaxed) % hosts, 0);
+        let leader = self.0.leaders.lock().of(group);
+        let (mut at, mut failures) = (leader.unwrap_or(current.load(Relaxed)), 0);
         loop {
             let left = self.0.timeout.saturating_sub(start.elapsed());
             let late =
@@ -171,9 +210,10 @@ impl Client {
             if error.kind() != ErrorKind::Unavailable {
                 return Err(error);
             }
+            self.leave(at);
             (at, failures, may_be_applied) =
                 ((at + 1) % hosts, failures + 1, error.may_be_applied());
-            current.store(at, Relaxed);
+
             let wait = if failures % hosts == 0 {
                 pause
             } else {
@@ -209,6 +249,10 @@ impl<S> fmt::Debug for RemoteGroup<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("RemoteGroup").field(&self.path).finish()
     }
+}
+
+fn id_in(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
@@ -253,12 +297,22 @@ impl<S: Service> RemoteGroup<S> {
             to_message_pack(&command, ErrorKind::Invalid)?.into(),
             Instant::now(),
         );
-        let reply = self.client.persist(|at, is_repetition| {
+        let reply = self.client.persist(&self.path, |at, is_repetition| {
             let mut request = self.request("call", &body).header(KEY, key);
             if is_repetition {
                 request = request.header(AGE, first.elapsed().as_millis() + 1);
             }
-            async move { read_all(self.client.0.connector.send(at, request).await?).await }
+            async move {
+                let response = self.client.0.connector.send(at, request).await?;
+                if let Some(leader) = response
+                    .headers()
+                    .get(LEADER)
+                    .and_then(|it| id_in(it.as_bytes()))
+                {
+                    self.client.follow(at, &self.path, leader);
+                }
+                read_all(response).await
+            }
         });
         decode(&reply.await?).map_err(|it| it.maybe_applied(true))
     }
@@ -272,7 +326,7 @@ impl<S: Placeable> RemoteGroup<S> {
     /// If there is no such group, if the question is refused, or if no host answers in time.
     pub async fn query(&self, question: S::Question) -> Result<S::Answer, Error> {
         let body = to_message_pack(&question, ErrorKind::Invalid)?.into();
-        let answer = self.client.persist(|at, _| {
+        let answer = self.client.persist(&self.path, |at, _| {
             let request = self.request("query", &body);
             async move { read_all(self.client.0.connector.send(at, request).await?).await }
         });

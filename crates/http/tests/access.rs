@@ -49,7 +49,7 @@ async fn each_route_refuses_missing_and_wrong_tokens() {
         ];
         match line.split_once(' ').unwrap().1 {
             "/live" | "/ready" | "/openapi.json" => {}
-            path if path.starts_with("/groups/") => wrong.push(bearer(OPERATOR)),
+            path if path == "/id" || path.starts_with("/groups/") => wrong.push(bearer(OPERATOR)),
             _ => wrong.push(bearer(CALLER)),
         }
         for header in wrong {

@@ -15,11 +15,11 @@ use crate::wallet::{Answer, Command, Question, Reply, Wallet};
 const CALLERS: u64 = 50;
 const GROUPS: [&str; 2] = ["one", "two"];
 
-/// Returns the URL of a proxy that closes the connection in place of every 40th reply. It counts all replies.
-async fn lossy_proxy(url: String, replies: Arc<AtomicU64>) -> String {
+/// Returns the URL of a proxy that closes the connection in place of one reply in each `period`. It counts all replies.
+pub(crate) async fn proxy(url: String, replies: Arc<AtomicU64>, period: u64) -> String {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own = format!("http://{}", socket.local_addr().unwrap());
-    let pass = async |caller: TcpStream, url: String, replies: Arc<AtomicU64>| {
+    let pass = async |caller: TcpStream, url: String, replies: Arc<AtomicU64>, period: u64| {
         let host = TcpStream::connect(url.trim_start_matches("http://")).await?;
         let ((mut from_caller, mut to_caller), (mut from_host, mut to_host)) =
             (caller.into_split(), host.into_split());
@@ -27,7 +27,7 @@ async fn lossy_proxy(url: String, replies: Arc<AtomicU64>) -> String {
             let mut piece = [0; 4096];
             loop {
                 match from_host.read(&mut piece).await? {
-                    length if length == 0 || replies.fetch_add(1, Relaxed) % 40 == 39 => {
+                    length if length == 0 || (replies.fetch_add(1, Relaxed) + 1) % period == 0 => {
                         return Ok(0);
                     }
                     length => to_caller.write_all(&piece[..length]).await?,
@@ -41,7 +41,7 @@ async fn lossy_proxy(url: String, replies: Arc<AtomicU64>) -> String {
     };
     tokio::spawn(async move {
         while let Ok((caller, _)) = socket.accept().await {
-            tokio::spawn(pass(caller, url.clone(), Arc::clone(&replies)));
+            tokio::spawn(pass(caller, url.clone(), Arc::clone(&replies), period));
         }
     });
     own
@@ -52,7 +52,7 @@ async fn check(commands: u64, kills: u64) {
     let mut cluster = block_in_place(|| Cluster::new("abc"));
     let (replies, done, mut urls) = (Arc::default(), Arc::new(AtomicU64::new(0)), Vec::new());
     for url in cluster.urls("abc") {
-        urls.push(lossy_proxy(url, Arc::clone(&replies)).await);
+        urls.push(proxy(url, Arc::clone(&replies), 40).await);
     }
     GROUPS
         .iter()

@@ -3,6 +3,7 @@
 mod access;
 mod calls;
 mod exactly_once;
+mod leaders;
 mod operating;
 mod pages;
 mod processes;

@@ -347,7 +347,7 @@ impl<M: Machine> EffectRunner<M> {
         };
         let applied = async {
             let command = errands.handle(work).await?;
-            let result = writes.write::<M>((&self.client.host, None), command, true);
+            let result = writes.write::<M>((&self.client.host, None), command, true, |_| ());
             let result = result.await.map_err(|it| it.to_string())?;
             errands.refusal(&result).map_or(Ok(()), Err)
         };

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::marker::PhantomData;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
@@ -36,6 +37,8 @@ pub struct Placed<M> {
     id: GroupId,
     name: Arc<str>,
     writes: WritePath,
+    /// 0 stands for none.
+    last_leader: AtomicU64,
     machine: PhantomData<fn() -> M>,
 }
 
@@ -45,6 +48,7 @@ impl<M> Clone for Placed<M> {
             client: self.client.clone(),
             name: Arc::clone(&self.name),
             writes: self.writes.clone(),
+            last_leader: self.last_leader.load(Relaxed).into(),
             ..*self
         }
     }
@@ -74,6 +78,7 @@ impl<M: Machine + Placeable> Placed<M> {
             id: GroupId(id),
             name: name.into(),
             writes: WritePath::placed(GroupId(id)),
+            last_leader: AtomicU64::new(0),
             machine: PhantomData,
         }
     }
@@ -88,6 +93,14 @@ impl<M: Machine + Placeable> Placed<M> {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns the [id](crate::Status::replica) of the host that led the group at the last write of this handle, if that is known.
+    ///
+    /// This sends nothing, and can be outdated. Pass it to your clients as a hint: calls on that host save one way through the network.
+    #[must_use]
+    pub fn last_leader(&self) -> Option<u64> {
+        Some(self.last_leader.load(Relaxed)).filter(|&it| it > 0)
     }
 
     /// Returns a handle whose calls end with an error after this time. For a backup, the limit applies to each MiB.
@@ -124,7 +137,11 @@ impl<M: Machine + Placeable> Placed<M> {
 
     async fn write_bytes(&self, command: Bytes) -> Result<M::Output, WriteError> {
         let host = (&*self.client.host, self.client.timeout);
-        self.writes.write::<M>(host, command, true).await
+        self.writes
+            .write::<M>(host, command, true, |it| {
+                self.last_leader.store(it.leader, Relaxed)
+            })
+            .await
     }
 
     /// Returns the [answer](Placeable::answer) of the state machine. Its state contains every command whose write had returned on any host

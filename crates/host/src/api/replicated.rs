@@ -125,7 +125,7 @@ impl<M: Machine> Replicated<M> {
         may_wait: bool,
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
         self.writes
-            .write::<M>((&self.host, self.timeout), command, may_wait)
+            .write::<M>((&self.host, self.timeout), command, may_wait, |_| ())
     }
 
     /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if too many other writes are unfinished. Otherwise, the call

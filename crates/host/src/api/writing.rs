@@ -21,7 +21,7 @@ use crate::machine::{Caller, Delivery, Machine, Output, QUEUE_BYTES, WRITE_BYTES
 use crate::node::event::{Destination, Request};
 use crate::storage::log::GroupId;
 
-type Written = Result<Option<Bytes>, WriteError>;
+type Written = Result<Delivery, WriteError>;
 
 enum Stage<'a> {
     Refused(WriteError),
@@ -45,8 +45,7 @@ impl Stage<'_> {
                 Self::WaitsForMemory(next) => ready!(next.as_mut().poll(context)),
                 Self::Sent(result) => {
                     let result = Pin::new(result).poll(context);
-                    return result
-                        .map(|it| it.unwrap_or(Err(WriteError::Stopped)).map(Delivery::accept));
+                    return result.map(|it| it.unwrap_or(Err(WriteError::Stopped)));
                 }
             };
         }
@@ -86,12 +85,13 @@ impl WritePath {
         }
     }
 
-    /// Begins a write at once, and records its metrics. `may_wait` says whether it waits for memory.
+    /// Begins a write at once, and records its metrics. `may_wait` says whether it waits for memory. `note` sees the result first.
     pub(super) fn write<'a, M: Machine>(
         &'a self,
         (host, timeout): (&'a Host, Option<Duration>),
         command: Bytes,
         may_wait: bool,
+        note: impl Fn(&Delivery),
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
         let mut stage = self.begin(host, command, may_wait);
         let mut write = within(
@@ -103,7 +103,9 @@ impl WritePath {
         poll_fn(move |context| {
             let written = ready!(Pin::new(&mut write).poll(context));
             let output = |it: Option<Bytes>| it.as_ref().and_then(M::Output::from_bytes);
-            let result = written.and_then(|it| output(it).ok_or(WriteError::ResultLost));
+            let result = written
+                .inspect(&note)
+                .and_then(|it| output(it.accept()).ok_or(WriteError::ResultLost));
             // Constant labels need no allocation.
             stopwatch.stop(match &result {
                 Ok(_) => counter!("almadia_writes", "outcome" => "ok"),

@@ -36,6 +36,10 @@ impl Caller {
     pub(crate) fn deliver(self, delivery: Delivery) {
         reply(self.result, Ok(delivery));
     }
+
+    pub(crate) fn deliver_from((caller, leader): (Self, u64), delivery: Delivery) {
+        caller.deliver(Delivery { leader, ..delivery });
+    }
 }
 
 /// A caller that waits until the state is recent enough for a read.
@@ -146,6 +150,8 @@ impl Callers {
 /// The result of a call on its way to the caller.
 #[derive(Default)]
 pub(crate) struct Delivery {
+    /// The host of the leader that has answered a routed write, or 0.
+    pub(crate) leader: u64,
     result: Option<Bytes>,
     /// Sends the results that [`answer`] has not taken yet.
     others: Option<Arc<dyn Fn() + Send + Sync>>,
@@ -164,7 +170,16 @@ impl Delivery {
 /// A woken thread often takes the processor from the one that has woken it. With many callers on one thread, the two would take turns
 /// for each result. So the first caller sends the other results if it runs first. Nothing depends on that, because it may never be polled.
 pub(crate) fn answer<C: Send + 'static>(taken: Vec<(C, Option<Bytes>)>, deliver: fn(C, Delivery)) {
-    let send = move |(caller, result), others| deliver(caller, Delivery { result, others });
+    let send = move |(caller, result), others| {
+        deliver(
+            caller,
+            Delivery {
+                leader: 0,
+                result,
+                others,
+            },
+        )
+    };
     let mut taken = taken.into_iter();
     let Some(first) = taken.next() else {
         return;

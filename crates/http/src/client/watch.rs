@@ -1,7 +1,6 @@
 //! A watch that changes to another host by itself.
 
 use std::fmt;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use almadia_host::Placeable;
@@ -110,12 +109,12 @@ impl<S: Placeable> RemoteWatch<S> {
                 Ok(answer) if self.last.as_ref() == Some(&answer) => {}
                 Ok(answer) => return decode(self.last.insert(answer)),
                 Err(error) => {
-                    let next = events.host + 1;
+                    let host = events.host;
                     self.events = None;
                     if error.kind() != ErrorKind::Unavailable {
                         return Err(error);
                     }
-                    self.group.client.0.current.store(next, Relaxed);
+                    self.group.client.leave(host);
                     sleep(FIRST_PAUSE).await;
                 }
             }
@@ -123,7 +122,7 @@ impl<S: Placeable> RemoteWatch<S> {
     }
 
     async fn connect(group: &RemoteGroup<S>, question: &Bytes) -> Result<Events, Error> {
-        let connected = group.client.persist(|host, _| async move {
+        let connected = group.client.persist(&group.path, |host, _| async move {
             let response = group
                 .client
                 .0

@@ -1,6 +1,7 @@
 //! The routes for callers: commands, questions and watches.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::pin::pin;
 use std::sync::{Arc, Once, Weak};
 use std::time::{Duration, Instant};
@@ -10,9 +11,9 @@ use axum::body::Body;
 use axum::extract::Query;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method};
-use axum::response::IntoResponse;
+use axum::http::{HeaderMap, HeaderValue, Method};
 use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures_util::future::{Either, select};
@@ -27,11 +28,12 @@ use super::format::{Encoded, Format};
 use super::routes::{Outcome, Route, group_name};
 use super::services::{Answers, Group, Key, Services};
 use crate::error::Error;
-use crate::protocol::{AGE, JSON, KEEP_ALIVE_SECONDS, KEY};
+use crate::protocol::{AGE, HOST_ID, JSON, KEEP_ALIVE_SECONDS, KEY, LEADER};
 
 const EVENTS: &str = "text/event-stream";
 
 struct Calls {
+    host_id: u64,
     services: Arc<Services>,
     limits: Limits,
     watches: Arc<Semaphore>,
@@ -58,8 +60,9 @@ pub(super) fn routes<M: Machine>(
     services: Arc<Services>,
     limits: &Limits,
 ) -> Vec<Route> {
-    let host = host.clone();
+    let (host, host_id) = (host.clone(), host.status().replica);
     let calls = Arc::new(Calls {
+        host_id,
         services,
         limits: *limits,
         watches: Arc::new(Semaphore::new(limits.watches.min(Semaphore::MAX_PERMITS))),
@@ -114,6 +117,15 @@ pub(super) fn routes<M: Machine>(
             "The question as JSON. Default: null",
         )
         .returns(EVENTS),
+        Route::new(
+            (Method::GET, HOST_ID, Role::Caller),
+            (
+                "id",
+                "Returns the id under which `Almadia-Leader` names this host",
+            ),
+            move |_, _| ready(Ok(host_id.to_string().into_response())),
+        )
+        .returns("text/plain"),
     ]
 }
 
@@ -144,6 +156,17 @@ fn question_in(request: &Parts) -> Result<Encoded, Error> {
     ))
 }
 
+fn response(format: Format, body: Vec<u8>) -> Response {
+    (
+        [(
+            CONTENT_TYPE,
+            HeaderValue::from_static(format.content_type()),
+        )],
+        Body::from(body),
+    )
+        .into_response()
+}
+
 fn event(format: Format, answer: Result<Vec<u8>, Error>) -> Event {
     match (answer, format) {
         (Ok(answer), Format::Json) => Event::default().data(String::from_utf8_lossy(&answer)),
@@ -168,16 +191,15 @@ impl Calls {
     async fn call(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
         let (name, key) = (group_name(&mut request).await?, &key_in(&request.headers)?);
         let command = &Encoded::read(&request.headers, body, &self.limits).await?;
-        let call =
-            self.services.with_group(
-                &name,
-                |it| async move { it.call(command, key.as_ref()).await },
-            );
-        Ok((
-            [(CONTENT_TYPE, command.0.content_type())],
-            self.in_time(call).await?,
-        )
-            .into_response())
+        let call = self.services.with_group(&name, |it| async move {
+            Ok((it.call(command, key.as_ref()).await?, it.last_leader()))
+        });
+        let (reply, leader) = self.in_time(call).await?;
+        let mut response = response(command.0, reply);
+        if let Some(leader) = leader.filter(|&it| it != self.host_id) {
+            response.headers_mut().insert(LEADER, leader.into());
+        }
+        Ok(response)
     }
 
     async fn query(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
@@ -187,7 +209,7 @@ impl Calls {
             .services
             .with_group(&name, |it| async move { it.query(question).await });
         let answer = self.in_time(query).await.map_err(Error::unapplied)?;
-        Ok(([(CONTENT_TYPE, question.0.content_type())], answer).into_response())
+        Ok(response(question.0, answer))
     }
 
     async fn next_answer(

@@ -33,6 +33,7 @@ pub(super) trait Group: Send + Sync {
     fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>>;
     fn watch(&self, question: &Encoded) -> Result<Answers, Error>;
     fn verify(&self) -> Pending<'_, Verification>;
+    fn last_leader(&self) -> Option<u64>;
 }
 
 struct Exposed<H, S: Service> {
@@ -53,7 +54,7 @@ where
 
 /// Both handles have methods with these names.
 macro_rules! group {
-    ($handle:ty) => {
+    ($handle:ty, $last_leader:expr) => {
         impl<S> Group for Exposed<$handle, S>
         where
             S: Service + Placeable<Question: Send, Answer: Send>,
@@ -100,12 +101,16 @@ macro_rules! group {
             fn verify(&self) -> Pending<'_, Verification> {
                 Box::pin(async { Ok(self.handle.verify().await?) })
             }
+
+            fn last_leader(&self) -> Option<u64> {
+                $last_leader(&self.handle)
+            }
         }
     };
 }
 
-group!(Placed<Served<S>>);
-group!(ServiceHandle<S>);
+group!(Placed<Served<S>>, Placed::last_leader);
+group!(ServiceHandle<S>, |_| None);
 
 /// What a kind does with a name.
 enum Task {

@@ -14,6 +14,7 @@ use crate::api::error::WriteError;
 use crate::group::Writes;
 use crate::jobs::reply;
 use crate::machine::{Caller, LogCommand, answer};
+use crate::membership::host_of;
 use crate::node::tuning::{
     ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWAL_TICKS, ROUTE_WINDOW,
 };
@@ -168,8 +169,10 @@ impl Route {
 
     pub(super) fn finish(&mut self, results: impl Iterator<Item = (u64, Option<Bytes>)>) {
         self.pause = 0;
-        let taken = results.filter_map(|(number, result)| Some((self.take(number)?, result)));
-        answer(taken.collect(), Caller::deliver);
+        let leader = self.leader.map_or(0, host_of);
+        let taken =
+            results.filter_map(|(number, result)| Some(((self.take(number)?, leader), result)));
+        answer(taken.collect(), Caller::deliver_from);
     }
 
     pub(super) fn answer(&mut self, number: u64, answer: Result<Bytes, String>) {
