@@ -2,6 +2,8 @@
 //!
 //! Decides when this replica tries to become the leader, and when it transfers leadership to another replica.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use almadia::{CampaignError, LogIndex, NodeId, Progress, RoleKind};
 
 use super::Group;
@@ -135,7 +137,13 @@ impl<F: Files> Group<F> {
         let is_there = |id| self.peers.is_there(id, self.now, MOMENT);
         let others = voters.into_iter().filter(|&it| it != leader);
         let there = others.filter(|&it| self.can_lead(it) && is_there(it));
-        let best = there.max_by_key(|&it| self.node.progress(it).map(Progress::match_index));
+        // Among equal replicas, the groups choose different ones. Otherwise one host would get all leaders of this one.
+        let (hasher, group) = (
+            BuildHasherDefault::<DefaultHasher>::default(),
+            self.node.storage().id(),
+        );
+        let stored = |it| self.node.progress(it).map(Progress::match_index);
+        let best = there.max_by_key(|&it| (stored(it), hasher.hash_one((group, it))));
         if let Some(best) = best {
             // A transfer that is under way already goes on.
             drop(self.node.transfer_leader(best));

@@ -10,13 +10,17 @@ use crate::storage::group::GroupStorage;
 use crate::storage::log::{Batch, Directory, GroupId, Log, Options};
 
 fn open(me: NodeId, members: ConfState) -> Group {
+    open_as(GroupId(2), me, members)
+}
+
+fn open_as(id: GroupId, me: NodeId, members: ConfState) -> Group {
     let directory = tempfile::tempdir().unwrap();
     let log = Log::open(
         Directory::open(directory.path()).unwrap(),
         Options::default(),
     )
     .unwrap();
-    let storage = GroupStorage::new(log.group(GroupId(2)), members);
+    let storage = GroupStorage::new(log.group(id), members);
     let origin = Origin {
         replica: me.get(),
         start: 1,
@@ -52,6 +56,30 @@ fn a_chosen_successor_does_not_split_the_votes() {
         [chosen, rival].map(|it| it.node.role()),
         [RoleKind::Candidate, RoleKind::PreCandidate]
     );
+}
+
+#[test]
+fn the_groups_of_a_leaving_host_choose_different_successors() {
+    let (ids, mut led) = ([1, 2, 3].map(|it| NodeId::new(it).unwrap()), [0; 3]);
+    // One of four hosts can lead every fourth group.
+    for id in (4..100).step_by(4).map(GroupId) {
+        let mut groups = ids.map(|it| open_as(id, it, ConfState::of_voters(ids)));
+        groups[0].campaign();
+        for from in [0, 1, 2].repeat(12) {
+            let work = groups[from].work(&mut Batch::default()).unwrap();
+            work.written
+                .inspect(|&it| groups[from].written(it).unwrap());
+            for message in work.messages {
+                groups[message.to.get() as usize - 1].step(message).unwrap();
+            }
+        }
+        groups[0].leave();
+        groups[0].yield_leadership();
+        let sent = groups[0].work(&mut Batch::default()).unwrap().messages;
+        let order = sent.iter().find(|it| it.body == Body::TimeoutNow).unwrap();
+        led[order.to.get() as usize - 1] += 1;
+    }
+    assert!(led[1].min(led[2]) >= 6, "{led:?}");
 }
 
 #[test]
