@@ -78,7 +78,7 @@ fn wait_for_replicas(placement: &Placement, count: usize) {
 /// * `enable` enables placement. `create N` creates N tenants. `open N` only finds them, and continues like `replicas N`.
 /// * `replicas N` waits until this host has opened N replicas, as the creation of plain groups does.
 /// * `read N` also waits until these replicas have caught up, because a query needs only the leader.
-/// * `spread N` lets N writers choose tenants at random, on the first host.
+/// * `spread N` lets 256 writers choose among the first N tenants at random, on the first host.
 /// * `first N` lets N writers write to the first group, on its leader.
 pub(crate) fn serve(
     directory: &str,
@@ -117,11 +117,11 @@ pub(crate) fn serve(
                 let writer = |_| {
                     let tenants = Rc::clone(&tenants);
                     async move || {
-                        let tenant = &tenants[rand::random_range(0..tenants.len())];
+                        let tenant = &tenants[rand::random_range(0..number)];
                         tenant.call(Change::Use(NOTE)).await.expect("the host runs");
                     }
                 };
-                let count = if address == cluster[0] { number } else { 0 };
+                let count = if address == cluster[0] { 256 } else { 0 };
                 answer = measure(writers::run((0..count).map(writer).collect()))?;
             }
             _ => {
