@@ -65,7 +65,7 @@ pub(crate) struct Replacement {
 }
 
 /// Something that waits until a batch is durable.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Written {
     /// The `Ready` with this number.
     Ready(ReplicaKey, u64),
@@ -85,6 +85,17 @@ pub(crate) enum Written {
     About,
     /// No work waits, but the batch has to be written.
     Nothing,
+}
+
+impl Written {
+    /// Returns the group of a `Ready`.
+    pub(crate) const fn ready_group(&self) -> Option<GroupId> {
+        if let Self::Ready(key, _) = self {
+            Some(key.group)
+        } else {
+            None
+        }
+    }
 }
 
 /// What the engine has to do after a [`LogReport`].

@@ -7,7 +7,7 @@
 //!   how many wake at once.
 //! * `fetching` reads entries from the disk for the Raft nodes.
 //! * `consistency` stamps the time, fires timers, and compares the replicas.
-//! * `status` publishes the status of a group.
+//! * `status` publishes the status of a group. `warming` prepares the cache of the processor.
 
 mod applying;
 mod consistency;
@@ -18,6 +18,7 @@ mod status;
 mod ticks;
 mod timetable;
 mod turns;
+mod warming;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -175,7 +176,11 @@ impl Groups {
 
     /// Returns the group that has recently been busy, unless others have been so too.
     pub(crate) fn only_busy(&self) -> Option<&RunningGroup> {
-        self.get(self.busy.0).filter(|_| self.now >= self.busy.1)
+        self.get(self.busy.0).filter(|_| !self.has_several_busy())
+    }
+
+    const fn has_several_busy(&self) -> bool {
+        self.now < self.busy.1
     }
 
     fn note_busy(&mut self, id: GroupId) {

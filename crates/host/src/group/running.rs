@@ -223,12 +223,6 @@ impl RunningGroup {
         (is_alone || node.last_log().index <= node.commit_index().next()) && self.readers.is_empty()
     }
 
-    /// Returns whether this replica leads, and its followers are a majority.
-    pub(crate) fn commits_without_own_disk(&self) -> bool {
-        let node = self.raft.node();
-        self.is_leader() && node.membership().has_quorum(|it| it != node.id())
-    }
-
     /// Returns whether another host leads the group, and no caller of this host waits.
     pub(crate) fn has_time(&self) -> bool {
         self.other_leader().is_some() && self.readers.is_empty() && !self.raft.has_writes()

@@ -24,6 +24,7 @@ use crate::api::error::replica::ReplicaError;
 use crate::api::problem::Operation;
 use crate::membership::ReplicaKey;
 use crate::node::tuning::{INLINE_APPLY_TIME, MAX_DOUBTS, SLICE_TIME};
+use crate::small::prefetch;
 use crate::storage::files::AnyFiles;
 use crate::storage::snapshots::Snapshots;
 
@@ -212,6 +213,8 @@ impl Applier {
         clock: &dyn Fn() -> Instant,
         report: &dyn Fn(MachineReport),
     ) {
+        prefetch(Some(self));
+        prefetch(Some(&*self.replica));
         let mut progress = self.progress.lock();
         if progress.is_stuck && !is_retry {
             return;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::small::grow_queue;
+use crate::small::{SMALL_BYTES, grow_queue};
 
 /// The memory that is counted for a block in addition to its bytes.
 const BLOCK_BYTES: usize = 80;
@@ -78,10 +78,11 @@ impl Items {
 
     /// Removes and returns all items.
     pub(crate) fn take(&mut self) -> Self {
-        // After a single command, the group probably sleeps, and should keep no buffer.
-        let take = |it: &mut BytesMut| match it.capacity() > SHARED_BYTES || self.list.len() <= 1 {
-            true => exact(std::mem::take(it).into()),
-            false => it.split(),
+        let take = |it: &mut BytesMut| match (it.capacity(), self.list.len()) {
+            // After a single command, the group probably sleeps, and should keep no buffer.
+            (..=SMALL_BYTES, ..=1) => std::mem::take(it),
+            (..=SHARED_BYTES, 2..) => it.split(),
+            _ => exact(std::mem::take(it).into()),
         };
         Self {
             contents: self.contents.as_mut().map(take),
@@ -98,11 +99,17 @@ pub(crate) struct Contents {
     ends: VecDeque<u64>,
     /// The blocks, with their offsets. A block is freed with its last item.
     blocks: VecDeque<(u64, Bytes)>,
+    /// The bytes after the last block, up to [`SMALL_BYTES`]. The few results of a rarely used group need no block.
+    tail: Vec<u8>,
 }
 
 impl Contents {
     fn offset(&self, at: usize) -> u64 {
         at.checked_sub(1).map_or(self.start, |it| self.ends[it])
+    }
+
+    fn tail_offset(&self) -> u64 {
+        self.offset(self.ends.len()) - self.tail.len() as u64
     }
 
     /// Returns the memory that the items need.
@@ -111,13 +118,21 @@ impl Contents {
         bytes as usize + self.ends.len() * size_of::<u64>() + self.blocks.len() * BLOCK_BYTES
     }
 
-    /// Adds the contents of these items as one block, if they have any.
+    /// Adds the contents of these items, if they have any.
     pub(crate) fn push(&mut self, items: Items) {
         let Some(block) = items.contents else {
             return;
         };
         let mut end = self.offset(self.ends.len());
-        grow_queue(&mut self.blocks).push_back((end, block.freeze()));
+        if !self.tail.is_empty() && self.tail.len() + block.len() > SMALL_BYTES {
+            let full = (self.tail_offset(), Bytes::copy_from_slice(&self.tail));
+            grow_queue(&mut self.blocks).push_back(full);
+            self.tail.clear();
+        }
+        match block.len() > SMALL_BYTES {
+            true => grow_queue(&mut self.blocks).push_back((end, block.freeze())),
+            false => self.tail.extend_from_slice(&block),
+        }
         self.ends.extend(items.list.iter().map(|it| {
             end += it.size_bytes as u64;
             end
@@ -126,6 +141,11 @@ impl Contents {
 
     pub(crate) fn get(&self, at: usize) -> Option<Bytes> {
         let (end, start) = (*self.ends.get(at)?, self.offset(at));
+        if let Some(first) = start.checked_sub(self.tail_offset()) {
+            return Some(Bytes::copy_from_slice(
+                &self.tail[first as usize..][..(end - start) as usize],
+            ));
+        }
         let blocks = self.blocks.partition_point(|it| it.0 <= start);
         let (offset, block) = &self.blocks[blocks - 1];
         Some(block.slice((start - offset) as usize..(end - offset) as usize))
@@ -137,7 +157,11 @@ impl Contents {
         }
         self.start = self.offset(count);
         self.ends.drain(..count);
-        while self.blocks.get(1).is_some_and(|it| it.0 <= self.start) {
+        while self
+            .blocks
+            .front()
+            .is_some_and(|it| it.0 + it.1.len() as u64 <= self.start)
+        {
             self.blocks.pop_front();
         }
     }
@@ -164,7 +188,11 @@ mod tests {
     #[test]
     fn contents_come_back_from_their_blocks() {
         let large = "h".repeat(SHARED_BYTES);
-        let blocks: [&[&str]; 6] = [
+        let half = "j".repeat(SMALL_BYTES / 2);
+        let blocks: [&[&str]; 9] = [
+            &[&half],
+            &[&half],
+            &[&half, ""],
             &["", "a", "bc", ""],
             &[""],
             &["def"],

@@ -32,6 +32,7 @@ impl Engine {
         let (members, transport) = (&mut self.members, &mut self.transport);
         match request {
             Request::Write(Destination::Placed(id), command, caller) => {
+                self.linger.write_arrived();
                 let (router, catalog) = (&mut self.placement.router, &self.placement.catalog);
                 router.write(id, command, caller, catalog, groups.now());
             }

@@ -63,6 +63,7 @@ impl Engine {
     }
 
     fn receive(&mut self, from: NodeId, frame: Frame) {
+        self.groups.warm_next(self.transport.next_groups());
         self.neighbors.hosts.heard(from);
         if let Frame::Epoch(epoch) | Frame::Sign(_, Sign::Sleep(epoch, _)) = frame {
             if self.neighbors.note_epoch(from, epoch) {

@@ -29,6 +29,10 @@ impl Linger {
         (self.expected, self.has_write) = (self.expected.saturating_sub(1), true);
     }
 
+    pub(super) const fn has_all(&self) -> bool {
+        self.expected == 0
+    }
+
     pub(super) const fn round_begins(&mut self) {
         self.has_write = false;
     }

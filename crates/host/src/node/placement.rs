@@ -4,7 +4,6 @@ use std::mem;
 use std::sync::Arc;
 
 use almadia::NodeId;
-use bytes::Bytes;
 
 use super::Engine;
 use crate::api::status::published::Published;
@@ -18,7 +17,6 @@ use crate::placement::{
 };
 use crate::storage::Storage;
 use crate::storage::log::GroupId;
-use crate::transport::Frame;
 
 pub(super) struct PlacementParts {
     pub(super) catalog: CatalogCopy,
@@ -142,6 +140,10 @@ impl Engine {
             let found = reconciler.stalled((id, ticket), &parts.catalog, groups, &self.life_cycle);
             outbox.extend(found.map(|it| (from, id, it)));
         }
+        // With several busy groups, a pause would delay the others.
+        if let (Relay::Results(results), Some(_)) = (&relay, groups.only_busy()) {
+            self.linger.answered(results.len(), groups.instant);
+        }
         match relay {
             Relay::Calls(replica, commands, questions) => {
                 let calls = (commands, questions);
@@ -165,8 +167,7 @@ impl Engine {
             }
             Relay::Via(origin, to, _) => {
                 if let Some(to) = NodeId::new(to).filter(|_| origin == from) {
-                    self.transport
-                        .send(to, Frame::Relay(id, encode(&relay).into()));
+                    self.transport.send(to, relay.to_frame(id));
                 }
             }
             Relay::Leads(_)
@@ -193,13 +194,11 @@ impl Engine {
                 placement.loopback.push((id, relay));
                 continue;
             };
-            let content = Bytes::from(encode(&relay));
             if let Some(other) = self.neighbors.hosts.go_between(to) {
-                let relay = Relay::Via(me, host, content.clone());
-                self.transport
-                    .send(other, Frame::Relay(id, encode(&relay).into()));
+                let relay = Relay::Via(me, host, encode(&relay).into());
+                self.transport.send(other, relay.to_frame(id));
             }
-            self.transport.send(to, Frame::Relay(id, content));
+            self.transport.send(to, relay.to_frame(id));
         }
     }
 

@@ -33,15 +33,11 @@ impl Polling {
         self.is_allowed && self.not_before <= Some(now)
     }
 
-    /// Returns whether the engine would poll in its next wait.
-    pub(super) fn is_worthwhile(&self, now: Instant) -> bool {
-        self.credit >= NEEDED_CREDIT && self.is_possible(now)
-    }
-
     /// Records that the engine has nothing to do.
     pub(super) fn waits(&mut self, now: Instant) {
         let end = *self.waits_since.get_or_insert(now) + BRIEF_WAIT;
-        self.until = (now < end && self.is_worthwhile(now)).then_some(end);
+        let is_worthwhile = self.credit >= NEEDED_CREDIT && self.is_possible(now);
+        self.until = (now < end && is_worthwhile).then_some(end);
     }
 
     /// Records that an event is expected within this time, whatever the last waits were.

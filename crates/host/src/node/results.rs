@@ -50,7 +50,7 @@ impl Engine {
         }
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         match consequence {
-            Consequence::Written(all) => all.into_iter().for_each(|it| self.written(it)),
+            Consequence::Written(all) => (0..all.len()).for_each(|at| self.written(&all[at..])),
             Consequence::Cleaned(blocking, kept) => {
                 self.compaction.cleaned(&blocking, &kept, groups, storage)
             }
@@ -62,10 +62,12 @@ impl Engine {
         }
     }
 
-    fn written(&mut self, written: Written) {
+    /// Processes the first of these reports.
+    fn written(&mut self, reports: &[Written]) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, life_cycle) = (&mut self.transport, &mut self.life_cycle);
-        match written {
+        groups.warm(reports.get(2).and_then(Written::ready_group));
+        match reports[0] {
             Written::Ready(key, number) => groups.written(key, number),
             Written::Compaction(id, replaced) => {
                 let group = (id, life_cycle.belongs_to_catalog(id));
@@ -94,6 +96,7 @@ impl Engine {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, placement) = (&mut self.transport, &mut self.placement);
         if let GroupDone::Machine(key, MachineReport::Applied(writes, ..)) = &done {
+            groups.warm_for_result(key.group);
             send_results(key.group, writes, groups, &mut placement.outbox);
         }
         let Some(finished) = groups.done(done, storage, transport) else {

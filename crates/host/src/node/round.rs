@@ -49,12 +49,8 @@ impl Engine {
 
     /// Returns whether the engine has nothing to do during a write of the log.
     fn can_wait_for_disk(&self) -> bool {
-        // A leader that polls during its write notices at once if its followers are faster.
-        let stays_free = |it: &RunningGroup| {
-            self.polling.is_worthwhile(self.groups.instant) && it.commits_without_own_disk()
-        };
-        let has_time =
-            |it: &RunningGroup| it.has_time() || it.has_single_batch() && !stays_free(it);
+        let has_all = self.linger.has_all();
+        let has_time = |it: &RunningGroup| it.has_time() || has_all && it.has_single_batch();
         // With several busy groups, the others would have to wait for the disk.
         self.groups.only_busy().is_some_and(has_time) && !self.storage.snapshots.is_writing()
     }

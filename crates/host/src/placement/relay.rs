@@ -5,8 +5,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::machine::encode;
 use super::view::Sighting;
 use crate::storage::log::GroupId;
+use crate::transport::Frame;
 
 pub(super) const CHECKS_PIECES: u8 = 2;
 
@@ -100,3 +102,9 @@ impl Question {
 pub(crate) type Outgoing = (u64, GroupId, Relay);
 
 pub(crate) type Outbox = VecDeque<Outgoing>;
+
+impl Relay {
+    pub(crate) fn to_frame(&self, id: GroupId) -> Frame {
+        Frame::Relay(id, encode(self).into())
+    }
+}

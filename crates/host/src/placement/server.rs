@@ -153,6 +153,7 @@ impl Server {
         groups: &mut Groups,
         outbox: &mut Outbox,
     ) -> Option<()> {
+        groups.warm(Some(id));
         let mark = reconciler.mark_of(id).filter(|it| it.replica == replica);
         let term = mark.and_then(|_| leading_term(id, groups));
         if mark.is_some() {

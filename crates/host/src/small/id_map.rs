@@ -1,10 +1,12 @@
 //! An ordered map for the ids of groups, most of which are consecutive numbers.
 //!
 //! Each write looks its group up many times. With thousands of groups, a `BTreeMap` misses the cache of the processor on several of its levels.
-//! Here, 64 neighbouring ids share a *page*, so the tree is small. A hash map would lose the order, on which repeatable simulations depend.
+//! Here, 64 neighbouring ids share a *page*, and a small hash map finds it. A tree keeps the order, on which repeatable simulations depend.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::Index;
+
+use rustc_hash::{FxBuildHasher, FxHashMap};
 
 pub(crate) trait Id: Copy {
     fn number(self) -> u64;
@@ -12,7 +14,9 @@ pub(crate) trait Id: Copy {
 
 pub(crate) struct IdMap<K, V> {
     /// No page is empty.
-    pages: BTreeMap<u64, Page<K, V>>,
+    pages: FxHashMap<u64, Page<K, V>>,
+    /// The numbers of all pages.
+    order: BTreeSet<u64>,
     len: usize,
 }
 
@@ -45,7 +49,8 @@ impl<K, V> Page<K, V> {
 impl<K: Id, V> IdMap<K, V> {
     pub(crate) const fn new() -> Self {
         Self {
-            pages: BTreeMap::new(),
+            pages: FxHashMap::with_hasher(FxBuildHasher),
+            order: BTreeSet::new(),
             len: 0,
         }
     }
@@ -77,7 +82,10 @@ impl<K: Id, V> IdMap<K, V> {
 
     pub(crate) fn get_or_insert_with(&mut self, id: K, make: impl FnOnce() -> V) -> &mut V {
         let (page, bit) = place(id);
-        let page = self.pages.entry(page).or_insert(Page::EMPTY);
+        let page = self.pages.entry(page).or_insert_with(|| {
+            self.order.insert(page);
+            Page::EMPTY
+        });
         let at = page.position(bit);
         if page.bits & bit == 0 {
             // Ids that are far apart get a page each.
@@ -100,12 +108,17 @@ impl<K: Id, V> IdMap<K, V> {
         (page.bits, self.len) = (page.bits ^ bit, self.len - 1);
         if page.bits == 0 {
             self.pages.remove(&number);
+            self.order.remove(&number);
         }
         Some(value)
     }
 
     pub(crate) fn retain(&mut self, mut keeps: impl FnMut(&K, &mut V) -> bool) {
-        self.pages.retain(|_, Page { bits, pairs }| {
+        self.order.retain(|number| {
+            let Page { bits, pairs } = self
+                .pages
+                .get_mut(number)
+                .expect("each number has its page");
             pairs.retain_mut(|(id, value)| {
                 let is_kept = keeps(id, value);
                 if !is_kept {
@@ -113,27 +126,33 @@ impl<K: Id, V> IdMap<K, V> {
                 }
                 is_kept
             });
-            *bits != 0
+            let is_empty = *bits == 0;
+            if is_empty {
+                self.pages.remove(number);
+            }
+            !is_empty
         });
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        let pairs = self.pages.values().flat_map(|it| &it.pairs);
+        let pairs = self.order.iter().flat_map(|it| &self.pages[it].pairs);
         pairs.map(|(id, value)| (id, value))
     }
 
     /// Returns the pairs from the id `first` on.
     pub(crate) fn iter_from(&self, first: K) -> impl Iterator<Item = (&K, &V)> {
         let pairs = self
-            .pages
+            .order
             .range(place(first).0..)
-            .flat_map(|it| &it.1.pairs);
+            .flat_map(|it| &self.pages[it].pairs);
         let later = pairs.skip_while(move |it| it.0.number() < first.number());
         later.map(|(id, value)| (id, value))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
-        let pairs = self.pages.values_mut().flat_map(|it| &mut it.pairs);
+        let mut pages = Vec::from_iter(self.pages.iter_mut().map(|it| (*it.0, it.1)));
+        pages.sort_unstable_by_key(|it| it.0);
+        let pairs = pages.into_iter().flat_map(|it| &mut it.1.pairs);
         pairs.map(|(id, value)| (&*id, value))
     }
 
@@ -162,6 +181,8 @@ impl<K: Id, V> Index<&K> for IdMap<K, V> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use rand::rngs::SmallRng;
     use rand::{RngExt, SeedableRng};
 
@@ -197,6 +218,7 @@ mod tests {
             }
             assert_eq!((own.len(), own.get(&id)), (tree.len(), tree.get(&id)));
             assert!(own.iter().eq(&tree) && own.iter_from(id).eq(tree.range(id..)));
+            assert!(own.iter_mut().eq(&mut tree));
             assert!(own.pages.values().all(|it| !it.pairs.is_empty()));
         }
     }

@@ -1,9 +1,10 @@
 //! The status of each group, and the metrics of all groups.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::mem;
 
-use almadia::NodeId;
+use almadia::{Membership, NodeId};
 use metrics::{counter, gauge};
 
 use super::Groups;
@@ -32,6 +33,14 @@ impl Leaders {
                 *lag += progress.map_or(0, |it| last.saturating_sub(it.match_index().0));
             }
         }
+    }
+}
+
+/// Like [`Membership::members`], usually without an allocation.
+fn members_of(membership: &Membership) -> Cow<'_, [NodeId]> {
+    match membership.is_joint() || !membership.learners().is_empty() {
+        true => membership.members().into(),
+        false => membership.incoming().into(),
     }
 }
 
@@ -79,7 +88,7 @@ impl Groups {
             tracing::info!(group = %id, leader = %name, term = node.current_term().0, "the group has a new leader");
         }
         group.shown.set((node.current_term(), node.leader()));
-        let (members, membership) = (node.membership().members(), node.membership());
+        let (members, membership) = (members_of(node.membership()), node.membership());
         let voters = members.iter().filter(|&&it| membership.is_voter(it));
         if !voters.map(|it| it.get()).eq(status.voters()) {
             let names: Vec<_> = raft.voters().map(|it| it.0).collect();
@@ -109,7 +118,7 @@ impl Groups {
         status.replicas.clear();
         status
             .replicas
-            .extend(members.into_iter().map(|id| published::Replica {
+            .extend(members.iter().map(|&id| published::Replica {
                 id: id.get(),
                 is_voter: membership.is_voter(id),
                 last_entry: node.progress(id).map(|it| it.match_index().0),

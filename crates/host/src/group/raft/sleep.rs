@@ -15,6 +15,7 @@ use crate::membership::Liveness;
 use crate::node::tuning::{
     ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, MOMENT, OVERTAKEN_TICKS, PRECEDENCE, SEARCH_TICKS,
 };
+use crate::small::prefetch;
 use crate::storage::log::Files;
 use crate::transport::Lull;
 
@@ -158,6 +159,13 @@ impl<F: Files> Group<F> {
         self.reads.shrink_to_fit();
         self.pipeline.shrink_to_fit();
         self.forwarded.take_if(|it| it.is_empty());
+    }
+
+    /// Loads what each call of `work` needs into the cache of the processor.
+    pub(crate) fn warm(&self) {
+        prefetch(self.placed.as_deref());
+        prefetch(self.forwarded.as_deref());
+        prefetch(Some(self.node.membership().incoming()));
     }
 
     fn has_quorum(&self, supporters: &[NodeId]) -> bool {

@@ -135,19 +135,21 @@ impl RunningGroup {
 
     /// Frees the memory that a sleeping group does not need.
     pub(crate) fn fall_asleep(&mut self) {
-        if self.spare_ticks < SPARE_TICKS || self.activity != Activity::Dozing {
-            self.doze();
-        }
+        self.doze();
         if let Some(checks) = &mut self.checks {
             checks.forget_if_done();
         }
     }
 
-    /// Like [`fall_asleep`](Self::fall_asleep), while results wait for their comparison.
+    /// Like [`fall_asleep`](Self::fall_asleep), while results wait for their comparison. A group that is used again and again keeps its
+    /// buffers until then.
     pub(crate) fn doze(&mut self) {
         self.spare_ticks = SPARE_TICKS;
-        self.free_buffers();
-        self.readers = BTreeMap::new();
+        let (checks, now) = (self.checks.as_ref(), self.raft.now());
+        if !(self.is_checking && checks.is_some_and(|it| it.is_gathering(now))) {
+            self.free_buffers();
+            self.readers = BTreeMap::new();
+        }
     }
 
     /// Starts the clock of a group at this tick of the engine.

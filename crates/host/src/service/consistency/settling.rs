@@ -11,6 +11,7 @@ use super::stream::Offer;
 use super::{Checks, Note};
 use crate::machine::CheckKind;
 use crate::node::tuning::{ELECTION_TICKS, SETTLING_TICKS};
+use crate::small::prefetch;
 
 const RESULTS: usize = CheckKind::Results as usize;
 const PAUSE_TICKS: u64 = 5 * ELECTION_TICKS;
@@ -50,6 +51,18 @@ impl Checks {
     /// Returns the tick at which the gathered results have to be offered.
     pub(crate) fn pause_end(&self, tick: u64) -> Option<u64> {
         Some(self.settling.pause_end).filter(|&it| it > 0 && self.is_settling(tick))
+    }
+
+    /// Returns whether several results have gathered in the current pause. Further ones are then likely.
+    pub(crate) fn is_gathering(&self, tick: u64) -> bool {
+        tick < self.settling.pause_end && self.streams[RESULTS].len() > 1
+    }
+
+    /// Loads what new results need into the cache of the processor.
+    pub(crate) fn warm(&self) {
+        prefetch(self.rules.as_deref());
+        prefetch(self.schedule.as_deref());
+        self.streams[RESULTS].warm();
     }
 
     /// Sends the digest of a follower that has applied its whole log.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::{Contents, Items};
 use crate::node::tuning::QUESTION_TICKS;
-use crate::small::{grow_map, grow_queue};
+use crate::small::{grow_map, prefetch};
 
 /// The indexes after the first number, up to the second one.
 pub(super) type Span = (u64, u64);
@@ -129,7 +129,7 @@ impl Stream {
             return;
         }
         let mut sum = self.sum_of(self.items.len());
-        grow_queue(&mut self.items).extend(items.list.iter().map(|it| {
+        self.items.extend(items.list.iter().map(|it| {
             sum = sum.wrapping_add(it.hash);
             let index = it.index;
             Item { index, sum }
@@ -139,11 +139,21 @@ impl Stream {
         }
         match self.arrivals.back_mut().filter(|it| it.0 == tick) {
             Some(arrival) => arrival.1 = last,
-            None => grow_queue(&mut self.arrivals).push_back((tick, last)),
+            None => self.arrivals.push_back((tick, last)),
         }
         while self.size_bytes() > self.limits.0 && self.items.len() > 1 {
             self.drop_first(1);
         }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(super) fn warm(&self) {
+        prefetch(self.items.back());
+        prefetch(self.arrivals.back());
+        prefetch(self.contents.as_deref());
     }
 
     pub(super) fn size_bytes(&self) -> usize {
