@@ -156,12 +156,8 @@ impl Client {
 
     /// Records that the host at this position has passed a call to the leader of a group.
     fn follow(&self, at: usize, group: &str, leader: u64) {
-        if self
-            .0
-            .leaders
-            .lock()
-            .passed_on(at, (group, leader), Instant::now())
-        {
+        let (leaders, now) = (&self.0.leaders, Instant::now());
+        if leaders.lock().passed_on(at, (group, leader), now) {
             for at in 0..self.0.connector.urls.len() {
                 tokio::spawn(timeout(self.0.attempt_timeout, self.clone().identify(at)));
             }
@@ -198,22 +194,27 @@ impl Client {
             let left = self.0.timeout.saturating_sub(start.elapsed());
             let late =
                 || Error::unavailable(format!("{} has not answered in time", connector.urls[at]));
+            let mut doubt = Doubt(self, Some(at));
             let result = timeout(
                 left.min(self.0.attempt_timeout),
                 attempt(at, may_be_applied),
             )
             .await;
+            doubt.1 = None;
             let error = match result.unwrap_or_else(|_| Err(late().maybe_applied(true))) {
                 Ok(value) => return Ok(value),
                 Err(error) => error.maybe_applied(may_be_applied),
             };
             if error.kind() != ErrorKind::Unavailable {
+                // The cause can be this host or its proxy, such as another list of tokens.
+                if leader == Some(at) && error.kind() != ErrorKind::Invalid {
+                    self.leave(at);
+                }
                 return Err(error);
             }
             self.leave(at);
             (at, failures, may_be_applied) =
                 ((at + 1) % hosts, failures + 1, error.may_be_applied());
-
             let wait = if failures % hosts == 0 {
                 pause
             } else {
@@ -224,6 +225,17 @@ impl Client {
             }
             sleep(wait).await;
             pause = MAX_PAUSE.min(pause + wait);
+        }
+    }
+}
+
+/// Leaves the host of an attempt that is dropped. Callers with their own short time limit would otherwise stay with a host that hangs.
+struct Doubt<'a>(&'a Client, Option<usize>);
+
+impl Drop for Doubt<'_> {
+    fn drop(&mut self) {
+        if let Some(at) = self.1 {
+            self.0.leave(at);
         }
     }
 }
@@ -276,7 +288,8 @@ impl<S: Service> RemoteGroup<S> {
     /// Applies a command once, and returns its reply.
     ///
     /// After a failure of a host or of a connection, the call repeats the command under the same random key. It stops if the group may have
-    /// forgotten that key.
+    /// forgotten that key. If you drop the future, the command may still be applied later. To repeat it then, use
+    /// [`call_once`](Self::call_once).
     ///
     /// # Errors
     ///
@@ -304,11 +317,8 @@ impl<S: Service> RemoteGroup<S> {
             }
             async move {
                 let response = self.client.0.connector.send(at, request).await?;
-                if let Some(leader) = response
-                    .headers()
-                    .get(LEADER)
-                    .and_then(|it| id_in(it.as_bytes()))
-                {
+                let leader = response.headers().get(LEADER);
+                if let Some(leader) = leader.and_then(|it| id_in(it.as_bytes())) {
                     self.client.follow(at, &self.path, leader);
                 }
                 read_all(response).await

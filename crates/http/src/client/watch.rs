@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::{MAX_RESULT_BYTES, broken};
 use super::{FIRST_PAUSE, RemoteGroup, decode};
@@ -43,6 +43,8 @@ struct Events {
     buffer: BytesMut,
     /// The number of bytes in the buffer that contain no end of a line.
     searched: usize,
+    /// The end of the [`SILENCE`]. It outlasts a future that is dropped.
+    deadline: Instant,
 }
 
 impl Events {
@@ -60,8 +62,12 @@ impl Events {
             if self.searched > MAX_RESULT_BYTES {
                 return Err(Error::new(ErrorKind::Failed, "an event is too large"));
             }
-            let frame = timeout(SILENCE, self.body.frame()).await.ok().flatten();
-            let frame = frame.ok_or_else(|| Error::unavailable("the host has ended the watch"))?;
+            let frame = timeout_at(self.deadline, self.body.frame()).await;
+            self.deadline = Instant::now() + SILENCE;
+            let frame = frame
+                .ok()
+                .flatten()
+                .ok_or_else(|| Error::unavailable("the host has ended the watch"))?;
             let data = frame.map_err(|it| broken(&it))?.into_data();
             self.buffer.extend_from_slice(&data.unwrap_or_default());
         }
@@ -133,8 +139,48 @@ impl<S: Placeable> RemoteWatch<S> {
                 body: response.await?.into_body(),
                 buffer: BytesMut::new(),
                 searched: 0,
+                deadline: Instant::now() + SILENCE,
             })
         });
         connected.await.map_err(Error::unapplied)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::Client;
+
+    struct Silent;
+
+    impl Placeable for Silent {
+        type Question = ();
+        type Answer = ();
+
+        fn answer(&self, (): ()) {}
+    }
+
+    #[tokio::test]
+    async fn short_waits_add_up_to_the_silence() {
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new([format!("http://{}", socket.local_addr().unwrap())]).unwrap();
+        let _host = tokio::spawn(async move {
+            let (mut stream, _) = socket.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            stream
+        });
+        let group = client.group::<Silent>("a");
+        let mut events = RemoteWatch::connect(&group, &Bytes::new()).await.unwrap();
+        let (wait, mut count) = (Duration::from_millis(10), 0);
+        events.deadline = Instant::now() + 5 * wait;
+        while timeout(wait, events.next()).await.is_err() {
+            count += 1;
+            assert!(count < 10, "the silence has begun again");
+        }
     }
 }

@@ -3,10 +3,13 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::{env, fs};
+use std::time::Duration;
+use std::{env, fs, io, thread};
 
 use almadia_host::{BackupFile, BackupProgress, Config, Host, HostBuilder, Machine, Replicated};
 use serde::Deserialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -169,6 +172,24 @@ fn show(progress: BackupProgress) {
     }
 }
 
+/// Returns when the processes have ended. Unlike Ctrl-C, SIGTERM reaches only their parent.
+fn kill_at_signal(processes: &mut [Child]) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let mut terminate = signal(SignalKind::terminate())?;
+        let runs = |it: &mut Child| matches!(it.try_wait(), Ok(None));
+        while processes.iter_mut().any(runs) {
+            let signal = timeout(Duration::from_millis(200), terminate.recv());
+            if signal.await.is_ok() {
+                return processes.iter_mut().try_for_each(Child::kill);
+            }
+        }
+        Ok(())
+    })
+}
+
 /// Returns the exit code.
 fn run_three() -> Result<i32, Error> {
     let port = env::var("PORT").map_or(Some(7000), |it| it.trim().parse::<u16>().ok());
@@ -196,6 +217,11 @@ fn run_three() -> Result<i32, Error> {
         );
         processes.push(process);
     }
+    // The caller can be inside a runtime.
+    let waited = thread::scope(|it| it.spawn(|| kill_at_signal(&mut processes)).join());
+    waited
+        .unwrap_or_else(|it| std::panic::resume_unwind(it))
+        .map_err(failed)?;
     let has_failed = |it: &mut Child| !it.wait().is_ok_and(|it| it.success());
     Ok(processes
         .iter_mut()
