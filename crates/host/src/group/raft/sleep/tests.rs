@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use almadia::{ConfState, Config};
+use almadia::{ConfState, Config, LogIndex};
 
 use super::*;
 use crate::machine::results::Origin;
@@ -72,6 +72,10 @@ fn the_groups_of_a_leaving_host_choose_different_successors() {
             for message in work.messages {
                 groups[message.to.get() as usize - 1].step(message).unwrap();
             }
+        }
+        let members = ConfState::of_voters(ids);
+        while !groups[0].peers.are_known() {
+            groups[0].peers.tick(&members, LogIndex::ZERO, 0);
         }
         groups[0].leave();
         groups[0].yield_leadership();
