@@ -133,6 +133,13 @@ fn a_group_whose_adoption_is_lost_continues_on_all_hosts() {
     assert!(totals.recovered > 0, "{totals}");
 }
 
+/// In this run, a state machine fails right after the host has stored the backup of its group.
+#[test]
+fn a_group_whose_restore_has_failed_late_opens_with_its_backup() {
+    let (totals, _) = check_world(40187, &Selection::default().services(true).placement(true));
+    assert!(totals.restored > 0, "{totals}");
+}
+
 /// In this run, an idle group moves to a host whose log stays full.
 #[test]
 fn a_move_to_a_host_with_a_full_log_gets_another_target() {

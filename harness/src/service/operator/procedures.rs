@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia_host::{State, Status};
+use almadia_host::{OpenError, State, Status};
 
 use super::backups::Restore;
 use super::groups::Group;
@@ -18,8 +18,9 @@ pub(super) enum Procedure {
     /// A recovery has excluded these machines with these directories. They get empty ones at this time, unless they ask earlier.
     Recovered(BTreeMap<usize, u64>, Time),
     RestoreCluster(Box<Restore>),
-    /// "You want a new cluster with the data of a backup", on this machine. These further groups still have to be restored.
-    Restore(usize, BTreeMap<u64, (Vec<u8>, Sort)>),
+    /// "You want a new cluster with the data of a backup", on this machine. These further groups still have to be restored, or only
+    /// opened if a failed attempt has stored their backup.
+    Restore(usize, BTreeMap<u64, (Option<Vec<u8>>, Sort)>),
     /// "Replace a lost directory", for this number of further hosts. The cluster has looked complete since this time.
     Replacement(usize, Option<Time>),
 }
@@ -89,7 +90,7 @@ impl Operator {
         ));
         let further = groups
             .iter()
-            .filter_map(|(id, it)| Some((*id, (self.backups.remove(id)?.0, it.sort))));
+            .filter_map(|(id, it)| Some((*id, (Some(self.backups.remove(id)?.0), it.sort))));
         self.procedure = Some(Procedure::Restore(at, further.collect()));
         (self.members, self.learners, self.deleted) =
             ([at].into(), BTreeSet::new(), BTreeSet::new());
@@ -159,6 +160,15 @@ impl Operator {
             && (!self.placed.is_enabled || self.placed.trusts_status || is_complete)
     }
 
+    fn open_instead(at: usize, id: u64) -> Signal {
+        Signal::then(move |operator, console| {
+            if let Some(Procedure::Restore(_, further)) = &mut operator.procedure {
+                further.entry(id).and_modify(|it| it.0 = None);
+            }
+            console.set_presence(at, id, Presence::Closed(console.now()));
+        })
+    }
+
     /// Restores the first group, and then one further group after the other. Afterwards, adds a second member.
     fn continue_restore(&mut self, console: &mut Console<'_, '_>, at: usize) {
         let Some(Procedure::Restore(_, further)) = &mut self.procedure else {
@@ -184,7 +194,14 @@ impl Operator {
                 let (content, machine) = (content.clone(), console.state_machine(at, id, *sort));
                 console.set_presence(at, id, Presence::Opening);
                 console.call(at, ("restore group", id), async move {
-                    Self::after_opening(at, id, host.restore_group(id, content, machine).await)
+                    let opened = match content {
+                        Some(content) => host.restore_group(id, content, machine).await,
+                        None => host.group(id, machine).await,
+                    };
+                    match opened {
+                        Err(OpenError::GroupExists(_)) => Self::open_instead(at, id),
+                        opened => Self::after_opening(at, id, opened),
+                    }
                 });
             }
             None => {
