@@ -74,6 +74,7 @@ use std::sync::Arc;
 use almadia_host::{DiskStateMachine, OnDisk, Placeable, Service, StateMachine};
 
 use self::code::{Code, Placeably, PlacedProgram, Sort, Subject, Upgrade};
+use self::pairs::Aim;
 pub use self::pairs::Pairs;
 use self::plan::Plan;
 pub use self::plan::Selection;
@@ -350,7 +351,7 @@ fn run(
 /// have overlapped.
 ///
 /// The seed draws the cluster, the groups, the faults and the tasks of the operator, within the selection. It also gives one run of the
-/// decisions with which hosts form a cluster.
+/// decisions with which hosts form a cluster. With the default selection, every fourth seed also runs a [collision](check_collision).
 ///
 /// # Panics
 ///
@@ -361,10 +362,35 @@ pub fn check_world(seed: u64, selection: &Selection) -> (Totals, Pairs) {
     let plan = Plan::draw(&mut dice, selection);
     bootstrap::check(seed);
     let repetition = format!("run `{}`", selection.command(seed));
-    run(
+    let (mut totals, mut pairs) = run(
         World::new(dice, plan, Code::Own),
         (seed, &repetition),
         world::run,
+    );
+    if seed % 4 == 3 && *selection == Selection::default() {
+        let collision = check_collision(seed / 4);
+        totals.add(collision.0);
+        pairs.add(&collision.1);
+    }
+    (totals, pairs)
+}
+
+/// Like [`check_world`], for a short run in which one fault begins in the middle of one operation.
+///
+/// Consecutive seeds go through the pairs that seldom meet by chance, such as the loss of a majority while a member is replaced.
+///
+/// # Panics
+///
+/// Panics if a check fails.
+#[must_use]
+pub fn check_collision(seed: u64) -> (Totals, Pairs) {
+    let (mut dice, aim) = (Dice::new(seed), Aim::of(seed));
+    let plan = Plan::aimed(&mut dice, aim);
+    let repetition = format!("run `almadia-harness host --collisions --seeds 1 --from {seed}`");
+    run(
+        World::new(dice, plan, Code::Own),
+        (seed, &repetition),
+        |it| world::collide(it, aim),
     )
 }
 

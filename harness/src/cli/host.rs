@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use almadia_harness::service::{
-    Pairs, SCENARIOS, Selection, Totals, check_large_cluster, check_world,
+    Pairs, SCENARIOS, Selection, Totals, check_collision, check_large_cluster, check_world,
 };
 use clap::builder::PossibleValuesParser;
 
@@ -66,6 +66,9 @@ pub(crate) struct Arguments {
         conflicts_with_all = ["services", "no_services", "placement", "no_placement", "recovery", "upgrade", "permanent"]
     )]
     scenario: Option<String>,
+    /// Make only the short runs in which one fault begins in the middle of one operation.
+    #[arg(long, conflicts_with_all = ["services", "no_services", "placement", "no_placement", "recovery", "upgrade", "permanent", "scenario"])]
+    collisions: bool,
     /// List each pair of a fault and an operation with the number of runs in which they have overlapped.
     #[arg(long, conflicts_with_all = ["scenario", "large"])]
     pairs: bool,
@@ -102,6 +105,7 @@ impl Arguments {
                 scenarios.for_each(|it| totals.add(it.check(seed)));
             }
             None if self.large => totals = check_large_cluster(seed, 50, 10_000),
+            None if self.collisions => return check_collision(seed),
             None => return check_world(seed, &self.selection()),
         }
         (totals, Pairs::default())

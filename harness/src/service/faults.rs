@@ -41,6 +41,7 @@ pub(crate) enum Fault {
     UnreadableDisk,
     SlowCode,
     Code(Hook, Mishap),
+    // `is_loss` holds from here to `Divergence`.
     LostDirectory,
     DamagedLog,
     MissingFile,
@@ -151,6 +152,16 @@ impl Fault {
                 | Self::UnreadableDisk
                 | Self::Code(..)
         )
+    }
+
+    /// Returns whether the data of a host may be lost or useless afterwards.
+    pub(crate) fn is_loss(self) -> bool {
+        (Self::LostDirectory..=Self::Divergence).contains(&self)
+    }
+
+    /// Returns whether a storm can draw this fault at any time.
+    pub(crate) fn is_frequent(self) -> bool {
+        !self.is_loss() && !matches!(self, Self::WrongClock | Self::StuckTimer)
     }
 
     pub(crate) const fn can_last(self) -> bool {
@@ -272,14 +283,24 @@ impl Faults {
         let chosen = enabled
             .into_iter()
             .find(|it| rest.checked_sub(it.1).map(|it| rest = it).is_none());
+        self.break_briefly(cluster, chosen.map(|it| it.0), groups);
+    }
+
+    /// Begins a fault at a random place, for a random time. Returns false if there is no place or no fault.
+    pub(crate) fn break_briefly(
+        &mut self,
+        cluster: &mut Cluster<'_>,
+        fault: Option<Fault>,
+        groups: &[u64],
+    ) -> bool {
         let longest = if self.dice.chance(250) {
             8 * SECOND
         } else {
             3 * SECOND
         };
         let until = cluster.now + self.dice.below(longest);
-        let Some(hit) = chosen.and_then(|it| self.aim(cluster, it.0, groups)) else {
-            return;
+        let Some(hit) = fault.and_then(|it| self.aim(cluster, it, groups)) else {
+            return false;
         };
         self.inflict(cluster, hit, until);
         // Hosts have the same program, and their disks fill at the same speed.
@@ -290,6 +311,7 @@ impl Faults {
                 }
             }
         }
+        true
     }
 
     /// Begins a fault that only [`end_all`](Self::end_all) ends.

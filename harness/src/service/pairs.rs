@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::LazyLock;
 
 use super::code::Sort;
 use super::faults::Fault;
+use crate::Dice;
 
 /// Where a group lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +60,45 @@ const OPERATIONS: [(&str, &[Home]); 35] = [
     ("restore group", FURTHER),
 ];
 
+/// The operations that few runs have, or that begin only while the cluster is whole.
+const RARE: [&str; 9] = [
+    "recover group",
+    "enable",
+    "add member",
+    "remove member",
+    "replace member",
+    "change role",
+    "replace directories",
+    "restore cluster",
+    "restore group",
+];
+
+/// A fault and an operation that seldom or never meet in a storm, with the sort of all groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Aim {
+    pub(crate) fault: Fault,
+    pub(crate) operation: &'static str,
+    pub(crate) sort: Sort,
+}
+
+impl Aim {
+    /// Consecutive seeds go through all aims, in an order in which neighbours differ.
+    pub(crate) fn of(seed: u64) -> Self {
+        static ALL: LazyLock<Vec<Aim>> = LazyLock::new(|| {
+            let rare = possible().filter(|it| !it.0.is_frequent() || RARE.contains(&it.1));
+            let aims = rare.map(|(fault, operation, (_, sort))| Aim {
+                fault,
+                operation,
+                sort,
+            });
+            let (mut aims, mut dice) = (Vec::from_iter(BTreeSet::from_iter(aims)), Dice::new(0));
+            aims.sort_by_cached_key(|_| dice.below(u64::MAX));
+            aims
+        });
+        ALL[(seed % ALL.len() as u64) as usize]
+    }
+}
+
 type Pair = (Fault, &'static str, (Home, Sort));
 
 /// For each fault, operation and sort of group: the number of runs in which they have overlapped in time.
@@ -94,6 +135,11 @@ impl Pairs {
         if !self.0.contains_key(&pair) && is_possible(&pair) {
             self.0.insert(pair, 1);
         }
+    }
+
+    /// Records further overlaps of the same run.
+    pub(crate) fn include(&mut self, other: Self) {
+        self.0.extend(other.0);
     }
 
     /// Adds the pairs of other runs.

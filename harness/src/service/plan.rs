@@ -11,6 +11,7 @@ use super::cluster::{Climate, SECOND};
 use super::code::{Sort, Upgrade};
 use super::faults::Fault;
 use super::operator::Task;
+use super::pairs::Aim;
 use crate::Dice;
 
 /// The largest number of machines in a random run.
@@ -19,7 +20,7 @@ pub(crate) const MAX_MACHINES: usize = 9;
 const EXTRA_DICE: u64 = 7561;
 
 /// The part of the simulated world from which runs are drawn. By default, this is the whole world.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
     /// Whether all runs have services, or none. The same for placed groups.
     services: Option<bool>,
@@ -183,6 +184,35 @@ impl Plan {
             plan.ends_with_permanent = true;
         }
         plan.climate.is_compared |= dice.chance(250);
+        plan
+    }
+
+    /// Returns the plan of a collision.  It has enough voters that the first group outlives the majority of a placed group.
+    pub(super) fn aimed(dice: &mut Dice, aim: Aim) -> Self {
+        let hosts = match (aim.fault, aim.operation) {
+            (Fault::LostReplicas, "remove member" | "change role" | "replace directories") => 6,
+            (Fault::LostReplicas, _) | (_, "recover group" | "replace directories") => 5,
+            _ => 4,
+        };
+        let mut plan = Self::quiet(dice, hosts, aim.sort);
+        plan.draw_placement(dice, hosts);
+        (plan.machines, plan.replicas) = (hosts + 1, Some((3, 3)));
+        plan.tasks = Task::ALL
+            .iter()
+            .map(|it| it.0)
+            .filter(|_| dice.chance(500))
+            .collect();
+        plan.tasks.insert(Task::RecoverGroup);
+        let climate = &mut plan.climate;
+        climate.without_kinds = None;
+        climate.is_compared |= aim.fault == Fault::Divergence;
+        match (aim.operation, aim.sort) {
+            ("upgrade" | "rollback", Sort::Service) => climate.upgrade = Upgrade::Declared,
+            ("upgrade" | "rollback", _) => {
+                climate.begin_with_release(Features::RELEASED[Features::RELEASED.len() - 1])
+            }
+            _ => climate.has_residents = dice.chance(300),
+        }
         plan
     }
 

@@ -1,26 +1,29 @@
 //! The world holds the parts of a run together, and lets the time pass.
 //!
 //! One step lets one thing happen in the cluster. The world then passes the [`Signal`]s of the cluster on: observations go to the
-//! checks, and results of calls to the operator. `random`, `endurance` and `disasters` decide when clients call, faults begin and the operator gets
-//! tasks. `errands` runs the programs that prepare a directory.
+//! checks, and results of calls to the operator. `random`, `endurance`, `disasters` and `collisions` decide when clients call, faults begin
+//! and the operator gets tasks. `overlaps` counts which of them meet. `errands` runs the programs that prepare a directory.
 
+mod collisions;
 mod disasters;
 mod endurance;
 mod errands;
+mod overlaps;
 mod random;
 
 use almadia_host::Verification;
 
+pub(crate) use self::collisions::collide;
 pub(crate) use self::disasters::stick_timers;
 pub(crate) use self::errands::{Tool, recover, restore};
 pub(crate) use self::random::run;
 use super::checks::{self, Checks, Record, View};
 use super::clients::Clients;
-use super::cluster::{Cluster, Console, FIRST, MILLISECOND, SECOND, Signal, Time};
+use super::cluster::{Cluster, Console, MILLISECOND, SECOND, Signal, Time};
 use super::code::Code;
 use super::faults::Faults;
-use super::operator::{Operator, Rollout};
-use super::pairs::{Home, Pairs};
+use super::operator::Operator;
+use super::pairs::Pairs;
 use super::plan::Plan;
 use super::residents;
 use super::totals::Totals;
@@ -186,69 +189,6 @@ impl<'a> World<'a> {
             }
         }
         self.cluster.settle_network();
-    }
-
-    /// Records the overlaps of the current faults with all current operations.
-    fn count_pairs(&mut self) {
-        if self.faults.active(self.now()).next().is_none() {
-            return;
-        }
-        let mut operations: Vec<_> = self
-            .cluster
-            .running()
-            .flat_map(|it| &it.1.calls)
-            .map(|it| it.what)
-            .collect();
-        let is_mixed = self
-            .operator
-            .members
-            .iter()
-            .any(|&at| !self.cluster.machines[at].is_new);
-        let rollouts = match self.operator.rollout {
-            Rollout::Trial(_, true) => &["upgrade", "rollback"][..],
-            Rollout::Back(_) => &["rollback"],
-            Rollout::Trial(..) | Rollout::Gradual | Rollout::Forward | Rollout::Manual => {
-                &["upgrade"]
-            }
-        };
-        let procedures = rollouts
-            .iter()
-            .copied()
-            .filter(|_| is_mixed)
-            .chain(self.operator.procedure());
-        operations.extend(procedures.map(|it| (it, 0)));
-        operations.sort_unstable();
-        operations.dedup();
-        operations
-            .into_iter()
-            .for_each(|(kind, group)| self.count_pairs_of(kind, group));
-    }
-
-    /// An operation without a known group concerns all groups.
-    fn count_pairs_of(&mut self, kind: &'static str, group: u64) {
-        let operator = &self.operator;
-        let describe = |id: u64| {
-            let home = match id {
-                FIRST => Home::First,
-                _ if operator.placed.known.contains_key(&id) => Home::Placed,
-                _ => Home::AllHosts,
-            };
-            Some((home, operator.sort_of(id)?))
-        };
-        let all = || {
-            operator
-                .groups
-                .keys()
-                .chain(operator.placed.known.keys())
-                .chain([&FIRST])
-                .filter_map(|&id| describe(id))
-        };
-        for fault in self.faults.active(self.cluster.now) {
-            match describe(group) {
-                Some(group) => self.pairs.mark(fault, kind, group),
-                None => all().for_each(|group| self.pairs.mark(fault, kind, group)),
-            }
-        }
     }
 
     /// Lets time pass until the condition holds.

@@ -289,7 +289,11 @@ impl<'c, 'a> Console<'c, 'a> {
 
     /// Corrects the mistake in the program of a machine that a problem has named.
     pub(crate) fn correct_program(&mut self, at: usize) {
-        *self.0.machines[at].breakdown.skew() = (Skew::None, None);
+        let mut skew = self.0.machines[at].breakdown.skew();
+        // All hosts have that mistake.
+        if !matches!(skew.0, Skew::StuckTimer(..)) {
+            *skew = (Skew::None, None);
+        }
     }
 
     pub(crate) fn synchronize_clocks(&self) {

@@ -204,7 +204,7 @@ impl Breakdown {
     pub(super) fn enter(&self, group: u64) -> bool {
         SKEW.set(self.skew_in(group));
         MACHINE.set(self.machine);
-        matches!(SKEW.get(), Skew::None | Skew::StuckTimer)
+        matches!(SKEW.get(), Skew::None | Skew::StuckTimer(..))
     }
 
     /// Returns the key of a new state machine.

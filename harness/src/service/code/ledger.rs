@@ -23,7 +23,18 @@ pub(crate) enum Skew {
     /// The program knows only half of the commands.
     Old,
     /// The command of a timer does not remove it. All hosts have this fault, so they stay equal.
-    StuckTimer,
+    /// This holds for the entries between these two times, in milliseconds since 1970.
+    StuckTimer(u64, u64),
+}
+
+impl Skew {
+    fn sticks_at(self, time: SystemTime) -> bool {
+        let since_1970 = time
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis() as u64;
+        matches!(self, Self::StuckTimer(from, until) if (from..until).contains(&since_1970))
+    }
 }
 
 thread_local! {
@@ -217,7 +228,7 @@ impl<E: Edition> Service for Ledger<E> {
                     .insert((context.time + Duration::from_millis(delay), id)),
             ),
             Action::Cancel(other) => self.alarms.retain(|it| it.1 != other),
-            Action::Ring if SKEW.get() == Skew::StuckTimer => {}
+            Action::Ring if SKEW.get().sticks_at(context.time) => {}
             Action::Ring => self.ring(id, context.time),
             Action::Double => {
                 assert!(is_new, "a command is applied before its version");

@@ -87,11 +87,12 @@ impl Faults {
     /// Destroys data on a machine. For [`Fault::DamagedLog`], its host must have stopped in the normal way. After a crash, damage of
     /// the last write would look like an interrupted write.
     pub(crate) fn lose(&mut self, cluster: &mut Cluster<'_>, loss: Fault, at: usize) {
-        self.mark(loss, cluster.now + 2 * SECOND);
+        let until = cluster.now + 2 * SECOND;
         if loss == Fault::OldCopy {
             return self.use_old_copy(cluster, at);
         }
         if matches!(loss, Fault::LostDirectory | Fault::LostReplicas) {
+            self.mark(loss, until);
             cluster.totals.replaced += 1;
             return cluster.wipe(at);
         }
@@ -106,6 +107,7 @@ impl Faults {
         let Some(file) = any_file(cluster, &mut self.dice, at, extensions) else {
             return;
         };
+        self.mark(loss, until);
         cluster.machines[at].is_damaged = true;
         if loss == Fault::MissingFile {
             cluster.note(format_args!("{} loses {file}", name(at)));
@@ -160,6 +162,7 @@ impl Faults {
             .as_ref()
             .is_some_and(|it| it.id.run > taken)
         {
+            self.mark(Fault::OldCopy, cluster.now + 2 * SECOND);
             put_back(cluster, at, disk);
         }
     }

@@ -30,6 +30,13 @@ pub(super) struct Restore {
     has_directory: bool,
 }
 
+impl Restore {
+    pub(super) fn placed_sorts(&self) -> impl Iterator<Item = Sort> {
+        let groups = self.backup.summary.groups.iter();
+        groups.filter_map(|it| sort_of_kind(it.kind.as_deref()?))
+    }
+}
+
 fn sort_of_kind(kind: &str) -> Option<Sort> {
     [Sort::Memory, Sort::Disk, Sort::Service]
         .into_iter()

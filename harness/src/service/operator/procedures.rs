@@ -11,6 +11,7 @@ use super::{Operator, Task};
 use crate::service::checks::Record;
 use crate::service::cluster::{Console, Errand, FIRST, Presence, SECOND, Signal, Time, name};
 use crate::service::code::Sort;
+use crate::service::pairs::Home;
 
 pub(super) enum Procedure {
     /// "A majority of the nodes is permanently lost."
@@ -39,6 +40,20 @@ impl Operator {
             Some(Procedure::Restore(..) | Procedure::RestoreCluster(_)) => Some("restore cluster"),
             Some(Procedure::Replacement(..)) => Some("replace directories"),
             None => None,
+        }
+    }
+
+    /// Returns the groups that the operator will know only after the current restore.
+    pub(crate) fn groups_to_restore(&self) -> Vec<(Home, Sort)> {
+        match &self.procedure {
+            Some(Procedure::Restore(_, further)) => {
+                further.values().map(|it| (Home::AllHosts, it.1)).collect()
+            }
+            Some(Procedure::RestoreCluster(restore)) => restore
+                .placed_sorts()
+                .map(|it| (Home::Placed, it))
+                .collect(),
+            Some(_) | None => Vec::new(),
         }
     }
 

@@ -7,7 +7,7 @@ use almadia_host::Problem;
 use super::World;
 use super::random::{all_groups, can_bear_loss, is_stable, load, storm};
 use crate::service::checks::{self, running_replicas};
-use crate::service::cluster::{EQUAL_TIMERS, FIRST, SECOND, Time, name};
+use crate::service::cluster::{EQUAL_TIMERS, FIRST, Machine, SECOND, Time, name};
 use crate::service::code::{Observed, Skew, Sort};
 use crate::service::faults::{Fault, Hit};
 use crate::service::operator::{Operator, Task};
@@ -143,17 +143,22 @@ fn survive(world: &mut World<'_>) {
         storm(world, 2 * SECOND);
         world.faults.end_all(&mut world.cluster);
     }
-    let limit = world.now() + 30 * SECOND;
-    while world.operator.procedure().is_some() && world.now() < limit {
-        load(world, SECOND / 4);
-    }
+    follow_procedure(world);
     storm(world, 2 * SECOND);
     world.heal();
     world.operator.placed.lost.clear();
 }
 
-/// Loses at least half of the voters under load, and some learners.
-pub(super) fn lose_majority(world: &mut World<'_>) -> bool {
+/// Lets the clients call while the operator follows its procedure.
+pub(super) fn follow_procedure(world: &mut World<'_>) {
+    let limit = world.now() + 30 * SECOND;
+    while world.operator.procedure().is_some() && world.now() < limit {
+        load(world, SECOND / 4);
+    }
+}
+
+/// Chooses at least half of the voters, and some learners, without which the operator can recover the cluster.
+pub(super) fn draw_majority(world: &mut World<'_>) -> Option<BTreeSet<usize>> {
     let (operator, dice) = (&world.operator, &mut world.dice);
     let mut draw = || {
         let lost: BTreeSet<usize> = operator
@@ -165,7 +170,12 @@ pub(super) fn lose_majority(world: &mut World<'_>) -> bool {
         let lost_voters = lost.difference(&operator.learners).count();
         (2 * lost_voters >= operator.voters() && operator.may_recover(&lost)).then_some(lost)
     };
-    let Some(lost) = (0..50).find_map(|_| draw()).filter(|_| is_stable(world)) else {
+    (0..50).find_map(|_| draw())
+}
+
+/// Loses a majority under load.
+pub(super) fn lose_majority(world: &mut World<'_>) -> bool {
+    let Some(lost) = draw_majority(world).filter(|_| is_stable(world)) else {
         return false;
     };
     let remaining: Vec<usize> = world.operator.members.difference(&lost).copied().collect();
@@ -192,7 +202,7 @@ pub(super) fn lose_majority(world: &mut World<'_>) -> bool {
 }
 
 /// Loses all hosts. The operator starts a new cluster with the last backups.
-fn lose_cluster(world: &mut World<'_>) -> bool {
+pub(super) fn begin_restore(world: &mut World<'_>) -> bool {
     let has_whole = world.operator.cluster_backup.is_some();
     if !has_whole && !world.operator.backups.contains_key(&FIRST) {
         return false;
@@ -201,11 +211,20 @@ fn lose_cluster(world: &mut World<'_>) -> bool {
     world
         .faults
         .lose_machines(&mut world.cluster, Fault::LostCluster, all);
+    world.operator.changes.clear();
     world.operate(if has_whole {
         Operator::restore_cluster
     } else {
         Operator::restore
     });
+    true
+}
+
+fn lose_cluster(world: &mut World<'_>) -> bool {
+    let has_whole = world.operator.cluster_backup.is_some();
+    if !begin_restore(world) {
+        return false;
+    }
     if has_whole && world.dice.chance(500) {
         world.pass(SECOND / 2);
         storm(world, 2 * SECOND);
@@ -248,6 +267,13 @@ fn lose_replicas(world: &mut World<'_>) -> bool {
         let_logs_differ(world, behind, lost[0]);
         world.cluster.network.reset_all(behind);
     }
+    lose_directories(world, lost);
+    survive(world);
+    true
+}
+
+/// The hosts come back with empty directories after some time, and the operator takes their replicas for lost.
+pub(super) fn lose_directories(world: &mut World<'_>, lost: &[usize]) {
     for &at in lost {
         world
             .faults
@@ -256,8 +282,6 @@ fn lose_replicas(world: &mut World<'_>) -> bool {
         world.operator.placed.lost.insert(name(at));
     }
     world.clients.forget_keys();
-    survive(world);
-    true
 }
 
 /// Gives one host a program with other results in the first group. The host has to report this, and the operator follows the remedy.
@@ -270,6 +294,14 @@ fn diverge(world: &mut World<'_>) -> bool {
     else {
         return false;
     };
+    skew_program(world, at);
+    wait_for_correction(world);
+    storm(world, SECOND);
+    world.heal();
+    true
+}
+
+pub(super) fn skew_program(world: &mut World<'_>, at: usize) {
     world.cluster.note(format_args!(
         "the program on {} has other results",
         name(at)
@@ -283,8 +315,14 @@ fn diverge(world: &mut World<'_>) -> bool {
     ) = (true, true);
     let machine = &mut world.cluster.machines[at];
     (*machine.breakdown.skew(), machine.is_damaged) = ((Skew::Reply, Some(FIRST)), true);
+}
+
+/// Writes until the operator has emptied the directory of the host with the wrong program.
+pub(super) fn wait_for_correction(world: &mut World<'_>) {
     let limit = world.now() + 20 * SECOND;
-    while world.cluster.machines[at].is_damaged {
+    let is_wrong =
+        |it: &Machine| it.starts_at.is_some() && it.breakdown.skew_in(FIRST) == Skew::Reply;
+    while let Some(at) = world.cluster.machines.iter().position(is_wrong) {
         assert!(
             world.now() < limit,
             "a diverged replica does not report it{}",
@@ -293,9 +331,6 @@ fn diverge(world: &mut World<'_>) -> bool {
         world.write(at, FIRST, 0);
         world.pass(SECOND / 4);
     }
-    storm(world, SECOND);
-    world.heal();
-    true
 }
 
 /// Gives all hosts a program whose timers stay due. Each host has to report this, and calls have to continue. Nothing can heal afterwards.
@@ -327,7 +362,7 @@ pub(crate) fn stick_timers(world: &mut World<'_>) -> bool {
         .cluster
         .machines
         .iter()
-        .for_each(|it| *it.breakdown.skew() = (Skew::StuckTimer, Some(FIRST)));
+        .for_each(|it| *it.breakdown.skew() = (Skew::StuckTimer(0, u64::MAX), Some(FIRST)));
     let (count, since) = (world.view().progress(at, FIRST).unwrap_or(0), world.now());
     world.cluster.jump(60 * SECOND);
     world.wait_until(
