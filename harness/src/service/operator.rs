@@ -139,7 +139,7 @@ pub(crate) struct Operator {
     pub(crate) placed: Placing,
     pub(crate) rollout: Rollout,
     procedure: Option<Procedure>,
-    has_begun_recovery: bool,
+    pub(crate) has_begun_recovery: bool,
     /// The directories that a recovery has not surveyed. It excludes those that have joined during its call.
     pub(crate) unsurveyed: BTreeSet<u64>,
     /// Whether closed groups stay closed for their whole time, and failed ones often wait.
@@ -410,6 +410,11 @@ impl Operator {
         } else if matches!(problem, Problem::Diverged { .. }) && self.corrects_programs {
             console.totals().divergences += 1;
             Self::give_up_directory(console, at, problem.to_string());
+        } else if matches!(problem, Problem::NeedsUpgrade { reason, .. } if reason.contains("its own results"))
+            && self.corrects_programs
+        {
+            console.correct_program(at);
+            console.shut_down(at);
         } else if let Problem::GroupFailed {
             group: CATALOG,
             error,

@@ -79,6 +79,8 @@ pub(crate) struct Aim {
     pub(crate) fault: Fault,
     pub(crate) operation: &'static str,
     pub(crate) sort: Sort,
+    /// Whether the fault begins a random time after the operation. A short one can have ended by then.
+    pub(crate) is_delayed: bool,
 }
 
 impl Aim {
@@ -90,12 +92,17 @@ impl Aim {
                 fault,
                 operation,
                 sort,
+                is_delayed: false,
             });
             let (mut aims, mut dice) = (Vec::from_iter(BTreeSet::from_iter(aims)), Dice::new(0));
             aims.sort_by_cached_key(|_| dice.below(u64::MAX));
             aims
         });
-        ALL[(seed % ALL.len() as u64) as usize]
+        let count = ALL.len() as u64;
+        Self {
+            is_delayed: seed / count % 2 == 1,
+            ..ALL[(seed % count) as usize]
+        }
     }
 }
 
@@ -111,7 +118,10 @@ fn is_possible(&(fault, operation, (home, sort)): &Pair) -> bool {
     let concerns = OPERATIONS
         .iter()
         .any(|it| it.0 == operation && it.1.contains(&home));
-    concerns && fault.is_possible(&[sort], home == Home::Placed)
+    // Only a cluster with one member can restore such a group, so no second replica could differ.
+    concerns
+        && (fault, operation) != (Fault::Divergence, "restore group")
+        && fault.is_possible(&[sort], home == Home::Placed)
 }
 
 fn possible() -> impl Iterator<Item = Pair> {

@@ -191,7 +191,8 @@ impl Plan {
     pub(super) fn aimed(dice: &mut Dice, aim: Aim) -> Self {
         let hosts = match (aim.fault, aim.operation) {
             (Fault::LostReplicas, "remove member" | "change role" | "replace directories") => 6,
-            (Fault::LostReplicas, _) | (_, "recover group" | "replace directories") => 5,
+            (Fault::LostReplicas, _)
+            | (_, "recover group" | "recover cluster" | "replace directories") => 5,
             _ => 4,
         };
         let mut plan = Self::quiet(dice, hosts, aim.sort);

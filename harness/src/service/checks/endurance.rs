@@ -67,6 +67,19 @@ fn is_cut(view: View<'_, '_>, hits: &[Hit], at: usize, voters: &[usize]) -> bool
     is_end(at) && !is_avoided
 }
 
+/// Returns whether no third host can pass on the calls of a machine at the end of a cut.
+fn is_cut_off(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
+    let mut cuts = hits
+        .iter()
+        .filter(|it| it.fault == Fault::PartialPartition && [it.at, it.other].contains(&at));
+    cuts.any(|cut| {
+        view.operator
+            .members
+            .iter()
+            .all(|&third| third == cut.other || hits.iter().any(|it| it.at == third))
+    })
+}
+
 fn waiting_call(
     view: View<'_, '_>,
     group: u64,
@@ -177,5 +190,5 @@ fn of_placed_group(
         .or_else(|| {
             is_short.then(|| format!("group {group} does not get its {wanted} replicas back"))
         })
-        .or_else(|| waiting_call(view, group, |at| !works(at)))
+        .or_else(|| waiting_call(view, group, |at| !works(at) || is_cut_off(view, hits, at)))
 }

@@ -390,6 +390,8 @@ impl Cluster<'_> {
         (machine.disk, machine.directory) = (SimDisk::default(), directory);
         (machine.is_damaged, machine.is_old_copy) = (false, false);
         machine.may_form &= !self.climate.has_formed;
+        // A restored cluster gives the ids to other groups.
+        machine.breakdown.effects().clear();
         self.signals.push_back(Signal::Record(Record::Wiped));
     }
 

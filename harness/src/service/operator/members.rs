@@ -15,7 +15,7 @@ const GHOST: &str = "ghost";
 pub(crate) struct Change {
     /// Tells the calls of concurrent changes apart.
     number: u64,
-    add: Option<usize>,
+    pub(super) add: Option<usize>,
     pub(crate) remove: Option<usize>,
     /// Whether the added machine does not vote, and whether it is a member already, so that only its role changes.
     is_learner: bool,
@@ -272,6 +272,7 @@ impl Operator {
                     .into_iter()
                     .for_each(|it| console.put_into_service(it));
             }
+            Err(WriteError::AlreadyMember) => return self.members.extend(change.add.take()),
             Err(_) => return,
         }
         self.learners

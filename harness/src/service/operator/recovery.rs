@@ -204,6 +204,9 @@ impl Operator {
             ));
             (recovery.due, recovery.excluded) = (None, &recovery.excluded | &lost);
             recovery.at_call = console.machines().map(|it| console.directory(it)).collect();
+            let added = self.changes.iter().filter_map(|it| it.add);
+            self.unsurveyed
+                .extend(added.map(|it| console.directory(it)));
             console.switch_off(at);
             // An old program may refuse the data, and then asks for this.
             if self.rollout == Rollout::Forward {

@@ -31,13 +31,13 @@ pub(crate) fn collide(world: &mut World<'_>, aim: Aim) {
     prepare(world, aim);
     let mut old_copy = (fault == Fault::OldCopy).then(|| copy_directory(world));
     if reach(world, operation) {
-        let longest = [1, 5 * MILLISECOND, 100 * MILLISECOND, SECOND][world.dice.position(4)];
+        let longest = [10 * MILLISECOND, 100 * MILLISECOND, SECOND][world.dice.position(3)];
         let end = world.now() + world.dice.below(longest);
-        while world.is_under_way(operation) && world.step(end) {}
+        while aim.is_delayed && world.is_under_way(operation) && world.step(end) {}
         // A restored cluster gets the files and the replicas that a fault needs only after some time.
         while !strike(world, fault, &mut old_copy)
             && world.is_under_way(operation)
-            && world.now() < end + 10 * SECOND
+            && world.now() < end + 20 * SECOND
         {
             world.pass(10 * MILLISECOND);
         }
@@ -77,13 +77,22 @@ fn prepare(
     }: Aim,
 ) {
     world.clients.is_varied = true;
-    world.operator.placed.to_create = 2;
+    // Placed groups do not outlive that restore.
+    world.operator.placed.to_create = if operation == "restore group" { 0 } else { 2 };
     if operation == "enable" {
         world.operator.placed.replicas = None;
     }
     world.operate(|operator, console| operator.create_group(console, false));
     world.heal();
-    load(world, SECOND);
+    // A log gets its first snapshot when it is full.
+    load(
+        world,
+        if fault == Fault::DamagedSnapshot {
+            4
+        } else {
+            1
+        } * SECOND,
+    );
     if fault == Fault::LostCluster || operation.starts_with("restore ") {
         let is_whole = operation != "restore group" && !world.cluster.climate.lacks_features();
         world.operate(|operator, console| {
@@ -219,7 +228,7 @@ fn strike(world: &mut World<'_>, fault: Fault, old_copy: &mut Option<OldCopy>) -
     reason = "the other faults are those of a storm"
 )]
 fn inflict(world: &mut World<'_>, fault: Fault, at: usize) -> bool {
-    let groups = all_groups(world);
+    let (groups, is_led) = (all_groups(world), is_led_by_another(world, at));
     let (cluster, faults) = (&mut world.cluster, &mut world.faults);
     match fault {
         Fault::CrashInJob => cluster.crashes_in_jobs = true,
@@ -238,6 +247,8 @@ fn inflict(world: &mut World<'_>, fault: Fault, at: usize) -> bool {
             }
             cluster.jump(60 * SECOND);
         }
+        // The results of a single voter are right by definition.
+        Fault::Divergence if !is_led => return false,
         Fault::Divergence => {
             disasters::skew_program(world, at);
             world.write(at, FIRST, 0);
@@ -256,6 +267,14 @@ fn inflict(world: &mut World<'_>, fault: Fault, at: usize) -> bool {
         _ => return faults.break_briefly(cluster, Some(fault), &groups),
     }
     true
+}
+
+/// Returns whether another host leads the first group, and no recovery can still choose the copy on this machine.
+fn is_led_by_another(world: &World<'_>, at: usize) -> bool {
+    let is_undecided = world.operator.has_begun_recovery && world.cluster.totals.recovered == 0;
+    !is_undecided
+        && !world.operator.has_excluded(at)
+        && world.cluster.leader().is_some_and(|it| it != at)
 }
 
 fn lose_replicas(world: &mut World<'_>) -> bool {

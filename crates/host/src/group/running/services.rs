@@ -124,7 +124,8 @@ impl RunningGroup {
         }
         let tick = self.raft.now();
         let own = is_ahead.then(|| Progress {
-            is_complete: self.raft.is_complete(),
+            // An adopted group can shrink before its host has taken it over, and so before it follows its kind.
+            is_complete: !self.raft.is_placed() && self.raft.is_complete(),
             has_read: self.has_read(),
             applied: self.applied.0,
             last_entry: self.raft.node().last_log().index.0,
