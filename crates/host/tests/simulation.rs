@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex};
 
 use almadia_harness::service::simulate;
 use almadia_harness::service::{
-    SCENARIOS, Selection, Totals, check_engine, check_large_cluster, check_placement,
-    check_services, check_world, reads_with_full_disks, remembers_change_of_members,
-    simulate_placed, simulate_placed_upgrade, simulate_service, ticks_until_leadership_moves,
+    SCENARIOS, Selection, Totals, check_collision, check_engine, check_large_cluster,
+    check_placement, check_services, check_world, reads_with_full_disks,
+    remembers_change_of_members, simulate_placed, simulate_placed_upgrade, simulate_service,
+    ticks_until_leadership_moves,
 };
 use almadia_host::{Command, Context, Placeable, Service, StateMachine};
 
@@ -124,6 +125,24 @@ fn a_leader_that_keeps_its_entries_does_not_outrun_its_followers() {
 fn a_leader_does_not_sleep_before_its_version_has_risen() {
     let (totals, _) = check_world(2074, &Selection::default().with_permanent_faults());
     assert!(totals.programs_changed > 0, "{totals}");
+}
+
+/// In this run, an adopted group shrinks to upgraded hosts before its leader knows its kind.
+#[test]
+fn an_adopted_service_waits_for_the_version_of_its_kind() {
+    let (totals, _) = check_world(1921, &Selection::default());
+    assert!(totals.programs_changed > 0, "{totals}");
+}
+
+#[test]
+fn a_collision_lets_a_fault_meet_an_operation() {
+    for seed in 0..8 {
+        let (totals, pairs) = check_collision(seed);
+        assert!(
+            totals.writes > 0 && pairs.occurred() > 0,
+            "seed {seed}: {totals}"
+        );
+    }
 }
 
 /// In this run, a recovery continues with a host that knows nothing of an adoption.

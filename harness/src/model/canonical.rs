@@ -21,7 +21,7 @@ pub(super) fn key(value: &impl Debug) -> Key {
     let mut text = Text::default();
     // Writing to a `Text` cannot fail, and neither can derived implementations.
     let written = write!(text, "{value:?}");
-    debug_assert!(written.is_ok(), "a derived Debug form does not fail");
+    assert!(written.is_ok(), "a derived Debug form does not fail");
     text.key()
 }
 

@@ -28,7 +28,7 @@ pub(super) struct Recoveries {
     listed: BTreeSet<u64>,
     /// The directories that earlier recoveries have excluded.
     former: BTreeSet<u64>,
-    /// The directories that had no entries yet when the last recovery began. They can join the recovered cluster.
+    /// The directories that had no entries yet when their recovery began. They can join the recovered cluster.
     empty: BTreeSet<u64>,
     /// A machine that has remained in the last recovery.
     recovered: Option<usize>,
@@ -194,7 +194,8 @@ impl Recoveries {
         }
         let machines = view.cluster.machines.iter();
         let empty = machines.filter(|it| has_no_entries(it));
-        self.empty = empty.map(|it| it.directory).collect();
+        self.empty.retain(|it| self.former.contains(it));
+        self.empty.extend(empty.map(|it| it.directory));
         groups.retain(|&it| self.groups.insert(it));
         begin(view, &groups, |at| self.is_former(view, at));
         self.has_happened = true;

@@ -17,7 +17,7 @@ use super::jobs::{Activity, JobQueue, Work};
 use super::network::{ProcessId, SECOND, Time};
 use super::{Cluster, EQUAL_TIMERS, FIRST, SCRUB_RATE, name};
 use crate::service::checks::Record;
-use crate::service::code::{Code, Observed, Sort, Workshop, Wrapped};
+use crate::service::code::{Code, Observed, Skew, Sort, Workshop, Wrapped};
 use crate::service::history::Point;
 use crate::storage::{Place, SimDisk};
 
@@ -179,6 +179,11 @@ impl Cluster<'_> {
                 .unwrap_or_default(),
             ..self.workshop(0)
         };
+        // A backup can contain entries, which need the program of the hosts.
+        let skew = *self.machines[0].breakdown.skew();
+        if matches!(skew.0, Skew::StuckTimer(..)) {
+            *workshop.breakdown.skew() = skew;
+        }
         self.open_in(&workshop, group, sort)
     }
 

@@ -3,6 +3,7 @@
 use almadia_host::{Obstacle, Problem, State, WriteError};
 
 use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, name};
+use crate::service::code::Sort;
 use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::world::World;
 
@@ -177,13 +178,20 @@ pub(super) fn an_incomplete_replacement_is_reported(world: &mut World<'_>) {
     });
 }
 
-/// The removed member no longer learns that the creation of the group is committed, but the group needs its vote. Returns whether the
-/// member has forgotten the group. This depends on the `delay` between the two calls.
-#[cfg(test)]
-pub(super) fn a_removed_member_opens_a_group_that_it_has_forgotten(
-    world: &mut World<'_>,
-    delay: u64,
-) -> bool {
+/// The removed member no longer learns that the creation of the group is committed, but the group needs its vote.
+pub(super) fn a_removed_member_opens_a_group_that_it_has_forgotten(_: &mut World<'_>) {
+    // Only some delays lead to this, and each needs a new cluster.
+    let has_forgotten = |&seed: &u64| {
+        forgets_group(
+            &mut super::quiet_world(seed, 2, Sort::Memory, |_| {}),
+            seed * SECOND / 25,
+        )
+    };
+    assert!((0..30).filter(has_forgotten).count() > 0);
+}
+
+/// Removes a member, and creates a group after `delay`. Returns whether the member has forgotten the group.
+fn forgets_group(world: &mut World<'_>, delay: u64) -> bool {
     let leaving = 1 - world.calm();
     // The creation and the removal should be on their way at the same time.
     world.cluster.network.latency = SECOND / 5;

@@ -120,6 +120,10 @@ pub(super) fn run(world: &mut World<'_>, at: usize, errand: Errand) {
         // The disk of a simulated state machine is sometimes full.
         Errand::Restore(backup) => {
             while let Err(error) = restore(world, at, backup.clone()) {
+                // An earlier attempt has failed after it had stored the backup.
+                if matches!(error, OpenError::NotEmpty(_)) {
+                    return world.operate(|_, console| console.put_into_service(at));
+                }
                 assert!(
                     has_outside_cause(&error.to_string()),
                     "a backup cannot be restored: {error}"
