@@ -134,6 +134,13 @@ fn an_adopted_service_waits_for_the_version_of_its_kind() {
     assert!(totals.programs_changed > 0, "{totals}");
 }
 
+/// In this run, two of four members are removed at once, and the one with the replica is silent for some time.
+#[test]
+fn two_removals_at_once_leave_enough_hosts() {
+    let (totals, _) = check_world(18874, &Selection::default());
+    assert!(totals.changed > 2, "{totals}");
+}
+
 #[test]
 fn a_collision_lets_a_fault_meet_an_operation() {
     for seed in 0..8 {

@@ -160,7 +160,7 @@ impl ClusterView {
         Self::outvoted(record, group, |it| self.works(record, it))
     }
 
-    /// Returns whether a group on the member `name` would lack hosts of its kind among the `remaining` members.
+    /// Returns whether a group would lack hosts of its kind among the `remaining` members, and has or needs a replica on the member `name`.
     pub(crate) fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
         let names = &self.catalog.head.roster.names;
         self.catalog.groups().any(|(_, record)| {
@@ -169,7 +169,20 @@ impl ClusterView {
             };
             let is_here = |&it: &u64| names.get(&host_of(it)).is_some_and(|it| it == name);
             let needed = || record.about.policy.replicas + names.iter().filter(is_unable).count();
-            record.target().iter().any(is_here) && needed() > remaining.len()
+            let is_leaving = |&it: &u64| {
+                names
+                    .get(&host_of(it))
+                    .is_some_and(|it| !remaining.contains(it))
+            };
+            // The replica on a host that is drained needs a receiver.
+            let can_receive = || {
+                names
+                    .iter()
+                    .any(|(&host, it)| it == name && !self.lacks_kind(host, &record.about.kind))
+            };
+            let target = record.target();
+            (target.iter().any(is_here) || target.iter().any(is_leaving) && can_receive())
+                && needed() > remaining.len()
         })
     }
 

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use almadia_host::host_engine::{self, AnyFiles, Engine, Mailbox, Replica, Settings};
-use almadia_host::{Divergence, Host, OpenError, ReplicaError, Replicated};
+use almadia_host::{Divergence, Host, OpenError, ReplicaError, Replicated, State};
 
 use super::console::{Application, Signal};
 use super::disk::Unreliable;
@@ -334,8 +334,13 @@ impl Cluster<'_> {
     /// Calls `shutdown` on a machine, whose host then starts again at the time `until`. Returns false if this is not possible.
     pub(crate) fn shut_down(&mut self, at: usize, until: Time) -> bool {
         let machine = &mut self.machines[at];
-        // An old copy could be restarted until it looks new.
-        let running = machine.running.as_mut().filter(|_| !machine.is_old_copy);
+        // An old copy could be restarted until it looks new. But one that has failed reaches no host that could reject it.
+        let has_failed =
+            |it: &Running| matches!(it.application.first.status().state, State::Failed(_));
+        let running = machine
+            .running
+            .as_mut()
+            .filter(|it| !machine.is_old_copy || has_failed(it));
         let Some(application) = running
             .map(|it| &mut it.application)
             .filter(|it| !it.is_leaving)

@@ -322,6 +322,25 @@ pub(super) fn a_removal_ends_although_a_policy_rises(world: &mut World<'_>) {
     });
 }
 
+/// The group has no replica on that host yet. Without it, the loss of the first host would leave two replicas for good.
+pub(super) fn the_only_receiver_of_a_drain_cannot_be_removed(world: &mut World<'_>) {
+    world.prepare_placement(4, 4, 3..=3);
+    world.begin_placement(4);
+    let id = create_with_data(world);
+    world.heal();
+    set_paused(world, true);
+    let hosts = hosts_of(world, id);
+    let spare = (0..4)
+        .find(|it| !hosts.contains(it))
+        .expect("one host has no replica");
+    for at in [hosts[0], spare] {
+        world.begin_change(None, Some(at));
+        world.pass(3 * SECOND);
+    }
+    world.heal();
+    assert!(world.operator.members.contains(&spare) && !world.operator.members.contains(&hosts[0]));
+}
+
 /// Three of four voters bear no further failure, although the policy asks for only three.
 pub(super) fn a_lost_surplus_voter_counts_as_missing(world: &mut World<'_>) {
     world.prepare_placement(4, 4, 3..=4);

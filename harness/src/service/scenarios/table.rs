@@ -3,6 +3,7 @@ scenarios! {
     checkups::a_new_host_names_the_member_that_it_may_replace: Hosts(3), MEMORY;
     checkups::a_transfer_across_a_cut_causes_no_series_of_elections: Hosts(3), MEMORY;
     checkups::a_removal_ends_although_a_policy_rises: Placement, BOTH;
+    checkups::the_only_receiver_of_a_drain_cannot_be_removed: Placement, MEMORY;
     checkups::a_lost_surplus_voter_counts_as_missing: Placement, MEMORY;
     checkups::leaders_avoid_a_cut: Hosts(3), BOTH;
     checkups::a_move_ends_although_its_leader_cannot_reach_the_receiver: Placement, ALL;
