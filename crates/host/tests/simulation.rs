@@ -141,6 +141,13 @@ fn two_removals_at_once_leave_enough_hosts() {
     assert!(totals.changed > 2, "{totals}");
 }
 
+/// In this run, an upgraded host leads a parent that it must not copy, when the command of the split is committed.
+#[test]
+fn a_parent_and_its_child_do_not_wait_for_each_other() {
+    let (totals, _) = check_world(27862, &Selection::default());
+    assert!(totals.programs_changed > 0, "{totals}");
+}
+
 #[test]
 fn a_collision_lets_a_fault_meet_an_operation() {
     for seed in 0..8 {

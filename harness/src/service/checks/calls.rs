@@ -59,7 +59,17 @@ impl Calls {
             .breakdown
             .skew_in(ticket.group);
         let before = self.begun.remove(&ticket.number).flatten();
-        before.filter(|_| !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State))
+        // No majority can stop a deviating leader of two voters. A joining host gets its results with its snapshot.
+        let is_rebuilding = view
+            .operator
+            .procedure()
+            .is_some_and(|it| it.ends_with("cluster"));
+        let mut machines = view.cluster.machines.iter();
+        let may_inherit =
+            is_rebuilding && machines.any(|it| it.breakdown.skew_in(ticket.group) == Skew::Reply);
+        before.filter(|_| {
+            !may_inherit && !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State)
+        })
     }
 
     pub(super) fn wrote(&mut self, view: View<'_, '_>, ticket: Ticket, result: &[u8]) {

@@ -397,7 +397,7 @@ impl Operator {
             return;
         };
         // A split that the catalog has lost gets another name.
-        for group in &plan.groups {
+        for group in plan.groups.iter().filter(|_| recovery.has_begun) {
             if let Some((known, name)) = self
                 .placed
                 .known

@@ -133,7 +133,12 @@ impl Reconciler {
             }
             // If the group has a first state, a majority has it. So no replica without it can be elected.
             None | Some(Seed::Split(None, _)) => Some(None),
-            Some(Seed::Split(Some(_), _)) => (stage == Some(SplitStage::Done)).then_some(None),
+            Some(Seed::Split(Some(_), _)) => {
+                // A parent that must not be copied waits for this replica, with a command that is committed already.
+                let is_awaited = stage == Some(SplitStage::Frozen)
+                    && parent.is_some_and(|it| it.applier.awaits_child());
+                (stage == Some(SplitStage::Done) || is_awaited).then_some(None)
+            }
             Some(Seed::LostSplit) => {
                 // A recovery cannot see what a closed state machine has applied.
                 let is_over = |it: Split| it.child == id.0 && it.stage != SplitStage::Frozen;
