@@ -247,8 +247,8 @@ pub(super) fn check_change(view: View<'_, '_>, result: Result<(), WriteError>) {
         // A host may not have heard all members since its start.
         || result == Err(WriteError::NeedsUpgrade) && view.operator.changes.iter().any(|it| it.concerns_role())
         // A recovery that continues on a host takes back its removal.
-|| matches!(result, Err(WriteError::AlreadyMember | WriteError::Cancelled)) && view.operator.has_begun_recovery
-|| result == Err(WriteError::TooFewHosts) && view.operator.placed.is_enabled;
+        || matches!(result, Err(WriteError::AlreadyMember | WriteError::Cancelled)) && view.operator.has_begun_recovery
+        || result == Err(WriteError::TooFewHosts) && view.operator.placed.is_enabled;
     assert!(
         is_possible,
         "a change of the members has failed: {result:?}"

@@ -300,7 +300,7 @@ fn lose_majority(world: &mut World<'_>) -> bool {
         .procedure()
         .is_some_and(|it| it.ends_with("cluster"))
     {
-        // The operator follows one procedure at a time, so nobody repairs this.
+        // The operator follows one procedure at a time, so it does not recover from this loss.
         let running = Vec::from_iter(world.cluster.running().map(|it| it.0));
         let lost = running.into_iter().step_by(2);
         world

@@ -317,7 +317,7 @@ pub(super) fn skew_program(world: &mut World<'_>, at: usize) {
     (*machine.breakdown.skew(), machine.is_damaged) = ((Skew::Reply, Some(FIRST)), true);
 }
 
-/// Writes until the operator has emptied the directory of the host with the wrong program.
+/// Writes until the operator has corrected the wrong program.
 pub(super) fn wait_for_correction(world: &mut World<'_>) {
     let limit = world.now() + 20 * SECOND;
     let is_wrong =
