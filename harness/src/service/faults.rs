@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub(crate) use self::losses::{any_file, flip_bit, put_back};
-use super::cluster::{Cluster, FOREVER, SECOND, Time, name};
+use super::cluster::{Climate, Cluster, FOREVER, SECOND, Time, name};
 use super::code::{Defect, Hook, Mishap, Sort};
 use crate::Dice;
 use crate::storage::{Place, SimDisk};
@@ -41,7 +41,6 @@ pub(crate) enum Fault {
     UnreadableDisk,
     SlowCode,
     Code(Hook, Mishap),
-    // `is_loss` holds from here to `Divergence`.
     LostDirectory,
     DamagedLog,
     MissingFile,
@@ -142,6 +141,16 @@ impl Fault {
             && (sorts.contains(&Sort::Service) || !needs_service)
     }
 
+    pub(crate) const fn needs_names(self) -> bool {
+        matches!(self, Self::Dns | Self::NewAddress)
+    }
+
+    /// Returns false if the hosts lack the names or the certificates that the fault concerns.
+    fn has_effect(self, climate: &Climate) -> bool {
+        (climate.has_names || !self.needs_names())
+            && (climate.is_cramped || self != Self::ExpiredCertificate)
+    }
+
     /// Returns whether a host with this fault still answers, but cannot do its work.
     const fn is_sickness(self) -> bool {
         matches!(
@@ -155,12 +164,23 @@ impl Fault {
     }
 
     /// Returns whether the data of a host may be lost or useless afterwards.
-    pub(crate) fn is_loss(self) -> bool {
-        (Self::LostDirectory..=Self::Divergence).contains(&self)
+    pub(crate) const fn is_loss(self) -> bool {
+        matches!(
+            self,
+            Self::LostDirectory
+                | Self::DamagedLog
+                | Self::MissingFile
+                | Self::DamagedSnapshot
+                | Self::OldCopy
+                | Self::LostReplicas
+                | Self::LostMajority
+                | Self::LostCluster
+                | Self::Divergence
+        )
     }
 
     /// Returns whether a storm can draw this fault at any time.
-    pub(crate) fn is_frequent(self) -> bool {
+    pub(crate) const fn is_frequent(self) -> bool {
         !self.is_loss() && !matches!(self, Self::WrongClock | Self::StuckTimer)
     }
 
@@ -342,7 +362,9 @@ impl Faults {
                 until as f64 / SECOND as f64
             ),
         });
-        self.mark(fault, until);
+        if fault.has_effect(&cluster.climate) {
+            self.mark(fault, until);
+        }
         // An old copy could be restarted until it looks new.
         if !cluster.machines[at].is_old_copy {
             self.break_process(cluster, hit, until);

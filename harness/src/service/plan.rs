@@ -187,7 +187,7 @@ impl Plan {
         plan
     }
 
-    /// Returns the plan of a collision.  It has enough voters that the first group outlives the majority of a placed group.
+    /// Returns the plan of a collision. It has enough voters that the first group outlives the majority of a placed group.
     pub(super) fn aimed(dice: &mut Dice, aim: Aim) -> Self {
         let hosts = match (aim.fault, aim.operation) {
             (Fault::LostReplicas, "remove member" | "change role" | "replace directories") => 6,
@@ -207,6 +207,10 @@ impl Plan {
         let climate = &mut plan.climate;
         climate.without_kinds = None;
         climate.is_compared |= aim.fault == Fault::Divergence;
+        climate.has_names |= aim.fault.needs_names();
+        if aim.fault == Fault::ExpiredCertificate {
+            climate.lower_limits(dice, plan.machines);
+        }
         match (aim.operation, aim.sort) {
             ("upgrade" | "rollback", Sort::Service) => climate.upgrade = Upgrade::Declared,
             ("upgrade" | "rollback", _) => {

@@ -60,10 +60,7 @@ impl Calls {
             .skew_in(ticket.group);
         let before = self.begun.remove(&ticket.number).flatten();
         // No majority can stop a deviating leader of two voters. A joining host gets its results with its snapshot.
-        let is_rebuilding = view
-            .operator
-            .procedure()
-            .is_some_and(|it| it.ends_with("cluster"));
+        let is_rebuilding = view.operator.is_rebuilding();
         let mut machines = view.cluster.machines.iter();
         let may_inherit =
             is_rebuilding && machines.any(|it| it.breakdown.skew_in(ticket.group) == Skew::Reply);

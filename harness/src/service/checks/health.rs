@@ -59,12 +59,7 @@ fn claims_health(view: View<'_, '_>) -> bool {
 
 impl Health {
     pub(super) fn check(&mut self, view: View<'_, '_>, replicas: &Replicas) {
-        if !claims_health(view)
-            || view
-                .operator
-                .procedure()
-                .is_some_and(|it| it.ends_with("cluster"))
-        {
+        if !claims_health(view) || view.operator.is_rebuilding() {
             self.claim = None;
             return;
         }

@@ -226,10 +226,14 @@ impl Operator {
     }
 
     pub(super) fn transfer_leader(&mut self, console: &mut Console<'_, '_>, at: usize, group: u64) {
-        let to = self
-            .any_member(console)
-            .filter(|_| !console.is_calling("transfer"));
-        if let Some((handle, to)) = console.handle(at, group).cloned().zip(to) {
+        let to = self.any_member(console);
+        if let Some(to) = to.filter(|_| !console.is_calling("transfer")) {
+            Self::transfer(console, at, group, to);
+        }
+    }
+
+    pub(crate) fn transfer(console: &mut Console<'_, '_>, at: usize, group: u64, to: usize) {
+        if let Some(handle) = console.handle(at, group).cloned() {
             console.note(format_args!(
                 "{} asks that {} leads group {group}",
                 name(at),

@@ -43,6 +43,11 @@ impl Operator {
         }
     }
 
+    /// Returns whether the operator is recovering or restoring the cluster.
+    pub(crate) const fn is_rebuilding(&self) -> bool {
+        !matches!(self.procedure, None | Some(Procedure::Replacement(..)))
+    }
+
     /// Returns the groups that the operator will know only after the current restore.
     pub(crate) fn groups_to_restore(&self) -> Vec<(Home, Sort)> {
         match &self.procedure {

@@ -3,8 +3,7 @@
 use almadia_host::{Obstacle, Problem, State, WriteError};
 
 use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, name};
-use crate::service::code::Sort;
-use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::code::{Defect, Hook, Mishap, Sort};
 use crate::service::world::World;
 
 pub(super) fn a_removal_waits_for_closed_groups(world: &mut World<'_>) {

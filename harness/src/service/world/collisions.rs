@@ -94,6 +94,7 @@ fn prepare(
         } * SECOND,
     );
     if fault == Fault::LostCluster || operation.starts_with("restore ") {
+        set_timers(world, fault);
         let is_whole = operation != "restore group" && !world.cluster.climate.lacks_features();
         world.operate(|operator, console| {
             if is_whole {
@@ -105,6 +106,31 @@ fn prepare(
         });
     }
     world.heal();
+    set_timers(world, fault);
+}
+
+/// If the fault concerns timers, writes until each group has one that fires only after some seconds.
+fn set_timers(world: &mut World<'_>, fault: Fault) {
+    let mut groups = all_groups(world);
+    while fault == Fault::StuckTimer && !groups.is_empty() {
+        groups.retain(|&group| {
+            let timer = next_timer(world, group);
+            if timer.is_none() {
+                world.write(0, group, 0);
+            }
+            timer.is_none_or(|it| it < world.cluster.true_time() + 10_000)
+        });
+        world.wait_until("a write does not end", 30 * SECOND, |it| {
+            !it.is_calling("write")
+        });
+        world.pass(50 * MILLISECOND);
+    }
+}
+
+fn next_timer(world: &World<'_>, group: u64) -> Option<u64> {
+    let machines = world.cluster.machines.iter();
+    let agendas = machines.filter_map(|it| it.breakdown.agendas().get(&group).cloned());
+    Some(agendas.max_by_key(|it| it.time)?.timer?.0)
 }
 
 /// Copies a directory, and lets the other hosts see a later start of its host.
@@ -150,6 +176,12 @@ fn begin(world: &mut World<'_>, operation: &str) {
                 .iter()
                 .for_each(|&it| Operator::verify(console, at, it))
         }),
+        "transfer" => {
+            for group in [FIRST, further] {
+                let to = world.dice.position(spare);
+                world.operate(|_, console| Operator::transfer(console, at, group, to));
+            }
+        }
         "open" => world.operate(|operator, console| operator.create_group(console, false)),
         "close" => {
             world.operate(|operator, console| operator.close_group(console, at, further, None))
@@ -180,7 +212,7 @@ fn begin(world: &mut World<'_>, operation: &str) {
 fn task_for(operation: &str) -> Task {
     match operation {
         "back up cluster" => Task::BackUpCluster,
-        "transfer" => Task::TransferLeader,
+
         "adopt" => Task::Adopt,
         "create" => Task::Create,
         "delete" => Task::Delete,
@@ -295,11 +327,7 @@ fn lose_replicas(world: &mut World<'_>) -> bool {
 }
 
 fn lose_majority(world: &mut World<'_>) -> bool {
-    if world
-        .operator
-        .procedure()
-        .is_some_and(|it| it.ends_with("cluster"))
-    {
+    if world.operator.is_rebuilding() {
         // The operator follows one procedure at a time, so it does not recover from this loss.
         let running = Vec::from_iter(world.cluster.running().map(|it| it.0));
         let lost = running.into_iter().step_by(2);

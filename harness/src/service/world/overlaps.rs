@@ -79,6 +79,9 @@ impl World<'_> {
     }
 
     pub(super) fn count_pairs_of(&mut self, kind: &'static str, group: u64) {
+        if self.faults.active(self.now()).next().is_none() {
+            return;
+        }
         for group in self.concerned(group) {
             for fault in self.faults.active(self.cluster.now) {
                 self.pairs.mark(fault, kind, group);
