@@ -24,6 +24,7 @@ pub(crate) fn run(root: &Path) -> Outcome<()> {
         published: packages,
         target,
     } = Workspace::read(root)?;
+    check_parts(root)?;
     let outside = Outside::new(root)?;
     let crates = outside.folder.join("from-crates/packages");
     fs::create_dir_all(&crates)?;
@@ -81,6 +82,23 @@ pub(crate) fn run(root: &Path) -> Outcome<()> {
     run_wallet(&target, &folder)?;
 
     println!("{} packages are ready to be published", packages.len());
+    Ok(())
+}
+
+/// Checks the optional parts of packages alone. In a build of the workspace, other members can supply a feature that one has forgotten.
+fn check_parts(root: &Path) -> Outcome<()> {
+    let http = ["server", "client", "cli", "metrics"].map(|it| ("almadia-http", it));
+    for (package, features) in http.into_iter().chain([("almadia-store", "")]) {
+        let mut command = Command::new("cargo");
+        command
+            .args(["check", "--package", package, "--no-default-features"])
+            .args(["--features", features])
+            .current_dir(root);
+        step::run(
+            &format!("checking {package} with the features [{features}]"),
+            &mut command,
+        )?;
+    }
     Ok(())
 }
 

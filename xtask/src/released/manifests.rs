@@ -84,6 +84,11 @@ fn package(text: &str, release: &Release, part: Option<Part>, current: &str) -> 
         release.package(name)
     );
     let mut text = redirect(&text, release, current)
+        // No release uses its script language, which takes long to compile.
+        .replace(
+            "\nraft-engine = \"0.4\"\n",
+            "\nraft-engine = { version = \"0.4\", default-features = false }\n",
+        )
         .replace("\nautobenches = false\n", "\n")
         .replacen(&format!("name = \"{name}\"\n"), &renamed, 1)
         .replace(&format!("default-run = \"{name}\"\n"), "");
