@@ -148,6 +148,16 @@ fn a_parent_and_its_child_do_not_wait_for_each_other() {
     assert!(totals.programs_changed > 0, "{totals}");
 }
 
+/// In these runs, the operator has to draw the right conclusions from a recovery: a follower applies a change of a role first, an
+/// excluded host reaches an emptied one, and a host opens a forgotten group during its deletion.
+#[test]
+fn the_operator_follows_a_recovery() {
+    for seed in [42096, 50943, 57387] {
+        let (totals, _) = check_world(seed, &Selection::default());
+        assert!(totals.recovered > 0, "{totals}");
+    }
+}
+
 #[test]
 fn a_collision_lets_a_fault_meet_an_operation() {
     for seed in 0..8 {

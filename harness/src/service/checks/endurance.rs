@@ -1,10 +1,12 @@
 //! The check that a cluster works around permanent faults, without help.
 
 use almadia::NodeId;
+use almadia_host::Problem;
 
 use super::{Replicas, View};
 use crate::service::cluster::{FIRST, name};
 use crate::service::faults::{Fault, Hit};
+use crate::service::operator::CATALOG;
 
 /// Returns what the cluster still has to achieve in spite of these faults.
 ///
@@ -78,6 +80,16 @@ fn is_cut_off(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
             .iter()
             .all(|&third| third == cut.other || hits.iter().any(|it| it.at == third))
     })
+}
+
+/// Returns whether a machine reports that it cannot look up groups, because of a cut that an earlier release does not notice.
+fn lacks_catalog(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
+    let waits = |it: &Problem| matches!(it, Problem::CallsWait { group: CATALOG, .. });
+    view.cluster.climate.lacks_features()
+        && is_cut(view, hits, at, &[])
+        && view
+            .handle(at, FIRST)
+            .is_some_and(|it| it.status().problems.iter().any(waits))
 }
 
 fn waiting_call(
@@ -190,5 +202,9 @@ fn of_placed_group(
         .or_else(|| {
             is_short.then(|| format!("group {group} does not get its {wanted} replicas back"))
         })
-        .or_else(|| waiting_call(view, group, |at| !works(at) || is_cut_off(view, hits, at)))
+        .or_else(|| {
+            waiting_call(view, group, |at| {
+                !works(at) || is_cut_off(view, hits, at) || lacks_catalog(view, hits, at)
+            })
+        })
 }

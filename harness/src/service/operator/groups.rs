@@ -214,7 +214,11 @@ impl Operator {
                 ));
                 // A recovery forgets a group without data.
                 if result == Err(WriteError::NoSuchGroup) && operator.has_begun_recovery {
-                    return drop(operator.groups.remove(&group));
+                    // A host that is still opening it creates it again.
+                    if console.callers(("open", group)).next().is_none() {
+                        operator.groups.remove(&group);
+                    }
+                    return;
                 }
                 console.record(Record::Deleted(result));
                 if result.is_ok() {

@@ -134,7 +134,8 @@ impl Operator {
             &mut Some(Procedure::Replacement(left, since)) => {
                 self.continue_replacement(console, left, since)
             }
-            Some(Procedure::Recovered(..)) | None => {}
+            Some(Procedure::Recovered(..)) => self.notice_endangered_hosts(console),
+            None => {}
         }
     }
 

@@ -152,13 +152,28 @@ impl Operator {
             .members
             .iter()
             .filter_map(|&at| Some(console.handle(at, FIRST)?.status()));
+        // A follower can apply a change of a role before the leader does.
         if let Some(status) = statuses
-            .max_by_key(|it| (it.term, it.is_leader))
+            .max_by_key(|it| (it.term, it.last_applied, it.is_leader))
             .filter(|it| it.is_leader)
         {
             self.learners.retain(|&it| {
                 status.learners.contains(&name(it)) || !status.members.contains_key(&name(it))
             });
+        }
+    }
+
+    /// An excluded host that runs on can reach an emptied one before a remaining host does. The new directory is then excluded too.
+    pub(super) fn notice_endangered_hosts(&mut self, console: &Console<'_, '_>) {
+        let runs_on = |at| {
+            self.is_excluded(console, at)
+                && console
+                    .handle(at, FIRST)
+                    .is_some_and(|it| it.status().state == State::Running)
+        };
+        if console.machines().any(runs_on) {
+            let new = console.machines().filter(|&at| is_waiting(console, at));
+            self.unsurveyed.extend(new.map(|it| console.directory(it)));
         }
     }
 

@@ -8,12 +8,12 @@ use super::placement::{begin_with_group, create_with_data, restart, set_paused};
 use super::upgrades::{begin, finish, install};
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, SCRUB_RATE, SECOND, SMALL_LOG_BYTES, Time};
+use crate::service::operator::CATALOG;
 use crate::service::world::World;
 use crate::storage::Place;
 
 /// The time for one pass over the files, and for the replacement.
 const PASS: Time = 30 * SECOND;
-const CATALOG: u64 = 1 << 52;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Harm {
