@@ -148,6 +148,16 @@ fn a_parent_and_its_child_do_not_wait_for_each_other() {
     assert!(totals.programs_changed > 0, "{totals}");
 }
 
+/// In this run, only the leader has an entry, and its disk cannot be read. So no successor can catch up for a transfer.
+#[test]
+fn a_leader_that_cannot_read_its_last_entry_steps_down() {
+    let (totals, _) = check_world(79784, &Selection::default());
+    assert!(
+        totals.with_permanent > 0 && totals.unreadable_disks > 0,
+        "{totals}"
+    );
+}
+
 /// In these runs, the operator has to draw the right conclusions from a recovery: a follower applies a change of a role first, an
 /// excluded host reaches an emptied one, and a host opens a forgotten group during its deletion.
 #[test]

@@ -13,6 +13,7 @@ mod placed;
 mod recovery;
 mod requests;
 mod sleep;
+mod stalls;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use bytes::{Bytes, BytesMut};
 use self::placed::Placed;
 use self::requests::{Forwarded, Stamping};
 use self::sleep::News;
+use self::stalls::Stall;
 use super::pace::Pace;
 use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
@@ -53,6 +55,7 @@ pub struct Group<F: Files = Directory> {
     is_leader_full: bool,
     /// Whether this replica cannot work, for example because its state machine fails.
     is_unfit: bool,
+    stall: Option<Box<Stall>>,
     /// Whether the last campaign could not begin, possibly because entries had to be read first.
     awaits_scan: bool,
     /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
@@ -185,6 +188,7 @@ impl<F: Files> Group<F> {
             forwarded: None,
             stamping: Stamping::default(),
             is_unfit: false,
+            stall: None,
             awaits_scan: false,
             unfit_until: BTreeMap::new(),
             retained_after: None,
@@ -305,8 +309,9 @@ impl<F: Files> Group<F> {
                 self.peers.forget();
             }
         }
-        match self.is_held() {
-            true => self.tick_held()?,
+        self.watch_stall();
+        match self.is_held() || self.abstains() {
+            true => self.tick_without_campaign()?,
             false => self.node.tick_many(ticks)?,
         }
         self.note_silence();

@@ -15,7 +15,7 @@ impl<F: Files> Group<F> {
     /// Starts an election immediately. Does nothing if this node must not become the leader now, for example because it is not a
     /// voter.
     pub fn campaign(&mut self) {
-        if !self.is_held() {
+        if !self.is_held() && !self.abstains() {
             self.awaits_scan = matches!(self.node.campaign(), Err(CampaignError::UnappliedChange));
         }
     }

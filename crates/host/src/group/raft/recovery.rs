@@ -72,8 +72,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Advances the clock of a held Raft node, but never to the end of its election timeout.
-    pub(super) fn tick_held(&mut self) -> Result<(), Halted> {
+    /// Advances the clock of the Raft node, but never to the end of its election timeout.
+    pub(super) fn tick_without_campaign(&mut self) -> Result<(), Halted> {
         if self.node.ticks_until_action() <= 1 {
             self.node.step_down(self.node.current_term());
         }

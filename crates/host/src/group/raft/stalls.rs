@@ -1,0 +1,66 @@
+//! A sick leader that can neither commit nor pass its leadership on makes room for an election.
+//!
+//! A transfer needs a successor with the whole log. A leader that cannot read its last entries never gets one, and its heartbeats
+//! would prevent an election for good.
+
+use almadia::{LogIndex, NodeId, RoleKind};
+
+use super::Group;
+use crate::node::tuning::{ELECTION_TICKS, MOMENT};
+use crate::storage::log::Files;
+
+/// The leader steps down after this number of ticks, in which at least one transfer has failed.
+const STALL_TICKS: u64 = 2 * ELECTION_TICKS;
+
+/// It then starts no election for this number of ticks. The others have two attempts.
+const ABSTENTION_TICKS: u64 = 4 * ELECTION_TICKS;
+
+/// The commit index of such a leader, and the tick since which it has not moved.
+#[derive(Debug)]
+pub(super) struct Stall {
+    committed: LogIndex,
+    since: u64,
+}
+
+impl<F: Files> Group<F> {
+    pub(super) fn watch_stall(&mut self) {
+        let (now, committed) = (self.now, self.node.commit_index());
+        if self.node.role() != RoleKind::Leader {
+            let is_led = self.node.leader().is_some();
+            self.stall
+                .take_if(|it| is_led || now - it.since >= STALL_TICKS + ABSTENTION_TICKS);
+            return;
+        }
+        let is_in_the_way =
+            self.has_to_yield() && committed < self.node.last_log().index && self.can_others_work();
+        match self.stall.as_deref().filter(|it| it.committed == committed) {
+            _ if !is_in_the_way => self.stall = None,
+            None => {
+                self.stall = Some(Box::new(Stall {
+                    committed,
+                    since: now,
+                }))
+            }
+            Some(it) if now - it.since >= STALL_TICKS => {
+                self.node.step_down(self.node.current_term())
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Returns whether this replica leaves the election to the others. With its longer log, it would often win again.
+    pub(super) fn abstains(&self) -> bool {
+        self.stall.is_some() && self.node.leader().is_none()
+    }
+
+    /// Returns whether a majority without this leader answers and is healthy. One of these replicas has all committed entries.
+    fn can_others_work(&self) -> bool {
+        let works = |&&id: &&NodeId| {
+            id != self.node.id() && self.can_lead(id) && self.peers.is_there(id, self.now, MOMENT)
+        };
+        let membership = self.node.membership();
+        [membership.incoming(), membership.outgoing()]
+            .iter()
+            .all(|it| it.is_empty() || it.iter().filter(works).count() > it.len() / 2)
+    }
+}
