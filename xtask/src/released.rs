@@ -152,17 +152,13 @@ pub(crate) fn run(root: &Path, all: bool, only: &str) -> Outcome<()> {
     let mut results = Vec::new();
     if !all && only.is_empty() {
         results.push(compile(&target));
-        results.push(test(root, &target, &RELEASES[0], Part::Core, true));
+        results.push(test(root, &target, &RELEASES[0], Part::Core));
     } else {
         for release in &RELEASES {
             let parts = release.parts.iter().map(|(part, _)| *part);
             let parts = parts.filter(|part| release.package(part.name()).contains(only));
             let parts: Vec<Part> = parts.collect();
-            results.extend(
-                parts
-                    .iter()
-                    .map(|it| test(root, &target, release, *it, false)),
-            );
+            results.extend(parts.iter().map(|it| test(root, &target, release, *it)));
             if all && parts.iter().any(|part| part.library().is_some()) {
                 results.push(compare_api(root, release, &parts));
             }
@@ -269,17 +265,15 @@ fn compile(target: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Builds and runs the released tests of one package. A quick run does not build its examples.
-fn test(root: &Path, target: &Path, release: &Release, part: Part, is_quick: bool) -> Outcome<()> {
+/// Builds and runs the released tests and examples of one package.
+fn test(root: &Path, target: &Path, release: &Release, part: Part) -> Outcome<()> {
     let package = release.package(part.name());
     if PROGRAMS.contains(&part) {
         build_program(root, target, part.name())?;
     }
     let mut command = cargo(target);
     command.args(["test", "--no-fail-fast", "--package", &package]);
-    if is_quick {
-        // This leaves the files of the current examples in place, so that the current tests can run at the same time.
-        command.arg("--tests");
+    if part == Part::Core {
         // These tests simulate too little to gain from an optimized harness.
         command.arg("--config=profile.test.package.almadia-harness.opt-level=0");
     }
@@ -290,13 +284,10 @@ fn test(root: &Path, target: &Path, release: &Release, part: Part, is_quick: boo
         }
         println!("  without {}: {}", exception.scope, exception.reason);
     }
-    let mut run = || step::run(&format!("testing {package}"), &mut command);
-    let output = if is_quick {
-        run()
-    } else {
-        keeping_examples(target, run)?
-    };
-    let output = output.map_err(|error| only_failures(&error.to_string()))?;
+    let output = keeping_examples(target, || {
+        step::run(&format!("testing {package}"), &mut command)
+    })?
+    .map_err(|error| only_failures(&error.to_string()))?;
     let passed = passed(&output);
     println!("  {passed} tests passed");
     if passed == 0 {
