@@ -133,6 +133,8 @@ pub(crate) struct Order {
     /// Whether the group begins with a copy of another one, and the number of commands in this copy.
     pub(crate) is_copy: bool,
     pub(crate) inherited: Option<u64>,
+    /// The states before the first one of a copy. A call can begin at such a state, because two copies may apply the same timer.
+    earlier_bases: Vec<Point>,
 }
 
 impl Default for Order {
@@ -147,6 +149,7 @@ impl Default for Order {
             is_service: false,
             is_copy: false,
             inherited: None,
+            earlier_bases: Vec::new(),
         }
     }
 }
@@ -410,11 +413,13 @@ impl Order {
     }
 
     fn begin_with(&mut self, point: Point) {
+        self.earlier_bases.push(self.branches[0].base);
         (self.inherited, self.seen, self.branches[0].base) = (Some(point.count), point, point);
     }
 
     fn follows(&self, later: Point, earlier: Point) -> bool {
-        let has_both = |it: &Branch| it.has(later) && (earlier.count == 0 || it.has(earlier));
+        let is_before_all = earlier.count == 0 || self.earlier_bases.contains(&earlier);
+        let has_both = |it: &Branch| it.has(later) && (is_before_all || it.has(earlier));
         later == earlier || earlier.count <= later.count && self.branches.iter().any(has_both)
     }
 

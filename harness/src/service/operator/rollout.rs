@@ -28,7 +28,14 @@ impl Rollout {
         let (climate, may_go_back) = (&plan.climate, plan.tasks.contains(&Task::Rollback));
         let has_trial = climate.upgrade != Upgrade::None || may_go_back && dice.chance(500);
         match climate.has_old_software() && has_trial && !plan.tasks.is_empty() {
-            true => Self::Trial(dice.position(climate.listed), may_go_back),
+            true => {
+                let mut held = dice.position(climate.listed);
+                // Only a host that has a kind keeps its version from rising.
+                if climate.upgrade != Upgrade::None && climate.without_kinds == Some(held) {
+                    held = (held + 1) % climate.listed;
+                }
+                Self::Trial(held, may_go_back)
+            }
             false => Self::Gradual,
         }
     }
