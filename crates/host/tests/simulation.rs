@@ -158,6 +158,20 @@ fn a_leader_that_cannot_read_its_last_entry_steps_down() {
     );
 }
 
+/// In this run, a host restarts every few seconds, and its groups fail again each time.
+#[test]
+fn failed_groups_do_not_let_the_log_outgrow_its_limit() {
+    let (totals, _) = check_world(87289, &Selection::default());
+    assert!(totals.with_permanent > 0 && totals.panics > 0, "{totals}");
+}
+
+/// In this run, a recovery continues on the host that a repeated call replaces.
+#[test]
+fn a_replacement_that_a_recovery_takes_back_is_cancelled() {
+    let (totals, _) = check_collision(85703 / 4);
+    assert!(totals.recovered > 0, "{totals}");
+}
+
 /// In these runs, the operator has to draw the right conclusions from a recovery: a follower applies a change of a role first, an
 /// excluded host reaches an emptied one, and a host opens a forgotten group during its deletion.
 #[test]

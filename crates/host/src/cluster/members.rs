@@ -249,7 +249,17 @@ impl MemberChanges {
                 OwnRequest::Change(change, Some(caller))
                     if is_refused && !roles.remaining(&wanted.members).includes(&change) =>
                 {
-                    reply(caller, Err(WriteError::NoSuchMember));
+                    // A replacement is refused only if the old member has left. A later entry can have brought it back.
+                    let is_back =
+                        change.add.is_some() && change.remove.is_some_and(|it| wanted.stays(&it));
+                    reply(
+                        caller,
+                        Err(if is_back {
+                            WriteError::Cancelled
+                        } else {
+                            WriteError::NoSuchMember
+                        }),
+                    );
                 }
                 OwnRequest::Withdraw(_, caller) => reply(caller, Err(WriteError::TooFewHosts)),
                 OwnRequest::Change(mut change, Some(caller)) => {

@@ -64,11 +64,13 @@ struct Demand {
     kept_bytes: u64,
     /// The part of `kept_bytes` that was retained for other replicas.
     retained_bytes: u64,
+    /// Whether the group does not run, and the log is too full to wait for it.
+    is_urgent: bool,
 }
 
 impl Demand {
     const fn is_stuck(&self, now: u64) -> bool {
-        now - self.since >= STUCK_TICKS
+        self.is_urgent || now - self.since >= STUCK_TICKS
     }
 }
 
@@ -246,6 +248,8 @@ impl Compaction {
         storage: &mut Storage,
     ) {
         let (earlier, now) = (mem::take(&mut self.demands), groups.now());
+        // Votes and changes of the members never wait for room, and each restart of the host begins the waiting time again.
+        let is_overfull = self.may_keep && storage.used_bytes() / 7 > storage.max_bytes() / 4;
         let mut goals = BTreeMap::new();
         let all = kept.iter().map(|it| (it, it.bytes));
         for (&Need { group, last, .. }, kept_bytes) in all.chain(blocking.iter().map(|it| (it, 0)))
@@ -258,6 +262,7 @@ impl Compaction {
                     since: unmet.map_or(now, |it| it.since),
                     kept_bytes: 0,
                     retained_bytes: unmet.map_or(0, |it| it.retained_bytes),
+                    is_urgent: is_overfull && !groups.contains(group),
                 }
             });
             demand.kept_bytes += kept_bytes;
