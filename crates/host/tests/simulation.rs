@@ -165,11 +165,13 @@ fn failed_groups_do_not_let_the_log_outgrow_its_limit() {
     assert!(totals.with_permanent > 0 && totals.panics > 0, "{totals}");
 }
 
-/// In this run, a recovery continues on the host that a repeated call replaces.
+/// In these runs, a recovery continues on the host that a repeated call replaces or removes.
 #[test]
-fn a_replacement_that_a_recovery_takes_back_is_cancelled() {
-    let (totals, _) = check_collision(85703 / 4);
-    assert!(totals.recovered > 0, "{totals}");
+fn a_change_that_a_recovery_takes_back_is_cancelled() {
+    for seed in [21425, 22852] {
+        let (totals, _) = check_collision(seed);
+        assert!(totals.recovered > 0, "{totals}");
+    }
 }
 
 /// In these runs, the operator has to draw the right conclusions from a recovery: a follower applies a change of a role first, an

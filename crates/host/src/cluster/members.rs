@@ -249,17 +249,13 @@ impl MemberChanges {
                 OwnRequest::Change(change, Some(caller))
                     if is_refused && !roles.remaining(&wanted.members).includes(&change) =>
                 {
-                    // A replacement is refused only if the old member has left. A later entry can have brought it back.
-                    let is_back =
-                        change.add.is_some() && change.remove.is_some_and(|it| wanted.stays(&it));
-                    reply(
-                        caller,
-                        Err(if is_back {
-                            WriteError::Cancelled
-                        } else {
-                            WriteError::NoSuchMember
-                        }),
-                    );
+                    // If the change is possible by now, a later entry has brought the member back.
+                    let mut members = roles.remaining(&wanted.members);
+                    let error = match roles.clone().change_names(&mut members, change, 0) {
+                        true => WriteError::Cancelled,
+                        false => WriteError::NoSuchMember,
+                    };
+                    reply(caller, Err(error));
                 }
                 OwnRequest::Withdraw(_, caller) => reply(caller, Err(WriteError::TooFewHosts)),
                 OwnRequest::Change(mut change, Some(caller)) => {
