@@ -212,7 +212,6 @@ fn begin(world: &mut World<'_>, operation: &str) {
 fn task_for(operation: &str) -> Task {
     match operation {
         "back up cluster" => Task::BackUpCluster,
-
         "adopt" => Task::Adopt,
         "create" => Task::Create,
         "delete" => Task::Delete,
