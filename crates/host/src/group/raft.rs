@@ -310,7 +310,7 @@ impl<F: Files> Group<F> {
             }
         }
         self.watch_stall();
-        match self.is_held() || self.abstains() {
+        match self.abstains() {
             true => self.tick_without_campaign()?,
             false => self.node.tick_many(ticks)?,
         }

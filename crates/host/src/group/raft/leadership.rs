@@ -15,7 +15,7 @@ impl<F: Files> Group<F> {
     /// Starts an election immediately. Does nothing if this node must not become the leader now, for example because it is not a
     /// voter.
     pub fn campaign(&mut self) {
-        if !self.is_held() && !self.abstains() {
+        if !self.abstains() {
             self.awaits_scan = matches!(self.node.campaign(), Err(CampaignError::UnappliedChange));
         }
     }
@@ -128,15 +128,12 @@ impl<F: Files> Group<F> {
         if !self.has_to_yield() {
             return;
         }
-        let leader = self.node.id();
         let voters = self.node.membership().voters();
         if voters.len() > 1 {
             // An idle leader receives too few messages to know which replicas run.
             self.wake();
         }
-        let is_there = |id| self.peers.is_there(id, self.now, MOMENT);
-        let others = voters.into_iter().filter(|&it| it != leader);
-        let there = others.filter(|&it| self.can_lead(it) && is_there(it));
+        let there = voters.into_iter().filter(|&it| self.can_take_over(it));
         // Among equal replicas, the groups choose different ones. Otherwise one host would get all leaders of this one.
         let (hasher, group) = (
             BuildHasherDefault::<DefaultHasher>::default(),
@@ -148,5 +145,10 @@ impl<F: Files> Group<F> {
             // A transfer that is under way already goes on.
             drop(self.node.transfer_leader(best));
         }
+    }
+
+    /// Returns whether another replica answers, and is healthy enough to lead.
+    pub(super) fn can_take_over(&self, id: NodeId) -> bool {
+        id != self.node.id() && self.can_lead(id) && self.peers.is_there(id, self.now, MOMENT)
     }
 }

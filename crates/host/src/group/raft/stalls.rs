@@ -48,16 +48,14 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns whether this replica leaves the election to the others. With its longer log, it would often win again.
+    /// Returns whether this replica starts no election. After a stall, it would often win again with its longer log.
     pub(super) fn abstains(&self) -> bool {
-        self.stall.is_some() && self.node.leader().is_none()
+        self.is_held() || self.stall.is_some() && self.node.leader().is_none()
     }
 
     /// Returns whether a majority without this leader answers and is healthy. One of these replicas has all committed entries.
     fn can_others_work(&self) -> bool {
-        let works = |&&id: &&NodeId| {
-            id != self.node.id() && self.can_lead(id) && self.peers.is_there(id, self.now, MOMENT)
-        };
+        let works = |&&id: &&NodeId| self.can_take_over(id);
         let membership = self.node.membership();
         [membership.incoming(), membership.outgoing()]
             .iter()
