@@ -314,10 +314,13 @@ fn move_examples(from: &Path, to: &Path) -> Outcome<()> {
     fs::create_dir_all(from)?;
     fs::create_dir_all(to)?;
     for file in fs::read_dir(from)? {
-        let name = file?.file_name();
+        let file = file?;
+        let name = file.file_name();
         let text = name.to_string_lossy();
         let is_hash = |it: &str| it.len() == 16 && u64::from_str_radix(it, 16).is_ok();
-        if !text.split(['-', '.']).any(is_hash) {
+        // The folders belong to compilers that run at the same time.
+        let is_file = file.file_type().is_ok_and(|it| !it.is_dir());
+        if is_file && !text.split(['-', '.']).any(is_hash) {
             fs::rename(from.join(&name), to.join(&name))?;
         }
     }
