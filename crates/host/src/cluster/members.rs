@@ -98,16 +98,14 @@ fn refusal(change: &NamesChange, wanted: &Wanted, placed: &dyn PlacedGroups) -> 
     }
 }
 
+/// Returns the member that a change removes without a successor.
+fn removal(change: &NamesChange) -> Option<&String> {
+    change.remove.as_ref().filter(|_| change.add.is_none())
+}
+
 /// Returns the change that takes back a removal, if the earlier ones leave too few hosts. Calls at the same time all pass [`refusal`].
-fn withdrawal(
-    change: &NamesChange,
-    wanted: &Wanted,
-    placed: &dyn PlacedGroups,
-) -> Option<RoleChange> {
-    let (name, roles) = (
-        change.remove.as_ref().filter(|_| change.add.is_none())?,
-        wanted.roles(),
-    );
+fn withdrawal(name: &String, wanted: &Wanted, placed: &dyn PlacedGroups) -> Option<RoleChange> {
+    let roles = wanted.roles();
     let own = roles.draining.get(name)?;
     let remains = |it: &&String| roles.draining.get(*it).is_none_or(|it| it > own);
     let remaining = wanted.members.wanted.iter().filter(remains).collect();
@@ -259,8 +257,8 @@ impl MemberChanges {
                 }
                 OwnRequest::Withdraw(_, caller) => reply(caller, Err(WriteError::TooFewHosts)),
                 OwnRequest::Change(mut change, Some(caller)) => {
-                    if let Some(back) = withdrawal(&change, wanted, placed).filter(|_| !is_refused)
-                    {
+                    let removed = removal(&change).filter(|_| !is_refused);
+                    if let Some(back) = removed.and_then(|it| withdrawal(it, wanted, placed)) {
                         self.request(OwnRequest::Withdraw(back, caller));
                         continue;
                     }
@@ -313,7 +311,13 @@ impl MemberChanges {
                 Some(result) => results.push((call.caller, result)),
                 None if call.caller.is_closed() => {}
                 None => match call.withdrawal(groups, placed) {
-                    Some(back) => self.request(OwnRequest::Withdraw(back, call.caller)),
+                    Some(back) if Some(&back.name) == removal(&call.change) => {
+                        self.request(OwnRequest::Withdraw(back, call.caller))
+                    }
+                    Some(later) => {
+                        self.request_once(ClusterChange::Role(later));
+                        self.calls.push(call);
+                    }
                     None => self.calls.push(call),
                 },
             }
