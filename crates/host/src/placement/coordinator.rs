@@ -47,6 +47,8 @@ pub(crate) struct Coordinator {
     problems: Vec<Problem>,
     /// What they follow from while no group moves: the index of the catalog, the health of the hosts, and whether this one is isolated.
     recorded: Option<(u64, Health, bool)>,
+    /// The members that worked when the problems were recorded. Empty if a changed group has become the first one that lacks a replica.
+    working: Vec<u64>,
     pub(crate) jobs: Jobs<CoordinatorDone>,
 }
 
@@ -150,7 +152,10 @@ impl Coordinator {
             self.calm_from = now + CALM_TICKS;
         }
         let records = view.catalog.records.len();
-        if settings.limits.is_time_for(records, ELECTION_TICKS, now) {
+        // Many groups are examined seldom. But an operator who sees no problem stops the next host, so bad news cannot wait.
+        let has_news = now % ELECTION_TICKS == 0 && !view.working_hosts().eq(&self.working);
+        if has_news || settings.limits.is_time_for(records, ELECTION_TICKS, now) {
+            self.working = view.working_hosts().copied().collect();
             let me = storage.me();
             let is_heard = |id: NodeId| id.get() == me || hosts.is_alive(id);
             let voters = groups.first().map(|it| it.node().membership());
@@ -175,6 +180,9 @@ impl Coordinator {
     pub(crate) fn record_changed(&mut self, id: GroupId, catalog: &CatalogCopy, now: u64) {
         if let Some(record) = catalog.record(id).filter(|_| catalog.is_usable()) {
             self.observations.record_changed(id.0, record, now);
+            if self.problems.is_empty() && catalog.view.missing(record, &[]) > 0 {
+                self.working.clear();
+            }
         }
     }
 

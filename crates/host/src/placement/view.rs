@@ -41,6 +41,11 @@ impl ClusterView {
         self.is_member(host) && !self.health.silent.contains(&host)
     }
 
+    pub(super) fn working_hosts(&self) -> impl Iterator<Item = &u64> {
+        let members = self.catalog.head.roster.names.keys();
+        members.filter(|&it| self.is_running(*it) && !self.health.sick.contains(it))
+    }
+
     pub(super) fn is_member(&self, host: u64) -> bool {
         self.catalog.head.roster.names.contains_key(&host)
     }

@@ -134,9 +134,10 @@ pub(super) fn check_replacement(view: View<'_, '_>, at: usize, replicas: &Replic
         let remaining = homes.iter().flatten().filter(|&&it| it != at).count();
         assert!(
             homes.len() < 3 || remaining > homes.len() / 2,
-            "the cluster calls itself healthy, but group {group} would have only {remaining} of {} voters without the directory of {}",
+            "the cluster calls itself healthy, but group {group} would have only {remaining} of {} voters without the directory of {}{}",
             homes.len(),
-            name(at)
+            name(at),
+            super::describe(view)
         );
     };
     // The founders of a group that is younger than the report may still be opening their replicas.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use almadia_host::log::Files;
-use almadia_host::{PlacementError, Policy, WriteError};
+use almadia_host::{PlacementError, Policy, Problem, WriteError};
 
 use super::steps::NEXT_COMMAND_PANICS;
 use crate::service::checks::{Record, running_replicas};
@@ -417,6 +417,26 @@ pub(super) fn a_member_is_removed_only_when_it_is_drained(world: &mut World<'_>)
         "a host is removed although a group needs it"
     );
     use_group(world, 0, id);
+}
+
+/// Twelve groups stand for a catalog that is examined only every 13 election timeouts.
+pub(super) fn many_groups_do_not_delay_the_news_of_missing_replicas(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    world.cluster.climate.limits.groups_for_period = 1;
+    world.begin_placement(3);
+    (0..12).for_each(|_| world.create_placed(0));
+    world.wait_for_calls("create");
+    let is_reported = |world: &World<'_>| {
+        world.has_problem(0, |it| matches!(it, Problem::ReplicasMissing { .. }))
+    };
+    for at in [1, 2] {
+        world.stop_for_long(at);
+        world.wait_until("missing replicas are not reported", 3 * SECOND, |it| {
+            is_reported(it)
+        });
+        world.start(at);
+        world.wait_until("replicas stay missing", 30 * SECOND, |it| !is_reported(it));
+    }
 }
 
 pub(super) fn a_lost_host_is_replaced(world: &mut World<'_>) {
