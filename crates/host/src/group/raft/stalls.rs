@@ -6,7 +6,7 @@
 use almadia::{LogIndex, NodeId, RoleKind};
 
 use super::Group;
-use crate::node::tuning::{ELECTION_TICKS, MOMENT};
+use crate::node::tuning::ELECTION_TICKS;
 use crate::storage::log::Files;
 
 /// The leader steps down after this number of ticks, in which at least one transfer has failed.
