@@ -416,7 +416,7 @@ impl fmt::Display for Obstacle {
             Self::Replicas(count) => write!(
                 f,
                 "{count} replicas still have to move. If this number stays, look at `Placement::report`: the planner must run, each \
-                 group needs a majority, and other hosts need room"
+                 group needs a majority, and enough other hosts need room and its kind. To cancel the removal, add the member again"
             ),
             Self::Addition(name) => {
                 write!(f, "{name} has to be added first. Start it, or keep this member with `add_member`")

@@ -150,7 +150,7 @@ pub(super) fn scan(
         let fault = match magic.starts_with(&MAGIC[..MAGIC.len() - 1]) && magic.len() == MAGIC.len()
         {
             true => "a later release has written it",
-            false => "it is no backup of a cluster. For the backup of one group, call `restore`",
+            false => "it is no backup of a cluster (only `restore` reads the backup of one group)",
         };
         return Err(BackupError::Damaged(fault.to_owned()));
     }

@@ -85,7 +85,7 @@ pub enum PlacementError {
     #[error("the call has failed: {0}")]
     Machine(String),
     /// A backup cannot be written or restored.
-    #[error("the backup has failed: {0}")]
+    #[error("cannot write or restore the backup: {0}")]
     Backup(String),
     /// This host takes no part in the catalog.
     #[error(
