@@ -10,7 +10,7 @@
 //! The catalog, the planner, the orders and the `report` are pure functions of a `view` of the cluster, which includes its `health`. These parts
 //! act on them:
 //!
-//! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader.
+//! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader, and ends `drains`.
 //! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
 //! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
 //! * The `announcer` passes the groups that have changed to the `inbox` of each runner of effects.
@@ -22,6 +22,7 @@ mod catalog;
 mod choice;
 mod coordinator;
 mod copy;
+mod drains;
 mod error;
 mod health;
 mod inbox;

@@ -94,6 +94,7 @@ pub(crate) enum Fault {
     PlacedFirstConfirms,
     PlacedEarlyConfirm,
     PlacedUndrained,
+    PlacedLateNews,
     PlacedFrozenWrites,
     PlacedEarlyThaw,
     PlacedUncopiedChild,

@@ -158,13 +158,6 @@ fn a_leader_that_cannot_read_its_last_entry_steps_down() {
     );
 }
 
-/// In this run, two removals together leave too few hosts, and the host that has requested the second one crashes.
-#[test]
-fn a_removal_without_a_caller_does_not_block_an_earlier_one() {
-    let (totals, _) = check_world(97211, &Selection::default());
-    assert!(totals.changed >= 2 && totals.crashes > 0, "{totals}");
-}
-
 /// In this run, a host restarts every few seconds, and its groups fail again each time.
 #[test]
 fn failed_groups_do_not_let_the_log_outgrow_its_limit() {

@@ -93,6 +93,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("placed-first-confirms", "a voter is destroyed while a follower still needs it", Scenario("old_replicas_stay_until_all_voters_know")),
     ("placed-early-confirm", "a voter confirms a move before the members have changed", Runs(PLACEMENT, 0)),
     ("placed-undrained", "a member is removed before it is drained", Scenario("a_member_is_removed_only_when_it_is_drained")),
+    ("placed-late-news", "with many groups, the status reports missing replicas late", Scenario("many_groups_do_not_delay_the_news_of_missing_replicas")),
     ("placed-frozen-writes", "a frozen group applies writes", Runs(PLACEMENT, 0)),
     ("placed-early-thaw", "a parent continues before a majority has its copy", Scenario("a_split_without_its_child_is_aborted")),
     ("placed-uncopied-child", "a parent drops its other half before its host has copied it", Scenario("the_survivor_of_a_split_has_both_halves")),

@@ -98,22 +98,22 @@ fn refusal(change: &NamesChange, wanted: &Wanted, placed: &dyn PlacedGroups) -> 
     }
 }
 
-/// Returns the member that a change removes without a successor.
-fn removal(change: &NamesChange) -> Option<&String> {
-    change.remove.as_ref().filter(|_| change.add.is_none())
-}
-
 /// Returns the change that takes back a removal, if the earlier ones leave too few hosts. Calls at the same time all pass [`refusal`].
-fn withdrawal(name: &String, wanted: &Wanted, placed: &dyn PlacedGroups) -> Option<RoleChange> {
-    let roles = wanted.roles();
+fn withdrawal(
+    change: &NamesChange,
+    wanted: &Wanted,
+    placed: &dyn PlacedGroups,
+) -> Option<RoleChange> {
+    let (name, roles) = (
+        change.remove.as_ref().filter(|_| change.add.is_none())?,
+        wanted.roles(),
+    );
     let own = roles.draining.get(name)?;
     let remains = |it: &&String| roles.draining.get(*it).is_none_or(|it| it > own);
     let remaining = wanted.members.wanted.iter().filter(remains).collect();
-    placed.needs(name, &remaining).then(|| RoleChange {
-        name: name.clone(),
-        is_learner: roles.learners.contains(name),
-        is_new: true,
-    })
+    placed
+        .needs(name, &remaining)
+        .then(|| roles.readmission(name))
 }
 
 impl MemberChanges {
@@ -257,8 +257,8 @@ impl MemberChanges {
                 }
                 OwnRequest::Withdraw(_, caller) => reply(caller, Err(WriteError::TooFewHosts)),
                 OwnRequest::Change(mut change, Some(caller)) => {
-                    let removed = removal(&change).filter(|_| !is_refused);
-                    if let Some(back) = removed.and_then(|it| withdrawal(it, wanted, placed)) {
+                    if let Some(back) = withdrawal(&change, wanted, placed).filter(|_| !is_refused)
+                    {
                         self.request(OwnRequest::Withdraw(back, caller));
                         continue;
                     }
@@ -311,13 +311,7 @@ impl MemberChanges {
                 Some(result) => results.push((call.caller, result)),
                 None if call.caller.is_closed() => {}
                 None => match call.withdrawal(groups, placed) {
-                    Some(back) if Some(&back.name) == removal(&call.change) => {
-                        self.request(OwnRequest::Withdraw(back, call.caller))
-                    }
-                    Some(later) => {
-                        self.request_once(ClusterChange::Role(later));
-                        self.calls.push(call);
-                    }
+                    Some(back) => self.request(OwnRequest::Withdraw(back, call.caller)),
                     None => self.calls.push(call),
                 },
             }

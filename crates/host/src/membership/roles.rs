@@ -62,6 +62,15 @@ impl Roles {
         members
     }
 
+    /// Returns the change that takes back the removal of a member that is being drained.
+    pub(crate) fn readmission(&self, name: &str) -> RoleChange {
+        RoleChange {
+            name: name.to_owned(),
+            is_learner: self.learners.contains(name),
+            is_new: true,
+        }
+    }
+
     /// Like [`Members::change_names`]. One voter has to remain, and a replacement takes over the role.
     pub(crate) fn change_names(
         &mut self,

@@ -1,4 +1,4 @@
-//! What each host reports to the catalog, and the work of its leader: it copies the members, runs the planner, and releases drained hosts.
+//! What each host reports to the catalog, and the work of its leader: it copies the members, runs the planner, and ends drains.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use metrics::{counter, gauge};
 
 use super::catalog::{Change, GroupChange, Profile, Roster};
 use super::copy::{Author, CatalogCopy};
+use super::drains::Drains;
 use super::health::{Health, Observations};
 use super::planner::plan;
 use super::reconciler::Reconciler;
@@ -15,11 +16,10 @@ use super::record::Record;
 use super::view::ClusterView;
 use crate::api::problem::Problem;
 use crate::api::settings::Settings;
-use crate::cluster::PlacedGroups;
 use crate::group::Groups;
 use crate::jobs::{Jobs, TypedJob};
 use crate::membership::{
-    CATALOG, ClusterChange, FIRST_GROUP, Liveness, ReplicaId, Starts, Wanted, host_of,
+    CATALOG, ClusterChange, FIRST_GROUP, Liveness, ReplicaId, Starts, host_of,
 };
 use crate::node::tuning::{CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS};
 use crate::storage::Storage;
@@ -43,6 +43,7 @@ pub(crate) struct Coordinator {
     /// The tick from which the planner may balance.
     calm_from: u64,
     observations: Observations,
+    drains: Drains,
     /// The groups that lack replicas, and some of those that the planner cannot repair.
     problems: Vec<Problem>,
     /// What they follow from while no group moves: the index of the catalog, the health of the hosts, and whether this one is isolated.
@@ -102,15 +103,6 @@ fn new_roster(view: &ClusterView, groups: &Groups, storage: &Storage) -> Option<
     })
 }
 
-/// The catalog gives no replicas to a host that it knows as draining. So a host that has none now stays without any.
-fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
-    let mut draining = catalog.view.catalog.head.roster.draining.clone();
-    draining.retain(|name, index| wanted.roles().draining.get(name) == Some(index));
-    draining.retain(|name, _| catalog.replicas_of(name, &wanted.members) == 0);
-    let release = |(name, index)| ClusterChange::Release(name, index);
-    draining.into_iter().map(release).collect()
-}
-
 impl Coordinator {
     /// Returns the commands for the first group. The flag says whether all members know the versions of kinds.
     pub(crate) fn tick(
@@ -154,7 +146,9 @@ impl Coordinator {
         let records = view.catalog.records.len();
         // Many groups are examined seldom. But an operator who sees no problem stops the next host, so bad news cannot wait.
         let has_news = now % ELECTION_TICKS == 0 && !view.working_hosts().eq(&self.working);
-        if has_news || settings.limits.is_time_for(records, ELECTION_TICKS, now) {
+        if has_news && !planted!(PlacedLateNews)
+            || settings.limits.is_time_for(records, ELECTION_TICKS, now)
+        {
             self.working = view.working_hosts().copied().collect();
             let me = storage.me();
             let is_heard = |id: NodeId| id.get() == me || hosts.is_alive(id);
@@ -166,6 +160,7 @@ impl Coordinator {
             );
         }
         if !leads {
+            self.drains = Drains::default();
             return Vec::new();
         }
         if let Some(roster) = new_roster(view, groups, storage) {
@@ -174,7 +169,7 @@ impl Coordinator {
         if settings.limits.is_time_for(records, PLAN_TICKS, now) {
             self.start_plan(catalog, settings.max_moves, now >= self.calm_from);
         }
-        releases(catalog, groups.wanted())
+        self.drains.tick(catalog, groups)
     }
 
     pub(crate) fn record_changed(&mut self, id: GroupId, catalog: &CatalogCopy, now: u64) {

@@ -419,6 +419,31 @@ pub(super) fn a_member_is_removed_only_when_it_is_drained(world: &mut World<'_>)
     use_group(world, 0, id);
 }
 
+/// Each removal is possible alone. Their host crashes before it learns that both are in the log.
+pub(super) fn a_removal_without_a_caller_is_taken_back(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    for at in [1, 2] {
+        world.call_on(
+            3,
+            "remove",
+            |it| async move { it.remove_member(name(at)).await },
+        );
+    }
+    world.pass(1);
+    world.cluster.machines[3].paused_until = world.now() + 2 * SECOND;
+    let staying = |world: &World<'_>| world.status(0, FIRST).wanted_members;
+    world.wait_until("the removals do not begin", 2 * SECOND, |it| {
+        staying(it).len() == 2
+    });
+    restart(world, 3);
+    world.wait_until("no removal is taken back", 30 * SECOND, |it| {
+        staying(it).len() > 2
+    });
+    assert_eq!(staying(world), [0, 2, 3].map(name).into());
+    world.begin_change(None, Some(1));
+    use_group(world, 0, id);
+}
+
 /// Twelve groups stand for a catalog that is examined only every 13 election timeouts.
 pub(super) fn many_groups_do_not_delay_the_news_of_missing_replicas(world: &mut World<'_>) {
     world.prepare_placement(3, 3, 3..=3);

@@ -6,7 +6,7 @@ use almadia::LogIndex;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
-use super::{PlacedGroups, removal, withdrawal};
+use super::{PlacedGroups, withdrawal};
 use crate::api::error::{ReadError, WriteError};
 use crate::api::problem::Obstacle;
 use crate::group::{Group, Groups, LifeCycle, RunningGroup};
@@ -49,7 +49,6 @@ impl MemberCall {
     }
 
     /// Returns the change that takes back a removal that cannot end, for example because a policy was raised at the same time.
-    /// This can also be a later removal that blocks this one. Its own call would take it back, but may have ended with its host.
     pub(super) fn withdrawal(
         &mut self,
         groups: &Groups,
@@ -59,18 +58,8 @@ impl MemberCall {
         let is_current = groups
             .get(FIRST_GROUP)
             .is_some_and(RunningGroup::is_current);
-        let (own, wanted) = (removal(&self.change)?, groups.wanted());
-        let later = || {
-            let (last, _) = wanted.roles().draining.iter().max_by_key(|it| it.1)?;
-            self.is_needed(wanted, placed)
-                .then(|| withdrawal(last, wanted, placed))?
-        };
-        let back = withdrawal(own, wanted, placed)
-            .or_else(later)
-            .filter(|_| is_current);
-        self.needed_periods = back
-            .as_ref()
-            .map_or(0, |_| self.needed_periods % NEEDED_PERIODS + 1);
+        let back = withdrawal(&self.change, groups.wanted(), placed).filter(|_| is_current);
+        self.needed_periods = back.as_ref().map_or(0, |_| self.needed_periods + 1);
         back.filter(|_| self.needed_periods >= NEEDED_PERIODS)
     }
 
@@ -133,10 +122,12 @@ impl MemberCall {
     }
 
     fn is_needed(&self, wanted: &Wanted, placed: &dyn PlacedGroups) -> bool {
-        removal(&self.change).is_some_and(|name| {
-            let others = wanted.members.wanted.iter().filter(|it| *it != name);
-            placed.needs(name, &others.filter(|it| wanted.stays(it)).collect())
-        })
+        let name = self.change.remove.as_ref();
+        name.filter(|_| self.change.add.is_none())
+            .is_some_and(|name| {
+                let others = wanted.members.wanted.iter().filter(|it| *it != name);
+                placed.needs(name, &others.filter(|it| wanted.stays(it)).collect())
+            })
     }
 
     fn is_reversed(&self, wanted: &Wanted) -> bool {

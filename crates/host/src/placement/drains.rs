@@ -1,0 +1,66 @@
+//! How the leader of the catalog ends the drain of a removed member: it releases the member, or takes the removal back.
+
+use super::copy::CatalogCopy;
+use super::view::ClusterView;
+use crate::cluster::PlacedGroups;
+use crate::group::{Groups, RunningGroup};
+use crate::membership::{ClusterChange, FIRST_GROUP, Wanted, host_of};
+use crate::node::tuning::{ELECTION_TICKS, NEEDED_PERIODS};
+
+#[derive(Default)]
+pub(super) struct Drains {
+    /// The number of election timeouts in a row in which the drains could not all end.
+    blocked_periods: u8,
+}
+
+impl Drains {
+    /// Returns the commands for the first group.
+    pub(super) fn tick(&mut self, catalog: &CatalogCopy, groups: &Groups) -> Vec<ClusterChange> {
+        let mut changes = releases(catalog, groups.wanted());
+        if groups.now() % ELECTION_TICKS == 0 {
+            changes.extend(self.withdrawal(&catalog.view, groups));
+        }
+        changes
+    }
+
+    /// Takes back the last removal if too few hosts remain. Its call does this in half of the time, but may have ended with its host.
+    fn withdrawal(&mut self, view: &ClusterView, groups: &Groups) -> Option<ClusterChange> {
+        let (wanted, roles) = (groups.wanted(), groups.wanted().roles());
+        let is_current = groups
+            .get(FIRST_GROUP)
+            .is_some_and(RunningGroup::is_current);
+        let last = roles.draining.iter().max_by_key(|it| it.1);
+        let blocked = last.filter(|_| is_current && lacks_receivers(view, wanted));
+        self.blocked_periods = blocked.map_or(0, |_| self.blocked_periods + 1);
+        let (member, _) = blocked.filter(|_| self.blocked_periods == 2 * NEEDED_PERIODS)?;
+        self.blocked_periods = 0;
+        tracing::warn!(
+            member,
+            "a removal is taken back, because too few hosts would remain"
+        );
+        Some(ClusterChange::Role(roles.readmission(member)))
+    }
+}
+
+/// Returns whether a group both needs and occupies more members than remain. So a replacement continues while a policy is not met.
+fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
+    let remaining = wanted.staying().count();
+    view.catalog.groups().any(|(_, record)| {
+        let hosts = record
+            .voters
+            .iter()
+            .filter(|&&it| view.is_member(host_of(it)));
+        record.about.policy.replicas > remaining
+            && record.moving.is_none()
+            && hosts.count() > remaining
+    })
+}
+
+/// The catalog gives no replicas to a host that it knows as draining. So a host that has none now stays without any.
+fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
+    let mut draining = catalog.view.catalog.head.roster.draining.clone();
+    draining.retain(|name, index| wanted.roles().draining.get(name) == Some(index));
+    draining.retain(|name, _| catalog.replicas_of(name, &wanted.members) == 0);
+    let release = |(name, index)| ClusterChange::Release(name, index);
+    draining.into_iter().map(release).collect()
+}
