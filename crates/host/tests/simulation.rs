@@ -158,6 +158,13 @@ fn a_leader_that_cannot_read_its_last_entry_steps_down() {
     );
 }
 
+/// In this run, a host destroys a replica while its program lacks the kind, and later receives the group again.
+#[test]
+fn a_group_returns_to_a_host_that_has_lacked_its_kind() {
+    let (totals, _) = check_world(3412, &Selection::default().with_permanent_faults());
+    assert!(totals.returns > 0, "{totals}");
+}
+
 /// In this run, a host restarts every few seconds, and its groups fail again each time.
 #[test]
 fn failed_groups_do_not_let_the_log_outgrow_its_limit() {

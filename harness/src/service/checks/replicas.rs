@@ -7,7 +7,7 @@ use almadia_host::host_engine::PlacedReplica;
 
 use super::{View, describe};
 use crate::service::cluster::{Cluster, name};
-use crate::service::code::Visit;
+use crate::service::code::{Sort, Visit};
 use crate::service::totals::Totals;
 
 /// A group and one of its replicas.
@@ -181,7 +181,16 @@ impl Replicas {
                 self.destroyed.contains(&(group.id, earlier)) || is_recovered(view, group.id);
             // Such a copy has replaced the directory with the later replica.
             let is_gone = is_gone || view.cluster.machines[*machine].is_old_copy;
-            assert!(is_gone, "a host has two replicas of {group:?}");
+            // A program without the kind destroys a replica without a call, unless its state machine has a disk.
+            let may_be_gone = view.cluster.climate.without_kinds == Some(*machine)
+                && view
+                    .operator
+                    .sort_of(group.id)
+                    .is_some_and(|it| it != Sort::Disk);
+            assert!(
+                is_gone || may_be_gone,
+                "a host has two replicas of {group:?}"
+            );
             totals.returns += 1;
         }
     }
