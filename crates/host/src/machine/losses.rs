@@ -93,6 +93,9 @@ pub struct Losses {
     has_news: AtomicBool,
 }
 
+// `Served` is released as `UnwindSafe`. A panic can at most lose a report.
+impl std::panic::RefUnwindSafe for Losses {}
+
 impl Losses {
     pub(crate) fn new(program: u32) -> Self {
         let losses = Self::default();

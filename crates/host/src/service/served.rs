@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::io::{self, Read};
 use std::ops::Deref;
+use std::panic::UnwindSafe;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use almadia::LogIndex;
@@ -45,6 +46,13 @@ pub struct Served<S: Service> {
     /// The encoding of the supplied state, until the first stamp.
     supplied: Option<Box<OnceLock<Option<Bytes>>>>,
     losses: Arc<Losses>,
+}
+
+/// Released programs can rely on this trait.
+const fn _is_unwind_safe<S: Service<Command: UnwindSafe> + UnwindSafe>(
+    served: Served<S>,
+) -> impl UnwindSafe {
+    served
 }
 
 enum Action<C> {
