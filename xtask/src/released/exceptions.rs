@@ -49,6 +49,11 @@ const LOG_TEXT: &str = "waits for the text of a log message";
 /// The exceptions among the tests of commit 9f77f3f.
 pub(super) const OF_9F77F3F: &[Exception] = &[
     Exception {
+        part: Part::Store,
+        scope: Scope::Test("damage::a_single_node_reports_the_damage_and_keeps_its_other_data"),
+        reason: "expects that a backup fails beside a damaged state; it takes the correct data from the log",
+    },
+    Exception {
         part: Part::Core,
         scope: Scope::File("tests/architecture.rs"),
         reason: SOURCE_TEXT,
