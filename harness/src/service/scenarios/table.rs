@@ -118,8 +118,8 @@ scenarios! {
     placement::the_operator_chooses_the_leader: Placement, BOTH;
     placement::a_move_leaves_no_second_copy: Placement, BOTH;
     placement::impossible_requests_change_nothing: Placement, BOTH;
-    placement::a_removal_without_a_caller_is_taken_back: Placement, BOTH;
-    placement::many_groups_do_not_delay_the_news_of_missing_replicas: Placement, BOTH;
+    placement::a_removal_without_a_caller_is_taken_back: Placement, ALL;
+    placement::many_groups_do_not_delay_the_news_of_missing_replicas: Placement, ALL;
     placement::the_log_is_cut_right_after_a_restart: Placement, BOTH;
     placement::a_member_is_removed_only_when_it_is_drained: Placement, BOTH;
     sickness::a_replica_without_progress_is_missing_and_then_replaced: Placement, ALL;
