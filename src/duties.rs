@@ -132,7 +132,7 @@ pub struct LogWrite<'a> {
     /// entries whose index is at least the index of the first new entry. You can move the runs out of the
     /// slice, so that your log can keep them without a copy.
     pub entries: &'a mut [Entries],
-    /// The new hard state, or `None` if it has not changed. The old hard state must remain durable until
+    /// The hard state, or `None` if it need not be stored. The old hard state must remain durable until
     /// the new one is durable. Otherwise a crash could erase the node's vote, and the node could vote a
     /// second time in the same term.
     pub hard_state: Option<HardState>,

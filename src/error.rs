@@ -188,6 +188,7 @@ pub enum StepError {
     },
     /// The leader has sent an entry that contradicts an entry that is committed on this node. A correct
     /// leader never does this. Either messages of two groups are mixed up, or a node has lost its log.
+    /// Only beside nodes of raft-rs or of almadia 0.1.1, it can also be a late message of a replaced leader.
     #[error(
         "entry {entry} contradicts an entry that this node has committed (commit index {commit_index}); \
          {CHECK_NODES}"
@@ -364,7 +365,7 @@ pub enum CampaignError {
     #[error("this node is installing a snapshot")]
     InstallingSnapshot,
     /// The node has not applied a committed membership change yet, so it may not know the current
-    /// voters.
+    /// voters. Entries that the storage cannot return now count as such a change.
     #[error("this node has not applied a committed membership change yet")]
     UnappliedChange,
     /// A leader may still have a valid lease, so this node must not start an election yet. Occurs only

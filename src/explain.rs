@@ -26,7 +26,7 @@ pub enum NoLeader {
     AsksForPreVotes(Votes),
     /// The node is asking for votes (Raft 5.2). The value contains the answers.
     AsksForVotes(Votes),
-    /// The node has enough votes, but must persist its own vote before it can lead.
+    /// The node must persist its own vote before it can ask for other votes, or lead.
     OwnVoteUnpersisted,
 }
 
@@ -191,9 +191,7 @@ impl fmt::Display for NoLeader {
             Self::MayNotCampaign(reason) => write!(f, "may not campaign: {reason}"),
             Self::AsksForPreVotes(votes) => write!(f, "asks for pre-votes: {votes}"),
             Self::AsksForVotes(votes) => write!(f, "asks for votes: {votes}"),
-            Self::OwnVoteUnpersisted => {
-                f.write_str("has enough votes, but its own vote is not persisted")
-            }
+            Self::OwnVoteUnpersisted => f.write_str("campaigns, but its own vote is not persisted"),
         }
     }
 }

@@ -85,10 +85,12 @@
 //! |---|---|
 //! | the node answers a vote or pre-vote request | its term and its vote |
 //! | the node acknowledges entries or a snapshot | its term, its vote, and these entries or this snapshot |
-//! | the node sends a RequestVote | the log that the request describes |
+//! | the node sends a RequestVote | its term, its vote, and the log that the request describes |
 //! | a candidate becomes the leader | its own term and its own vote |
 //! | the leader counts itself for an entry | that entry |
 //! | an entry is applied, or a snapshot is restored | that entry or snapshot (see below for an exception) |
+//! | an entry of an earlier term is applied | the term in which the node has learned of its commit |
+//! | a membership change is applied | a hard state whose commit index covers it |
 //! | the log is compacted | a snapshot that covers the removed entries, and a hard state whose commit index covers them |
 //!
 //! The last rule is always your task, because your program compacts the log. [`RawNode::drive`] follows
@@ -97,7 +99,7 @@
 //!
 //! There is one exception to the rule for applied entries. If [`Config::max_apply_unpersisted_entries`]
 //! is above 0, [`RawNode::ready`] also returns committed entries that this node has not persisted yet.
-//! These entries are durable only on other nodes.
+//! These entries are durable only on other nodes, and are never membership changes.
 //!
 //! # Errors
 //!

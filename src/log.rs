@@ -5,6 +5,7 @@
 //! Knows nothing of roles, peers or messages. `raft/durability.rs` records up to which index the log is
 //! durable, and callers pass in this index.
 
+mod changes;
 mod fetch;
 mod incoming;
 mod tail;
@@ -15,12 +16,12 @@ use core::mem::take;
 
 use bytes::Bytes;
 
+pub(crate) use self::changes::Search;
 pub(crate) use self::fetch::Fetched;
 use self::incoming::Incoming;
 use self::tail::Tail;
 use crate::entry::{Entries, Entry, Payload, Snapshot};
 use crate::error::StartError;
-use crate::membership::MembershipChange;
 use crate::outstanding::Outstanding;
 use crate::storage::{Purpose, Storage, StorageError};
 use crate::types::{HardState, LogId, LogIndex, Term};
@@ -580,21 +581,5 @@ impl<S: Storage> Log<S> {
     pub(crate) fn goes_on_from(&self, index: LogIndex) -> Result<bool, StorageError> {
         let is_there = self.goes_on_in_memory_from(index) || index >= self.compacted_through()?;
         Ok(is_there && self.term(index)?.is_some())
-    }
-
-    /// Returns whether a committed membership change is not applied yet. If so, the node must not campaign.
-    /// If `Storage` cannot return an entry now, the entry counts as a change.
-    pub(crate) fn has_unapplied_change(&self) -> Result<bool, StorageError> {
-        let change = self.find_change(self.last_applied.next(), self.commit_index, |_| true)?;
-        Ok(change.is_some())
-    }
-
-    /// Returns the index of the first membership change that is not applied yet and for which `is_wanted`
-    /// returns true.
-    pub(crate) fn find_unapplied_change(
-        &self,
-        is_wanted: impl Fn(&MembershipChange) -> bool,
-    ) -> Result<Option<LogIndex>, StorageError> {
-        self.find_change(self.last_applied.next(), self.last.index, is_wanted)
     }
 }

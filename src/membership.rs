@@ -55,8 +55,8 @@ pub enum MemberChange {
     /// Removes the node from the group.
     ///
     /// After the leader has applied the change, it sends no more messages to the removed node. So the removed
-    /// node may never learn about its removal. Stop this node yourself when any other node has applied the
-    /// change.
+    /// node may never learn about its removal. Stop this node yourself when a remaining member has applied
+    /// the change. After a joint configuration, this is the change that leaves it.
     Remove(NodeId),
     /// Changes no member. raft-rs encodes such a change as a change of node 0.
     ///

@@ -5,6 +5,7 @@
 //! change. Each role handles its messages in its own file, in one `match`. Only this file assigns the role.
 
 mod acknowledge;
+mod backlog;
 mod candidate;
 mod clock;
 mod commands;
@@ -17,6 +18,7 @@ mod follower;
 mod invariants;
 mod leader;
 mod output;
+mod patience;
 mod preview;
 mod read_index;
 mod reconfigure;
@@ -24,11 +26,13 @@ mod replication;
 mod steady;
 mod transfer;
 mod unapplied;
+mod votes;
 mod witness;
 
 use ::core::cmp::Ordering;
 use alloc::boxed::Box;
 
+use self::backlog::Backlog;
 pub(crate) use self::candidate::{Candidate, PreCandidate};
 pub(crate) use self::core::{Core, SnapshotWish};
 pub(crate) use self::follower::Follower;
@@ -148,6 +152,7 @@ impl<S: Storage> Raft<S> {
     fn take(&mut self, message: &mut Message) -> Result<(), StepError> {
         door::check(&self.core, message)?;
         self.learn_commit(message)?;
+        self.core.note_delay(message);
         self.receive(message)
     }
 
@@ -167,9 +172,11 @@ impl<S: Storage> Raft<S> {
             return Ok(());
         };
         let is_news = commit.index > self.core.log.commit_index();
-        let is_for_us =
-            !matches!(self.role, Role::Leader(_)) && self.core.membership.contains(message.from);
+        let is_for_us = !matches!(self.role, Role::Leader(_)) && self.core.knows(message.from);
         if !is_news || !is_for_us || !self.core.log.holds(*commit)? {
+            return Ok(());
+        }
+        if !self.reach_term_of_commit(message, commit.index)? {
             return Ok(());
         }
         self.core.log.commit_to(commit.index);
@@ -179,6 +186,32 @@ impl<S: Storage> Raft<S> {
             self.become_follower(self.core.current_term, None);
         }
         Ok(())
+    }
+
+    /// Enters the term of the sender, so that this node can use its commit index (Deviation D13). Returns
+    /// false if the node stays in an earlier term: a correct leader of that term may lack these entries.
+    fn reach_term_of_commit(
+        &mut self,
+        message: &Message,
+        commit_index: LogIndex,
+    ) -> Result<bool, StorageError> {
+        // A pre-vote request contains the term after that of its sender.
+        let is_pre_vote = matches!(message.body, Body::PreVote(_));
+        let term = Term(message.term.0 - u64::from(is_pre_vote));
+        if term <= self.core.current_term {
+            return Ok(true);
+        }
+        if let Body::RequestVote(request) | Body::PreVote(request) = &message.body {
+            if self.ignores(message.from, request) {
+                return Ok(false);
+            }
+        }
+        // Pre-votes exist to leave terms unchanged. Only a membership change can block an election.
+        if is_pre_vote && !self.core.log.would_commit_change(commit_index)? {
+            return Ok(false);
+        }
+        self.become_follower(term, None);
+        Ok(true)
     }
 
     /// Processes a valid message: compares the terms (Raft 5.1), then calls the role's handler.
@@ -223,9 +256,7 @@ impl<S: Storage> Raft<S> {
     ) -> Result<bool, StorageError> {
         match body {
             // Leader stickiness: a node that has a live leader ignores candidates (Thesis 4.2.3).
-            Body::RequestVote(request) | Body::PreVote(request)
-                if !request.leadership_transfer && self.protects_leader_from(from) =>
-            {
+            Body::RequestVote(request) | Body::PreVote(request) if self.ignores(from, request) => {
                 Ok(false)
             }
             // A pre-vote request does not make this node enter the term.
@@ -269,6 +300,10 @@ impl<S: Storage> Raft<S> {
     /// If `candidate` is the leader that this node follows, it no longer leads. So this node does not ignore
     /// its request (Deviation D8). But while a lease of any leader may be valid, this node ignores all
     /// candidates, even its own leader.
+    fn ignores(&self, candidate: NodeId, request: &RequestVote) -> bool {
+        !request.leadership_transfer && self.protects_leader_from(candidate)
+    }
+
     fn protects_leader_from(&self, candidate: NodeId) -> bool {
         if self.core.lease_ticks_left() > 0 {
             return true;
@@ -370,7 +405,7 @@ impl<S: Storage> Raft<S> {
                 self.become_follower(self.core.current_term, None);
                 Ok(())
             }
-            Next::Campaign => match self.try_campaign(self.usual_election()) {
+            Next::Campaign => match self.campaign_after_timeout() {
                 Ok(()) => Ok(()),
                 Err(CampaignError::Halted(halted)) => Err(halted.error),
                 // This node must not campaign now, and tries again after the next timeout. It also forgets
@@ -396,9 +431,17 @@ impl<S: Storage> Raft<S> {
         }
     }
 
+    fn campaign_after_timeout(&mut self) -> Result<(), CampaignError> {
+        self.core
+            .continue_search()
+            .map_err(|error| Halted { error })?;
+        self.commit_backlog_as_single_voter()?;
+        self.try_campaign(self.usual_election())
+    }
+
     /// Starts an election if this node is allowed to campaign (Raft 5.2).
     fn try_campaign(&mut self, kind: ElectionKind) -> Result<(), CampaignError> {
-        self.check_may_campaign()?;
+        let backlog = self.check_may_campaign()?;
         // The voters would ignore a lease that they have confirmed, even if this node has confirmed none.
         if kind == ElectionKind::Forced && self.core.config.lease_reads {
             return Err(CampaignError::ForcedWithLeases);
@@ -407,6 +450,7 @@ impl<S: Storage> Raft<S> {
         if ticks > 0 {
             return Err(CampaignError::BoundByLease { ticks });
         }
+        self.core.backlog = backlog;
         let result = match kind {
             ElectionKind::PreVote => self.become_pre_candidate(),
             ElectionKind::Vote => self.become_candidate(false),
@@ -423,7 +467,10 @@ impl<S: Storage> Raft<S> {
     fn take_over(&mut self) -> Result<(), StorageError> {
         let allowed = self.check_may_campaign();
         match allowed {
-            Ok(()) => self.become_candidate(true),
+            Ok(backlog) => {
+                self.core.backlog = backlog;
+                self.become_candidate(true)
+            }
             Err(CampaignError::Halted(halted)) => Err(halted.error),
             Err(error) => {
                 if let Role::Follower(follower) = &mut self.role {
@@ -438,11 +485,11 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Returns an error if this node must not start an election now.
+    /// Returns an error if this node must not start an election now. Otherwise returns its backlog, if any.
     ///
     /// For example, a node must have applied the latest committed membership change. Otherwise it does not
     /// know the current voters (Thesis 4.1).
-    fn check_may_campaign(&self) -> Result<(), CampaignError> {
+    fn check_may_campaign(&self) -> Result<Option<Box<Backlog>>, CampaignError> {
         if matches!(self.role, Role::Leader(_)) {
             return Err(CampaignError::AlreadyLeader);
         }
@@ -460,7 +507,7 @@ impl<S: Storage> Raft<S> {
         if !self.core.membership.is_voter(self.core.id()) {
             return Err(CampaignError::NotAVoter);
         }
-        Ok(())
+        self.core.find_backlog()
     }
 
     /// Becomes a follower without a leader, in `term` if this is later than the current term.
@@ -486,6 +533,7 @@ impl<S: Storage> Raft<S> {
             self.core.snapshot_wish.ask_anew();
         }
         self.core.log.seal();
+        self.core.backlog = None;
         if !still_waits {
             self.core.restart_election_clock();
         }
@@ -508,6 +556,7 @@ impl<S: Storage> Raft<S> {
         self.core.voted_for = Some(self.core.id());
         self.core.snapshot_wish.ask_anew();
         self.core.restart_election_clock();
+        self.core.patience.begin_wait();
         let candidate = Candidate::start(&mut self.core, leadership_transfer)?;
         self.set_role(Role::Candidate(candidate), true);
         Ok(())
@@ -519,6 +568,8 @@ impl<S: Storage> Raft<S> {
             "a leader's own vote must be durable"
         );
         self.core.heard_from_leader();
+        self.core.search = None;
+        self.core.patience.begin_wait();
         self.core.snapshot_wish = SnapshotWish::None;
         let votes = match &self.role {
             Role::Candidate(candidate) => candidate.tally().clone(),

@@ -59,7 +59,8 @@ pub struct Ready {
     /// Entries to write to the log, as runs of consecutive entries. They replace the existing entries from
     /// the first new index on.
     pub entries: Vec<Entries>,
-    /// The hard state to store, if it has changed.
+    /// The hard state to store, if it has changed. Before a membership change is applied, the node can also
+    /// repeat it with [`must_sync`](Self::must_sync).
     pub hard_state: Option<HardState>,
     /// Whether the write needs an fsync.
     ///

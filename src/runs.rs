@@ -179,6 +179,17 @@ impl Runs {
         (next, bytes)
     }
 
+    /// Undoes [`give_away`](Self::give_away) for one run. Ignores a run that does not end directly before the
+    /// first entry.
+    pub(crate) fn take_back(&mut self, entries: Entries) {
+        let first = entries.first_id().map(|id| id.index);
+        if let Some(first) = first.filter(|&first| first + entries.count() == self.first) {
+            self.first = first;
+            self.bytes += entries.size_bytes();
+            self.runs.push_front(Run { first, entries });
+        }
+    }
+
     /// Frees unused buffer memory.
     pub(crate) fn give_back_buffers(&mut self) {
         give_back_all(&mut self.runs);

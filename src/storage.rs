@@ -95,9 +95,9 @@ pub struct Acknowledged {
 /// * An answer reflects every write that was acknowledged through
 ///   [`RawNode::persisted`](crate::RawNode::persisted), [`RawNode::advance`](crate::RawNode::advance) or
 ///   [`RawNode::drive`](crate::RawNode::drive). It may also reflect later writes.
-/// * All data returned at startup is durable, except the commit index. The node relies on this when it answers
-///   its peers. If the previous process wrote data without an fsync, the operating system can still lose this
-///   data. So sync existing files when you open the store.
+/// * All data returned at startup is durable, also the commit index. The node relies on this when it answers
+///   its peers, and when it applies membership changes. If the previous process wrote data without an fsync, the
+///   operating system can still lose this data. So sync existing files when you open the store.
 /// * Only the embedder changes the storage. The embedder appends the entries of a `Ready`: they replace
 ///   the existing entries from the first new index on. The embedder also installs the snapshot of a
 ///   `Ready`, and compacts the log.

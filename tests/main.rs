@@ -8,6 +8,7 @@ mod architecture;
 mod bad_calls;
 mod bad_messages;
 mod bad_storage;
+mod changes;
 mod common;
 mod compatibility;
 mod durability;

@@ -132,6 +132,9 @@ pub enum MachineAction {
         /// The number of ticks that the node adds to each election timeout.
         campaign_delay_ticks: u32,
     },
+    /// The disk of a stopped machine keeps its entries, but loses their commit index. This breaks the contract of
+    /// a log store, but programs for raft-rs have written such logs.
+    LoseCommit,
 }
 
 /// A request of a user or an operator to a node.

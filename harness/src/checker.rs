@@ -13,6 +13,7 @@ mod output;
 mod promises;
 mod quorum;
 mod reads;
+mod rules;
 mod transfers;
 mod windows;
 mod witnesses;
@@ -28,6 +29,7 @@ use self::log_view::LogView;
 pub(crate) use self::promises::is_covered;
 pub(crate) use self::quorum::is_quorum;
 use self::reads::{ReadCounts, Reads};
+pub(crate) use self::rules::{check_applied_change, check_uncommitted_changes};
 use self::transfers::{TransferCounts, Transfers};
 use self::windows::Windows;
 use crate::embedder::Embedder;
@@ -41,6 +43,7 @@ use crate::violation::ViolationKind;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checks {
     /// Check that messages are sent, and entries committed, only after the necessary writes are durable.
+    /// Also check the local rules for votes, commit indexes and membership changes.
     pub durability: bool,
     /// Check that no node rejects a message from another node for a reason that is impossible in a correct
     /// cluster.
@@ -73,6 +76,7 @@ struct Known {
     term: Term,
     digest: u64,
     previous: Term,
+    is_change: bool,
 }
 
 /// The state of all state machines after one applied index.
@@ -99,6 +103,11 @@ pub(crate) struct Checker {
     /// 2. The leader of term 4 commits an entry.
     /// 3. The delayed votes arrive. The candidate becomes the leader of term 3, and lacks the entry.
     committed_in: Vec<Term>,
+    /// The highest commit index of the leader of each term.
+    commit_of_term: BTreeMap<Term, LogIndex>,
+    has_seen_raft_rs: bool,
+    /// Whether a disk has kept entries without their commit index.
+    pub(crate) has_lost_commits: bool,
     /// The state after each applied index.
     applied: BTreeMap<LogIndex, Applied>,
     votes: BTreeMap<(Term, NodeId), NodeId>,
@@ -124,6 +133,9 @@ impl Checker {
             entries: vec![Vec::new()],
             committed: vec![LogId::ZERO],
             committed_in: vec![Term::ZERO],
+            commit_of_term: BTreeMap::new(),
+            has_seen_raft_rs: false,
+            has_lost_commits: false,
             applied: BTreeMap::new(),
             votes: BTreeMap::new(),
             seen: vec![Seen::default(); nodes],
@@ -264,6 +276,7 @@ impl Checker {
             return Ok(());
         };
         let is_silent = node.as_almadia().is_none();
+        self.has_seen_raft_rs |= is_silent;
         self.clients.forget(at, is_silent);
         self.reads[at] = Reads::new(is_silent);
         self.transfers[at] = Transfers::default();
@@ -345,6 +358,7 @@ impl Checker {
             self.check_leader_completeness(host.id, at, term)?;
         }
         let commit = self.seen[at].commit;
+        self.commit_of_term.insert(term, commit);
         if commit.0 >= self.committed.len() as u64 {
             self.commit(hosts, at, commit)?;
         }
@@ -434,7 +448,7 @@ impl Checker {
             }
             seen.checked_commit = index;
         }
-        Ok(())
+        self.check_commit_rules(host, at)
     }
 
     fn known(&self, id: LogId) -> Option<Known> {

@@ -2,6 +2,7 @@
 //!
 //! Owns the rates, in thousandths. Must not know how faults are injected, because `simulation.rs` does that.
 
+mod hurried;
 #[cfg(feature = "raft-rs")]
 mod mixed;
 mod replaying;
@@ -294,13 +295,14 @@ impl Profile {
     }
 
     /// Returns the default profile of a seed. Most seeds use the [`named`](Self::named) profiles in turn. The
-    /// other seeds use [`unrepaired`](Self::unrepaired), [`with_witness`](Self::with_witness) or
-    /// [`anything`](Self::anything).
+    /// other seeds use [`unrepaired`](Self::unrepaired), [`with_witness`](Self::with_witness),
+    /// [`hurried`](Self::hurried) or [`anything`](Self::anything).
     #[must_use]
     pub fn of_seed(seed: u64) -> Self {
         const IN_ALL: u64 = 40;
         let (round, position) = (seed / IN_ALL, seed % IN_ALL);
         match position {
+            35 => return Self::hurried_of(round),
             36 => return Self::with_witness_of(round),
             37.. => return Self::unrepaired_of(round, position - 37),
             _ => {}

@@ -421,7 +421,8 @@ impl<'a, E: Embedder> Simulation<'a, E> {
                 continue;
             }
             let is_slow = self.cluster.network.is_slow(place.to) && self.dice.chance(900);
-            if is_slow || self.dice.chance(profile.delay) {
+            let awaits_restart = profile.keeps_messages() && !self.cluster.is_up(place.to);
+            if is_slow || awaits_restart || self.dice.chance(profile.delay) {
                 let steps = 1 + self.dice.below(MAX_DELAY);
                 self.act(Action::Delay(place, steps));
                 continue;

@@ -406,6 +406,14 @@ pub enum ViolationKind {
         /// The entry.
         entry: LogId,
     },
+    /// A node has broken a rule of the protocol. Only a rare schedule would turn this into visible damage.
+    #[error("node {node} {what}")]
+    RuleBroken {
+        /// The node.
+        node: NodeId,
+        /// What the node has done.
+        what: String,
+    },
 }
 
 impl ViolationKind {
@@ -439,6 +447,7 @@ impl ViolationKind {
             | Self::Omitted { leader: node, .. }
             | Self::MembershipDiffers { node, .. }
             | Self::Deposed { leader: node, .. }
+            | Self::RuleBroken { node, .. }
             | Self::CallFailed { node, .. }
             | Self::FaultReported { node, .. }
             | Self::WitnessLeads { witness: node, .. }

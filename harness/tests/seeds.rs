@@ -100,6 +100,16 @@ fn nodes_that_build_their_membership_from_the_log_keep_every_promise() {
 }
 
 #[test]
+fn changes_in_quick_succession_keep_every_promise() {
+    for profile in Profile::hurried() {
+        let runs = (0..40)
+            .map(|seed| run(seed, &profile).unwrap_or_else(|it| panic!("{}: {it}", profile.name)));
+        let changes: u64 = runs.map(|it| it.changes).sum();
+        assert!(changes > 400, "{}: {changes} changes", profile.name);
+    }
+}
+
+#[test]
 fn forced_elections_and_cancelled_transfers_keep_every_promise() {
     for profile in Profile::steered() {
         let runs = (0..40)

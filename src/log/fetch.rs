@@ -6,8 +6,7 @@
 use alloc::vec::Vec;
 
 use super::Log;
-use crate::entry::{Entries, Entry, Payload};
-use crate::membership::MembershipChange;
+use crate::entry::{Entries, Entry};
 use crate::storage::{EntriesRequest, Purpose, Storage, StorageError};
 use crate::types::{LogId, LogIndex, Term};
 
@@ -78,29 +77,10 @@ impl<S: Storage> Log<S> {
         self.fetch_sealed(first, SCAN_STRIDE_BYTES, Purpose::Scan)
     }
 
-    /// Searches the entries from `index` to `last` for a membership change for which `is_wanted` returns
-    /// true. Returns the index of the first one. If `Storage` cannot return an entry now, returns the index
-    /// of this entry, because it could be such a change. The caller must have called [`seal`](Self::seal)
-    /// after the last proposal.
-    pub(super) fn find_change(
-        &self,
-        mut index: LogIndex,
-        last: LogIndex,
-        is_wanted: impl Fn(&MembershipChange) -> bool,
-    ) -> Result<Option<LogIndex>, StorageError> {
-        while index <= last {
-            let Fetched::Entries(entries) = self.scan(index)? else {
-                return Ok(Some(index));
-            };
-            let found = entries.iter().find(
-                |entry| matches!(&entry.payload, Payload::Change(change) if is_wanted(change)),
-            );
-            if let Some(entry) = found {
-                return Ok(Some(entry.index()).filter(|&index| index <= last));
-            }
-            index = entries.last_id().map_or(index, |id| id.index).next();
-        }
-        Ok(None)
+    /// Returns the term of an entry that is in memory.
+    #[cold]
+    pub(crate) fn term_in_memory(&self, index: LogIndex) -> Option<Term> {
+        self.tail.term(index)
     }
 
     fn fetch_sealed(

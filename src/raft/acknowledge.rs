@@ -188,6 +188,10 @@ impl<S: Storage> Raft<S> {
         self.core.log.applied_to(index);
         let next = match &mut self.role {
             Role::Leader(leader) => {
+                if self.core.backlog.is_some() {
+                    self.core.shorten_backlog();
+                    leader.commit(&mut self.core);
+                }
                 leader.leave_joint_if_due(&mut self.core);
                 Next::Stay
             }

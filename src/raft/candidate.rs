@@ -37,12 +37,15 @@ impl PreCandidate {
     }
 
     pub(super) fn tick<S: Storage>(&self, core: &mut Core<S>) -> Next {
-        tick(core)
+        if core.ticks_until_pre_vote() > 0 {
+            return Next::Stay;
+        }
+        try_again(core)
     }
 
     /// Returns the change of role that follows from the pre-votes that have arrived.
     pub(super) fn outcome<S: Storage>(&self, core: &Core<S>) -> Next {
-        match core.membership.vote_result(&self.tally) {
+        match core.vote_result(&self.tally) {
             VoteResult::Won => Next::StandForElection,
             VoteResult::Lost => Next::StepDown,
             VoteResult::Pending => Next::Stay,
@@ -74,8 +77,10 @@ impl Candidate {
         &self.tally
     }
 
-    pub(super) fn has_won<S: Storage>(&self, core: &Core<S>) -> bool {
-        core.membership.vote_result(&self.tally) == VoteResult::Won
+    /// Returns whether the election waits for the write of the own vote.
+    pub(super) fn awaits_disk<S: Storage>(&self, core: &Core<S>) -> bool {
+        let is_writing = !core.vote_is_news() && !core.vote_is_durable();
+        is_writing || core.vote_result(&self.tally) == VoteResult::Won
     }
 
     /// Starts an election in the current term. The node has just entered this term, and has voted for
@@ -91,16 +96,20 @@ impl Candidate {
     }
 
     pub(super) fn tick<S: Storage>(&self, core: &mut Core<S>) -> Next {
-        tick(core)
+        if !core.election_is_due() {
+            return Next::Stay;
+        }
+        core.patience.time_out(core.current_term, &core.config);
+        try_again(core)
     }
 
     /// Returns the change of role that follows from the votes that have arrived.
     ///
-    /// Deviation D1: a node leads only after its own term and vote are durable, even if a quorum has
-    /// already voted for it. Otherwise it could lead, lose its vote in a crash, and lead the same term
-    /// again with a different log.
+    /// Deviation D1: a node leads only after its own term and vote are durable, even if it needs no other
+    /// vote. Otherwise it could lead, lose its vote in a crash, and lead the same term again with a
+    /// different log.
     pub(super) fn outcome<S: Storage>(&self, core: &Core<S>) -> Next {
-        match core.membership.vote_result(&self.tally) {
+        match core.vote_result(&self.tally) {
             VoteResult::Won if core.vote_is_durable() => Next::Lead,
             VoteResult::Won | VoteResult::Pending => Next::Stay,
             VoteResult::Lost => Next::StepDown,
@@ -129,10 +138,7 @@ fn own_vote<S: Storage>(core: &Core<S>) -> Tally {
     tally
 }
 
-fn tick<S: Storage>(core: &mut Core<S>) -> Next {
-    if !core.election_is_due() {
-        return Next::Stay;
-    }
+const fn try_again<S: Storage>(core: &mut Core<S>) -> Next {
     core.failed_rounds = core.failed_rounds.saturating_add(1);
     Next::Campaign
 }

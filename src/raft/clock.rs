@@ -12,6 +12,7 @@ use super::{Raft, Role};
 use crate::config::Config;
 use crate::error::{Halted, ReadDropped};
 use crate::event::Event;
+use crate::message::{AppendEntriesResponse, Body, Message};
 use crate::storage::Storage;
 
 impl<S: Storage> Raft<S> {
@@ -19,7 +20,7 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn tick(&mut self) -> Result<(), Halted> {
         self.core.check_running()?;
         self.core.tick();
-        self.hold_clock();
+        self.hold_clock(1);
         let next = match &mut self.role {
             Role::Follower(follower) => Ok(follower.tick(&mut self.core)),
             Role::PreCandidate(pre_candidate) => Ok(pre_candidate.tick(&mut self.core)),
@@ -50,10 +51,9 @@ impl<S: Storage> Raft<S> {
     /// Returns the number of ticks until this node next has work, or [`u32::MAX`] for never.
     pub(crate) fn ticks_until_action(&self) -> u32 {
         let of_role = match &self.role {
-            Role::Candidate(_) if self.clock_is_held() => u32::MAX,
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
-                self.core.ticks_until_election()
-            }
+            Role::Follower(_) | Role::Candidate(_) if self.clock_is_held() => u32::MAX,
+            Role::Follower(_) | Role::Candidate(_) => self.core.ticks_until_election(),
+            Role::PreCandidate(_) => self.core.ticks_until_pre_vote(),
             Role::Leader(leader) => leader.ticks_until_action(&self.core),
         };
         of_role.min(self.core.ticks_until_action())
@@ -66,11 +66,15 @@ impl<S: Storage> Raft<S> {
         !hands_over && !self.core.counts_ticks() && !self.clock_is_held()
     }
 
-    /// Returns whether the clock stands still, because this node is a candidate whose own vote is not durable
-    /// yet. Such a candidate cannot win. Another election would not help, because it would wait for the same
-    /// disk.
+    /// Returns whether the clock stands still, because an election waits until the vote of this node is
+    /// durable. Another election would not help, because it would wait for the same disk.
     fn clock_is_held(&self) -> bool {
-        matches!(self.role, Role::Candidate(_)) && !self.core.vote_is_durable()
+        let is_in_election = match &self.role {
+            Role::Follower(follower) => follower.leader.is_none() && self.core.voted_for.is_some(),
+            Role::Candidate(_) => true,
+            Role::PreCandidate(_) | Role::Leader(_) => false,
+        };
+        is_in_election && !self.core.vote_is_durable()
     }
 
     /// Sets the clock and the election timeout. Returns false if the node depends on the true time: a leader
@@ -84,8 +88,9 @@ impl<S: Storage> Raft<S> {
         is_free
     }
 
-    fn hold_clock(&mut self) {
+    fn hold_clock(&mut self, ticks: u32) {
         if self.clock_is_held() {
+            self.core.patience.wait_for_disk(ticks, &self.core.config);
             self.core.restart_clock();
         }
     }
@@ -93,7 +98,7 @@ impl<S: Storage> Raft<S> {
     /// Advances the clock by `ticks`. The caller has checked that the node has no work during this time.
     fn skip(&mut self, ticks: u32) {
         self.core.skip(ticks);
-        self.hold_clock();
+        self.hold_clock(ticks);
         if let Role::Leader(leader) = &mut self.role {
             leader.skip_transfer(ticks);
         }
@@ -221,13 +226,39 @@ impl<S: Storage> Core<S> {
             .saturating_add(self.config.campaign_delay_ticks);
     }
 
-    pub(crate) const fn election_is_due(&self) -> bool {
-        self.election_elapsed >= self.randomized_election_timeout
+    pub(crate) fn election_is_due(&self) -> bool {
+        self.ticks_until_election() == 0
     }
 
-    pub(crate) const fn ticks_until_election(&self) -> u32 {
+    pub(crate) fn ticks_until_election(&self) -> u32 {
+        self.patience
+            .extend(self.randomized_election_timeout, &self.config)
+            .saturating_sub(self.election_elapsed)
+    }
+
+    /// Returns the number of ticks until a pre-candidate asks again. This disturbs no election, and late
+    /// pre-votes still count. So slow disks do not extend this time.
+    pub(super) const fn ticks_until_pre_vote(&self) -> u32 {
         self.randomized_election_timeout
             .saturating_sub(self.election_elapsed)
+    }
+
+    /// Looks for evidence of a slow disk in a valid message.
+    pub(super) fn note_delay(&mut self, message: &Message) {
+        let has_waited = matches!(message.body, Body::RequestVoteResponse(_))
+            || matches!(
+                message.body,
+                Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index, .. })
+                    if match_index > self.log.commit_index()
+            );
+        if has_waited {
+            self.patience.note_answer(message.term, &self.config);
+        }
+        if matches!(message.body, Body::RequestVote(_))
+            && self.vote() == (message.term, Some(self.id()))
+        {
+            self.patience.note_rival();
+        }
     }
 
     /// Notes that this node has heard from a leader. Also called when the node starts, because the node may

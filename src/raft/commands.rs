@@ -195,7 +195,11 @@ impl<S: Storage> Raft<S> {
                     progress.fetching = false;
                 }
             }
-            // The next campaign reads these entries again.
+            Purpose::Scan if self.leader().is_none() && self.core.halted.is_none() => {
+                if let Err(error) = self.core.continue_search() {
+                    self.core.halt(error);
+                }
+            }
             Purpose::Scan => {}
         }
     }

@@ -1,15 +1,16 @@
 //! The state and the rules that all roles share (Figure 2).
 //!
-//! Owns the term, the vote, the log, the membership and the outgoing messages. Owns the rule for votes (Raft
-//! 5.4.1, Thesis 9.6) and the receiver's side of AppendEntries, Heartbeat and InstallSnapshot (Raft 5.3, 7).
-//! Decides whether a message waits for the disk. `clock.rs` handles ticks and timeouts, and only `raft.rs`
-//! changes the role.
+//! Owns the term, the vote, the log, the membership and the outgoing messages. Owns the receiver's side of
+//! AppendEntries, Heartbeat and InstallSnapshot (Raft 5.3, 7). Decides whether a message waits for the disk.
+//! `votes.rs` handles votes, `clock.rs` handles ticks and timeouts, and only `raft.rs` changes the role.
 
 use ::core::mem::take;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use super::backlog::Backlog;
 use super::durability::{Durability, Vote};
+use super::patience::Patience;
 use super::read_index::Reads;
 use super::transfer::Transfers;
 use super::unapplied::Unapplied;
@@ -19,11 +20,10 @@ use crate::config::Config;
 use crate::entry::{Entries, Snapshot};
 use crate::error::{Halted, StartError};
 use crate::event::{Event, Observing};
-use crate::log::Log;
+use crate::log::{Log, Search};
 use crate::membership::Membership;
 use crate::message::{
-    AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, Message, RequestVote,
-    VoteResponse,
+    AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, Message,
 };
 use crate::ready::{NextReady, Origin, Ready};
 use crate::storage::{Storage, StorageError};
@@ -63,6 +63,10 @@ pub(crate) struct Core<S> {
     pub(crate) config: Config,
     pub(crate) log: Log<S>,
     pub(crate) membership: Membership,
+    /// Further memberships that a candidate or a new leader must respect. Usually there are none.
+    pub(super) backlog: Option<Box<Backlog>>,
+    /// The progress of the search for a backlog, until there is a leader.
+    pub(super) search: Option<Box<Search>>,
     /// The commit group of each member, and the known witnesses, if the embedder has reported any.
     pub(crate) traits: Option<Box<Traits>>,
     /// Membership changes, snapshots and reads that wait until the embedder has applied entries or
@@ -83,6 +87,7 @@ pub(crate) struct Core<S> {
     pub(crate) randomized_election_timeout: u32,
     /// Elections that timed out since this node heard from a leader. Each one changes the next timeout.
     pub(crate) failed_rounds: u32,
+    pub(super) patience: Patience,
     /// After a message from a leader, this node refuses its vote to candidates of lower priority for some
     /// time. This period ends when `election_elapsed` reaches this value.
     pub(super) priorities_count_until: u32,
@@ -129,6 +134,8 @@ impl<S: Storage> Core<S> {
             config,
             log,
             membership,
+            backlog: None,
+            search: None,
             traits: None,
             unapplied: Unapplied::default(),
             current_term: hard_state.current_term,
@@ -140,6 +147,7 @@ impl<S: Storage> Core<S> {
             election_elapsed: 0,
             randomized_election_timeout: 0,
             failed_rounds: 0,
+            patience: Patience::default(),
             priorities_count_until: 0,
             reads,
             transfers: Transfers::default(),
@@ -207,6 +215,8 @@ impl<S: Storage> Core<S> {
     /// the result of a leadership transfer, reports this result.
     pub(super) fn leader_found(&mut self, leader: NodeId) {
         let term = self.current_term;
+        self.search = None;
+        self.patience = Patience::default();
         self.forget_lost_leader(|_| true);
         self.tell(&Event::LeaderFound { leader, term });
         self.settle_transfer(leader);
@@ -234,7 +244,7 @@ impl<S: Storage> Core<S> {
 
     /// Queues a message that depends on the current term and vote, and on the log up to `log_through`. It is
     /// sent once all of these are durable.
-    fn send_once_durable(
+    pub(super) fn send_once_durable(
         &mut self,
         to: NodeId,
         term: Term,
@@ -250,149 +260,6 @@ impl<S: Storage> Core<S> {
             &mut ready.messages_after_persist
         };
         push_message(queue, to, from, term, body);
-    }
-
-    // --- Votes ---
-
-    /// Processes RequestVote in the current term (Figure 2).
-    pub(crate) fn on_request_vote(
-        &mut self,
-        from: NodeId,
-        request: &RequestVote,
-        leader: Option<NodeId>,
-    ) -> Result<(), StorageError> {
-        let free = self.voted_for == Some(from) || (self.voted_for.is_none() && leader.is_none());
-        let granted = free && self.would_elect(request, leader);
-        if granted {
-            self.voted_for = Some(from);
-            // Only a leader needs the result of this call. A leader has voted for itself, so it never
-            // grants a vote here.
-            self.restart_clock();
-        }
-        let answer = self.vote_response(granted)?;
-        let term = self.current_term;
-        self.send_once_durable(
-            from,
-            term,
-            || Body::RequestVoteResponse(answer),
-            LogIndex::ZERO,
-        );
-        Ok(())
-    }
-
-    /// Processes PreVote for the current term or a later one (Thesis 9.6). Changes no state, not even the
-    /// election timeout. Otherwise a node that asks again and again could keep this node from campaigning.
-    pub(crate) fn on_pre_vote(
-        &mut self,
-        from: NodeId,
-        term: Term,
-        request: &RequestVote,
-        leader: Option<NodeId>,
-    ) -> Result<(), StorageError> {
-        let free = term > self.current_term
-            || self.voted_for == Some(from)
-            || (self.voted_for.is_none() && leader.is_none());
-        let granted = free && self.would_elect(request, leader);
-        let answer = self.vote_response(granted)?;
-        // A granted pre-vote contains the requested term, and a refusal contains the voter's term.
-        let term = if granted { term } else { self.current_term };
-        self.send_once_durable(from, term, || Body::PreVoteResponse(answer), LogIndex::ZERO);
-        Ok(())
-    }
-
-    /// Returns whether this node would vote for a candidate, if it has not voted in the candidate's term. The
-    /// candidate's log must be at least as up-to-date as the log of this node (Raft 5.4.1).
-    ///
-    /// Two more rules can delay a vote, but not for a successor that the leader has chosen (Deviation D7):
-    ///
-    /// * If both logs are equal, the node refuses a candidate of lower priority for some time, because the
-    ///   node can campaign itself. Witnesses and nodes that hear from a leader do not campaign, so they
-    ///   ignore priorities. To replace a leader that has lost its quorum, their votes may be necessary.
-    /// * The node does not vote until every lease that it may have confirmed has expired.
-    fn would_elect(&self, request: &RequestVote, leader: Option<NodeId>) -> bool {
-        let own_last = self.log.last();
-        let has_live_leader =
-            leader.is_some() && self.election_elapsed < self.config.election_timeout_ticks;
-        let is_outranked = !self.config.witness
-            && request.last_log == own_last
-            && request.priority < self.config.priority
-            && self.priority_ticks_left() > 0
-            && !has_live_leader;
-        let is_barred = is_outranked || self.lease_ticks_left() > 0;
-        request.last_log >= own_last && (request.leadership_transfer || !is_barred)
-    }
-
-    fn vote_response(&self, granted: bool) -> Result<VoteResponse, StorageError> {
-        if granted {
-            return Ok(VoteResponse::Granted);
-        }
-        let commit = self.log.id_or_zero(self.log.commit_index())?;
-        Ok(VoteResponse::Refused { commit })
-    }
-
-    /// Answers a vote request from an earlier term, so that its sender learns the current term.
-    pub(crate) fn refuse_vote(
-        &mut self,
-        to: NodeId,
-        body: fn(VoteResponse) -> Body,
-    ) -> Result<(), StorageError> {
-        let answer = self.vote_response(false)?;
-        self.send_once_durable(to, self.current_term, || body(answer), LogIndex::ZERO);
-        Ok(())
-    }
-
-    /// Builds the request that this node sends as a candidate.
-    fn vote_request(&self, leadership_transfer: bool) -> Result<RequestVote, StorageError> {
-        Ok(RequestVote {
-            last_log: self.log.last(),
-            commit: self.log.id_or_zero(self.log.commit_index())?,
-            priority: self.config.priority,
-            leadership_transfer,
-        })
-    }
-
-    /// Asks every other voter for a pre-vote. The request depends on no write, so it is sent at once.
-    pub(crate) fn broadcast_pre_vote(&mut self) -> Result<(), StorageError> {
-        let body = Body::PreVote(self.vote_request(false)?);
-        let messages = self.to_voters(self.current_term.next(), body);
-        self.next_ready().withdraw_vote_requests();
-        self.next_ready().messages.extend(messages);
-        Ok(())
-    }
-
-    /// Asks every other voter for its vote. The request can be sent before the new term is durable.
-    ///
-    /// But the log that the request describes must already be durable. Otherwise, a crash could undo the new
-    /// term and the latest entries. The restarted node could then request votes in the same term with a
-    /// shorter log, and also count the votes for the longer one.
-    pub(crate) fn broadcast_request_vote(
-        &mut self,
-        leadership_transfer: bool,
-    ) -> Result<(), StorageError> {
-        let body = Body::RequestVote(self.vote_request(leadership_transfer)?);
-        let messages = self.to_voters(self.current_term, body);
-        self.next_ready().withdraw_vote_requests();
-        if self.log.last_index() <= self.durability.log() {
-            self.next_ready().messages.extend(messages);
-        } else {
-            self.next_ready().messages_after_persist.extend(messages);
-        }
-        Ok(())
-    }
-
-    fn to_voters(&self, term: Term, body: Body) -> Vec<Message> {
-        let from = self.id();
-        let mut voters = self.membership.voters();
-        voters.retain(|&to| to != from);
-        voters
-            .into_iter()
-            .map(|to| Message {
-                to,
-                from,
-                term,
-                body: body.clone(),
-            })
-            .collect()
     }
 
     // --- The receiver's side of replication ---

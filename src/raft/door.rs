@@ -97,7 +97,7 @@ fn check_envelope<S: Storage>(core: &Core<S>, message: &Message) -> Result<(), S
             field: "term",
         });
     }
-    if members_only && !core.membership.contains(from) {
+    if members_only && !core.knows(from) {
         return Err(StepError::NotAMember { from, kind });
     }
     Ok(())

@@ -53,7 +53,7 @@ impl<S: Storage> Raft<S> {
             }
             // A node that has broken its own rules must not send or store anything.
             self.check_invariants();
-            self.write(duties)?;
+            self.write::<false>(duties)?;
             let has_new_peers = self.core.has_unapplied() && self.apply(duties)?;
             if self.core.unapplied.has_reads() || self.core.next_ready.is_due() {
                 self.core.deliver_results(duties)?;
@@ -68,9 +68,13 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Persists all data that is due. Then does the work that depends on this write: restores a
-    /// snapshot, counts this node's own vote, and commits entries.
-    fn write(&mut self, duties: &mut (impl Duties<S> + ?Sized)) -> Result<(), StorageError> {
-        let Some(snapshot) = self.core.persist(duties)? else {
+    /// snapshot, counts this node's own vote, and commits entries. With `SYNC_COMMIT`, the commit index
+    /// needs an fsync too.
+    fn write<const SYNC_COMMIT: bool>(
+        &mut self,
+        duties: &mut (impl Duties<S> + ?Sized),
+    ) -> Result<(), StorageError> {
+        let Some(snapshot) = self.core.persist::<SYNC_COMMIT>(duties)? else {
             return Ok(());
         };
         if let Some(snapshot) = &snapshot {
@@ -152,6 +156,7 @@ impl<S: Storage> Raft<S> {
             .committed_entries;
         let has_changes = runs.iter().any(has_change);
         if has_changes {
+            self.persist_commit_of_changes(duties)?;
             self.apply_with_changes(duties)?;
         } else {
             let committed = Committed::new(runs);
@@ -162,6 +167,21 @@ impl<S: Storage> Raft<S> {
         let first_needed = self.needed_log_start();
         duties.keep_log_from(self.core.log.storage_mut(), first_needed);
         Ok(has_changes)
+    }
+
+    /// Makes the commit index durable, unless it already is for all changes that are due (Deviation D12).
+    #[cold]
+    fn persist_commit_of_changes(
+        &mut self,
+        duties: &mut (impl Duties<S> + ?Sized),
+    ) -> Result<(), StorageError> {
+        let durable_commit = self.core.durability.commit_index();
+        let mut entries = self.core.next_ready().committed_entries.iter().flatten();
+        if entries.any(|it| matches!(it.payload, Payload::Change(_)) && it.index() > durable_commit)
+        {
+            self.write::<true>(duties)?;
+        }
+        Ok(())
     }
 
     /// Applies entries with membership changes. Each call of [`Duties::apply`] contains at most one change,
@@ -226,17 +246,19 @@ impl<S: Storage> Core<S> {
     /// Sends the messages that depend on no write. Then persists all data that is due as one write, and
     /// sends the messages that depend on this write.
     ///
-    /// Returns `None` if there was nothing to write, or only a commit index. Otherwise returns
+    /// Returns `None` if there was nothing to write, or no fsync. Otherwise returns
     /// `Some(Some(snapshot))` if the write contained a snapshot, and `Some(None)` if it did not.
-    fn persist(
+    fn persist<const SYNC_COMMIT: bool>(
         &mut self,
         duties: &mut (impl Duties<S> + ?Sized),
     ) -> Result<Option<Option<Box<Snapshot>>>, StorageError> {
-        let (vote_changed, commit_changed) = (self.vote_is_news(), self.commit_is_news());
-        let hard_state = (vote_changed || commit_changed).then(|| self.hard_state_to_store());
+        let must_sync_hard_state = SYNC_COMMIT || self.vote_is_news();
+        let commit_changed = self.commit_is_news();
+        let hard_state =
+            (must_sync_hard_state || commit_changed).then(|| self.hard_state_to_store());
         let ready = self.next_ready.open(self.origin);
         send(duties, &mut ready.messages);
-        let must_sync = vote_changed || self.log.has_unpersisted();
+        let must_sync = must_sync_hard_state || self.log.has_unpersisted();
         let (mut snapshot, mut log_through) = (None, None);
         if must_sync || commit_changed {
             if let Some(hard_state) = hard_state {

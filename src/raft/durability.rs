@@ -46,6 +46,8 @@ pub(crate) struct Durability {
     vote: Vote,
     /// After a crash, the stored commit index is at least this value.
     commit_index: LogIndex,
+    /// The index of the last membership change that has waited for a durable commit index.
+    awaited_commit: LogIndex,
 }
 
 impl Durability {
@@ -58,6 +60,7 @@ impl Durability {
             log,
             vote,
             commit_index,
+            awaited_commit: LogIndex::ZERO,
         }
     }
 
@@ -74,6 +77,16 @@ impl Durability {
     /// Returns the durable commit index.
     pub(crate) const fn commit_index(&self) -> LogIndex {
         self.commit_index
+    }
+
+    /// Notes that the change at this index waits until the durable commit index reaches it.
+    pub(crate) const fn await_commit(&mut self, index: LogIndex) {
+        self.awaited_commit = index;
+    }
+
+    /// Returns whether a change waits for a durable commit index.
+    pub(crate) fn awaits_commit(&self) -> bool {
+        self.commit_index < self.awaited_commit
     }
 
     pub(crate) fn is_writing(&self) -> bool {

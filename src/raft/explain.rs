@@ -22,14 +22,14 @@ impl<S: Storage> Raft<S> {
             Role::PreCandidate(pre_candidate) => {
                 NoLeader::AsksForPreVotes(votes(&self.core, pre_candidate.tally()))
             }
-            Role::Candidate(candidate) if candidate.has_won(&self.core) => {
+            Role::Candidate(candidate) if candidate.awaits_disk(&self.core) => {
                 NoLeader::OwnVoteUnpersisted
             }
             Role::Candidate(candidate) => {
                 NoLeader::AsksForVotes(votes(&self.core, candidate.tally()))
             }
             Role::Follower(_) | Role::Leader(_) => match self.check_may_campaign() {
-                Ok(()) => NoLeader::WaitsForTimeout {
+                Ok(_) => NoLeader::WaitsForTimeout {
                     ticks: self
                         .core
                         .ticks_until_election()
@@ -56,7 +56,8 @@ impl<S: Storage> Raft<S> {
         let acknowledged = |voter| leader.acknowledged(core, voter);
         let needed = index.max(leader.term_start);
         let behind = leader.behind(core, needed);
-        Some(if core.membership.quorum_index(acknowledged) >= needed {
+        let has_quorum = core.membership.quorum_index(acknowledged) >= needed;
+        Some(if has_quorum && core.backlog.is_none() {
             NotCommitting::OneGroupOnly
         } else if index < leader.term_start {
             let term_start = leader.term_start;
@@ -173,7 +174,7 @@ impl Leader {
 
 fn votes<S: Storage>(core: &Core<S>, tally: &Tally) -> Votes {
     let mut votes = Votes::default();
-    for voter in core.membership.voters() {
+    for voter in core.electors() {
         match tally.vote(voter) {
             Some(true) => votes.granted.push(voter),
             Some(false) => votes.refused.push(voter),

@@ -37,6 +37,7 @@ impl Follower {
         if !core.election_is_due() {
             return Next::Stay;
         }
+        core.patience.time_out(core.current_term, &core.config);
         core.lose_leader(self.leader);
         Next::Campaign
     }

@@ -46,7 +46,7 @@ pub(crate) struct Leader {
     /// index by counting their acknowledgements (Raft 5.4.2).
     pub(super) term_start: LogIndex,
     /// The last index at which there may be a membership change in the log. The leader accepts a new change
-    /// only when this index is applied (Raft 6).
+    /// only when this index is committed and applied (Raft 6).
     pub(crate) pending_change: LogIndex,
     pub(super) transfer: Option<Box<Transfer>>,
     pub(super) rounds: Rounds,
@@ -132,8 +132,10 @@ impl Leader {
                 }
             }
             let has_quorum = self.check_quorum(core);
-            if core.config.check_quorum && !has_quorum {
+            let may_lead = has_quorum || !core.config.check_quorum;
+            if !core.patience.keeps_leading(may_lead, &core.config) {
                 let term = core.current_term;
+                core.patience.time_out(term, &core.config);
                 core.tell(&Event::QuorumLost { term });
                 return Ok(Next::StepDown);
             }
@@ -327,6 +329,7 @@ impl Leader {
         if index < self.term_start {
             return;
         }
+        let index = core.commit_limit().map_or(index, |limit| index.min(limit));
         core.log.commit_to(index);
         self.uncommitted.free_through(index);
     }

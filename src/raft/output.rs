@@ -65,16 +65,31 @@ impl<S: Storage> Core<S> {
     /// If the node waits for a snapshot with the members of its group, returns zero, so that the embedder
     /// receives no entries. The entries could contain membership changes, which cannot be applied to an
     /// unknown membership.
+    ///
+    /// A membership change waits until its commit is durable (Deviation D12).
     fn may_apply(&self) -> LogIndex {
         if self.awaits_membership() {
             return LogIndex::ZERO;
         }
+        if self.durability.awaits_commit() || self.awaits_term() {
+            return self.durability.commit_index();
+        }
         self.durability.log() + self.config.max_apply_unpersisted_entries
+    }
+
+    /// Returns whether the next entry to apply waits until the current term is durable. After a restart, an
+    /// applied entry in the log counts as committed, so the node must still have the term of that commit
+    /// (Deviation D13). An entry of the current term need not wait, because no disk has it without its term.
+    fn awaits_term(&self) -> bool {
+        self.durability.vote().0 < self.current_term
+            && self.log.term_in_memory(self.log.applying().next()) != Some(self.current_term)
     }
 
     /// Adds the next entries to apply to `ready`. Removes the durable ones among them from the memory of
     /// the log. But entries from index `needed_from` on stay in this memory, because peers may still
     /// need them.
+    ///
+    /// Stops before a membership change whose commit is not durable, and requests an fsync.
     fn take_unapplied(
         &mut self,
         ready: &mut Ready,
@@ -84,14 +99,19 @@ impl<S: Storage> Core<S> {
         let may_apply = self.may_apply();
         let unneeded = self.durability.log().min(needed_from.previous());
         let committed = &mut ready.committed_entries;
-        let taken = self
+        let mut taken = self
             .log
             .take_unapplied(may_apply, unneeded, max_bytes, committed)?;
+        let durable_commit = self.durability.commit_index();
+        if let Some(change) = self.unapplied.note_changes(committed, durable_commit) {
+            taken = self.log.put_back(change, committed);
+            self.durability.await_commit(change);
+            ready.must_sync = true;
+        }
         if let Some((last, bytes)) = taken {
             self.log.await_applied(last, bytes);
             ready.applies_to = Some(last);
         }
-        self.unapplied.note_changes(committed);
         Ok(())
     }
 
@@ -108,14 +128,14 @@ impl<S: Storage> Core<S> {
         }
         let log_through = self.log.take_unpersisted(&mut ready.entries);
 
-        let vote_changed = self.vote_is_news();
+        let must_sync_hard_state = ready.must_sync || self.vote_is_news();
         let commit_changed = self.commit_is_news();
-        if vote_changed || commit_changed {
+        if must_sync_hard_state || commit_changed {
             let hard_state = self.hard_state_to_store();
             self.handed_out = hard_state.without_mark();
             ready.hard_state = Some(hard_state);
         }
-        if vote_changed || snapshot_index.is_some() || log_through.is_some() {
+        if must_sync_hard_state || snapshot_index.is_some() || log_through.is_some() {
             ready.must_sync = true;
             let log_through = log_through.max(snapshot_index).unwrap_or_default();
             let commit_index = self.handed_out.commit_index;

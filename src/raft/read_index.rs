@@ -444,7 +444,9 @@ impl Leader {
         let Some(mut lease) = self.rounds.lease.take() else {
             return;
         };
-        let confirmed = |&(number, _): &(u64, u64)| self.is_confirmed(core, number);
+        // The quorums of a leader with a backlog may be outdated.
+        let confirmed =
+            |&(number, _): &(u64, u64)| core.backlog.is_none() && self.is_confirmed(core, number);
         while let Some((_, sent)) = pop_front_if(&mut lease.sent, confirmed) {
             lease.acknowledged = Some(sent);
         }

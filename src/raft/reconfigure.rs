@@ -52,8 +52,13 @@ impl<S: Storage> Raft<S> {
         let is_voter = self.core.membership.is_voter(self.core.id());
         let next = match &mut self.role {
             Role::Leader(leader) => leader.membership_changed(&mut self.core)?,
-            // A node without a vote must end its campaign (Thesis 4.2.2, Deviation D6).
-            Role::PreCandidate(_) | Role::Candidate(_) if !is_voter => Next::StepDown,
+            // A node without a vote must end its campaign (Thesis 4.2.2, Deviation D6). A backlog is valid only
+            // for the membership with which the campaign began.
+            Role::PreCandidate(_) | Role::Candidate(_)
+                if !is_voter || self.core.backlog.is_some() =>
+            {
+                Next::StepDown
+            }
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => Next::Stay,
         };
         self.go(next)?;
@@ -96,8 +101,10 @@ impl Leader {
         Ok(())
     }
 
+    /// After a restart, the state machine can be ahead of the commit index. The next change must also wait for
+    /// that index, because the peers learn only from it that they must apply the previous change.
     pub(super) fn change_is_pending<S: Storage>(&self, core: &Core<S>) -> bool {
-        self.pending_change > core.log.last_applied()
+        self.pending_change > core.log.last_applied().min(core.log.commit_index())
     }
 
     /// Proposes to leave the joint configuration, if the group is in one that the leader must leave

@@ -53,16 +53,21 @@ struct Waiting {
 
 impl Unapplied {
     /// Notes the membership changes among these entries, which the embedder is about to receive. Each change
-    /// then waits for its call of `apply_conf_change`.
+    /// then waits for its call of `apply_conf_change`. Stops at the first change after `limit`, and returns
+    /// its index.
     #[inline]
-    pub(super) fn note_changes(&mut self, runs: &[Entries]) {
+    pub(super) fn note_changes(&mut self, runs: &[Entries], limit: LogIndex) -> Option<LogIndex> {
         for run in runs {
             for entry in &**run {
                 if let Payload::Change(change) = &entry.payload {
+                    if entry.index() > limit {
+                        return Some(entry.index());
+                    }
                     self.await_call(entry.index(), change);
                 }
             }
         }
+        None
     }
 
     fn await_call(&mut self, index: LogIndex, change: &Arc<MembershipChange>) {

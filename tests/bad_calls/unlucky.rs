@@ -65,6 +65,9 @@ fn leader_with_its_removal_committed() -> Node {
     node.propose("", "behind").expect("it leads");
     node.step(accepted(2, 3, 5)).expect("an acknowledgement");
     assert_eq!(node.commit_index(), LogIndex(5));
+    let mut commit = node.ready().expect("sound").expect("the commit index");
+    fulfil(&mut node, &mut commit);
+    node.advance(commit).expect("its own");
     node
 }
 

@@ -274,6 +274,14 @@ pub(crate) fn take(node: &mut Node) -> Box<Ready> {
     node.ready().unwrap().expect("there is something to do")
 }
 
+/// Makes the commit of a membership change durable, and hands out the `Ready` with the change.
+pub(crate) fn take_change(node: &mut Node) -> Box<Ready> {
+    let commit = take(node);
+    assert!(commit.must_sync && commit.committed_entries.is_empty());
+    persist(node, &commit);
+    take(node)
+}
+
 fn apply(node: &mut Node, entry: &Entry) {
     if let Payload::Change(change) = &entry.payload {
         let conf_state = node.apply_conf_change(change).unwrap();

@@ -5,6 +5,7 @@
 
 mod acknowledgements;
 mod overtaken;
+mod slow_disks;
 mod votes;
 
 use almadia::{Message, MessageKind};

@@ -127,27 +127,23 @@ fn b01_term_and_vote_are_one_write() {
     assert_ne!(answer.body, granted());
 }
 
-/// B02: RequestVote may leave beside the write of the term it carries, because the candidate's own
-/// vote counts only when durable, so a candidate that forgets it has not won by it.
+/// B02: RequestVote waits for its term, so a candidate that forgets the term has asked for no vote in it.
 #[test]
-fn b02_request_vote_leaves_at_once_and_the_own_vote_counts_later() {
+fn b02_request_vote_waits_for_its_term() {
     let mut node = follower(1, 3, &[]);
     node.campaign().unwrap();
     let ready = take(&mut node);
-    assert_eq!(kinds(&ready.messages), [MessageKind::RequestVote; 2]);
-    assert!(ready.messages_after_persist.is_empty());
-    assert!(ready.must_sync);
-
-    // One vote of three and the own one, which is not durable.
-    node.step(message(2, 1, 1, granted())).unwrap();
-    assert_eq!(node.role(), RoleKind::Candidate);
-    // The node may crash now and vote for another, who wins by that: nobody has led before.
-    let mut restarted = crashed(&node);
+    assert!(ready.messages.is_empty() && ready.must_sync);
+    let waiting = kinds(&ready.messages_after_persist);
+    assert_eq!(waiting, [MessageKind::RequestVote; 2]);
     assert_eq!(
-        tell(&mut restarted, 3, 1, request_vote((0, 0))).messages[0].body,
-        granted()
+        node.why_no_leader(),
+        Some(almadia::NoLeader::OwnVoteUnpersisted)
     );
 
+    // A vote can arrive before the embedder has reported the write.
+    node.step(message(2, 1, 1, granted())).unwrap();
+    assert_eq!(node.role(), RoleKind::Candidate);
     persist(&mut node, &ready);
     assert_eq!(node.role(), RoleKind::Leader);
 }
@@ -165,15 +161,7 @@ fn b02_request_vote_waits_for_the_log_that_it_names() {
     assert!(ready.messages.is_empty());
     let waiting = kinds(&ready.messages_after_persist);
     assert_eq!(waiting, [MessageKind::RequestVote; 2]);
-    persist(&mut node, &entries);
-    persist(&mut node, &ready);
-
-    // With the log on the disk, the next one leaves at once.
-    node.campaign().unwrap();
-    assert_eq!(
-        kinds(&take(&mut node).messages),
-        [MessageKind::RequestVote; 2]
-    );
+    assert!(entries.must_sync && entries.number < ready.number);
 }
 
 /// A disk that takes longer than the election timeout does not keep a node from leading.

@@ -288,7 +288,7 @@ fn b65_e37_a_removed_leader_hands_over_when_the_change_is_applied() {
     settle(&mut node);
     assert_eq!(node.role(), RoleKind::Leader);
     node.step(message(3, 1, 2, accepted(3))).unwrap();
-    let ready = take(&mut node);
+    let ready = take_change(&mut node);
     assert_eq!(node.role(), RoleKind::Leader, "committed and not applied");
     apply_all(&mut node, &ready);
     assert_eq!(node.role(), RoleKind::Follower);
@@ -312,18 +312,20 @@ fn e44_b59_a_smaller_quorum_commits_at_once_and_without_the_removed_leader() {
             tell(&mut node, peer, 2, accepted(2));
         }
         node.propose_conf_change("", remove(1)).unwrap();
-        let first = take(&mut node);
+        settle(&mut node);
+        for peer in [2, 3] {
+            node.step(message(peer, 1, 2, accepted(3))).unwrap();
+        }
+        let ready = take_change(&mut node);
         propose(&mut node, "behind");
-        let second = take(&mut node);
-        persist(&mut node, &first);
+        let behind = take(&mut node);
         if committed == 3 {
-            persist(&mut node, &second);
+            persist(&mut node, &behind);
         }
         for (peer, last) in [(2, 4), (3, on_three)] {
             node.step(message(peer, 1, 2, accepted(last))).unwrap();
         }
         assert_eq!(node.commit_index(), index(3), "three of four have it");
-        let ready = take(&mut node);
         apply_all(&mut node, &ready);
         assert_eq!(node.commit_index(), index(committed));
         assert_eq!(node.role(), RoleKind::Follower, "node 2 has everything");
@@ -427,7 +429,7 @@ fn b63_e36_the_joint_configuration_is_left_after_a_failed_transfer() {
     let ready = take(&mut node);
     persist(&mut node, &ready);
     node.step(message(2, 1, 2, accepted(3))).unwrap();
-    let ready = take(&mut node);
+    let ready = take_change(&mut node);
     node.apply_conf_change(&change).unwrap();
     node.advance(ready).unwrap();
     assert!(node.membership().is_joint());

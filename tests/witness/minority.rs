@@ -152,7 +152,7 @@ fn a_leader_may_leave_before_a_witness_is_known() {
     for answer in answers {
         network.node(1).step(answer).unwrap();
     }
-    let ready = take(network.node(1));
+    let ready = take_change(network.node(1));
     assert_eq!(ready.committed_entries.iter().flatten().count(), 1);
     persist(network.node(1), &ready);
     network.node(1).set_witness(id(3), true);

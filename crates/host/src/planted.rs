@@ -84,7 +84,6 @@ pub(crate) enum Fault {
     CutUnsteady,
     SnapshotReplicas,
     RemovalUnconfirmed,
-    RemovalUnstored,
     RemovedEarly,
     ClosedIgnored,
     GroupsUnlisted,

@@ -3,7 +3,7 @@
 //! Owns the comparison of the logs of different nodes. Must not know how a run loop receives the
 //! output.
 
-use almadia::{Entries, Entry, LogIndex, RoleKind, Snapshot, Term};
+use almadia::{Entries, Entry, LogIndex, Payload, RoleKind, Snapshot, Term};
 
 use super::{Checked, Checker, Known, witnesses};
 use crate::digest::Digest;
@@ -123,6 +123,7 @@ impl Checker {
         self.entries[position].push(Known {
             term: entry.id.term,
             digest,
+            is_change: matches!(entry.payload, Payload::Change(_)),
             previous: previous.term,
         });
         Ok(())

@@ -102,8 +102,11 @@ pub(crate) fn is_covered(durable: &impl Storage, hard_state: HardState, message:
         }
         Body::RequestVoteResponse(VoteResponse::Refused { .. })
         | Body::PreVoteResponse(VoteResponse::Refused { .. }) => current_term >= message.term,
-        // The message depends on the log that it names.
-        Body::RequestVote(request) => is_later || last_of(durable) >= request.last_log,
+        // The sender must never campaign in this term again, nor lose the log that the message names.
+        Body::RequestVote(request) => {
+            let has_voted = current_term == message.term && voted_for == Some(message.from);
+            is_later || (has_voted && last_of(durable) >= request.last_log)
+        }
         // A granted pre-vote is for a future term, and promises nothing.
         Body::PreVoteResponse(VoteResponse::Granted)
         | Body::PreVote(_)

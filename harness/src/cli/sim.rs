@@ -71,7 +71,8 @@ fn known() -> impl Iterator<Item = Profile> {
         .chain(Profile::unrepaired())
         .chain(Profile::with_witness())
         .chain(Profile::replaying())
-        .chain(Profile::steered());
+        .chain(Profile::steered())
+        .chain(Profile::hurried());
     #[cfg(feature = "raft-rs")]
     let all = all.chain(Profile::mixed()).chain(Profile::calibration());
     all

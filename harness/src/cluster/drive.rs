@@ -35,11 +35,13 @@ impl<E: Embedder> Cluster<E> {
     /// single ticks would have the same effect.
     pub(crate) fn tick_many_at(&mut self, at: usize, ticks: u32) {
         self.apply_late_changes(at);
+        let voting = self.checker.voting(&self.hosts[at]);
         let host = &mut self.hosts[at];
         let Some(node) = host.node.as_mut() else {
             return;
         };
         let (result, is_same) = node.tick_many(ticks, || host.tap.forget());
+        self.check(self.checker.check_still_voting(&self.hosts[at], voting));
         self.observe(at);
         self.expect(at, "tick_many", result);
         if !is_same {
@@ -75,7 +77,13 @@ impl<E: Embedder> Cluster<E> {
 
     pub(crate) fn tick_at(&mut self, at: usize) {
         self.apply_late_changes(at);
+        // An instant call also completes the write.
+        let voting = self
+            .checker
+            .voting(&self.hosts[at])
+            .filter(|_| !self.is_instant);
         let result = self.call(at, Node::tick);
+        self.check(self.checker.check_still_voting(&self.hosts[at], voting));
         self.expect(at, "tick", result.unwrap_or(Ok(())));
     }
 
@@ -489,6 +497,7 @@ impl<E: Embedder> Cluster<E> {
         entry: &Entry,
         conf_state: Option<ConfState>,
     ) {
+        self.check(self.checker.check_apply_rule(&self.hosts[at], entry));
         let host = &mut self.hosts[at];
         host.machine.apply(entry, conf_state);
         self.stats.applied += 1;

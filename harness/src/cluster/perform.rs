@@ -2,12 +2,11 @@
 //!
 //! Owns the meaning of every [`Action`]. Must not decide when an action happens.
 
-use almadia::{HardState, NodeId, Term};
+use almadia::{HardState, NodeId, Storage};
 
 use super::Cluster;
 use crate::action::{Action, MachineAction, Request};
 use crate::embedder::{Embedder, Store};
-use crate::host::Host;
 use crate::node::{Kind, Node};
 use crate::trace::What;
 use crate::unreliable::Answers;
@@ -95,6 +94,7 @@ impl<E: Embedder> Cluster<E> {
                 }
             }
             MachineAction::Omit(duty) => self.omit_at(at, duty),
+            MachineAction::LoseCommit => self.lose_commit_at(at),
             MachineAction::LoseDisk => self.lose_disk_at(at),
             MachineAction::Answer(answers) => self.answer_at(at, answers),
             MachineAction::AllowUnpersisted(allowed) => {
@@ -130,20 +130,10 @@ impl<E: Embedder> Cluster<E> {
         self.start(at);
     }
 
-    /// Sets which kind of node a stopped machine starts next: almadia or raft-rs. If the machine used
-    /// almadia before, first raises its stored term (see `raise_term_at`). The new node then rejects all
-    /// leaders of lower terms, until the other nodes have learned the higher term. If they can never learn
-    /// it (see `is_heard_at`), this method changes nothing.
+    /// Sets which kind of node a stopped machine starts next: almadia or raft-rs.
     fn install_at(&mut self, at: usize, kind: Kind) {
-        let before = self.hosts[at].kind;
-        if self.hosts[at].node.is_some() || before == kind {
+        if self.hosts[at].node.is_some() || self.hosts[at].kind == kind {
             return;
-        }
-        if before == Kind::Almadia {
-            if !self.is_heard_at(at) {
-                return;
-            }
-            self.raise_term_at(at);
         }
         self.hosts[at].kind = kind;
         self.stats.mixed.installed.count(kind);
@@ -156,42 +146,17 @@ impl<E: Embedder> Cluster<E> {
         });
     }
 
-    /// Returns whether the other nodes will learn the term of the given node if it is higher than theirs.
-    ///
-    /// A voter sends its term to the other nodes when it becomes a candidate. A node without a vote never
-    /// becomes a candidate. It can send its term only when it answers a leader of an earlier term. It does
-    /// so only if pre-vote or check-quorum is enabled. Otherwise, the other nodes never learn its term.
-    fn is_heard_at(&self, at: usize) -> bool {
-        let Host {
-            id, settings, disk, ..
-        } = &self.hosts[at];
-        let state = disk.machine.conf_state();
-        let has_vote = state.voters.contains(id) || state.voters_outgoing.contains(id);
-        has_vote || settings.pre_vote || settings.check_quorum
-    }
-
-    /// Raises the term of a stopped node of almadia above all terms in which it can have requested votes.
-    ///
-    /// An almadia node requests votes while its new term is still being written. If it crashes during this
-    /// write, it can forget the term, but the votes can still arrive. A raft-rs node on the same disk could
-    /// then become a candidate in the same term, and count these votes for itself. With these votes, it
-    /// could become the leader before its own vote is durable.
-    fn raise_term_at(&mut self, at: usize) {
-        /// The new term is the highest known term in the cluster plus this number. Nodes can forget terms in
-        /// crashes, but never as many as this.
-        const MORE: u64 = 1_000_000;
-        let terms = self.hosts.iter().map(|host| {
-            let running = host.node.as_ref().map(Node::current_term);
-            let durable = host.disk.durable.hard_state().current_term;
-            running.map_or(durable, |term| term.max(durable))
-        });
-        let highest = terms.max().unwrap_or_default();
-        let durable = &mut self.hosts[at].disk.durable;
-        durable.set_hard_state(HardState {
-            current_term: Term(highest.0 + MORE),
-            voted_for: None,
-            ..durable.hard_state()
-        });
+    /// Lowers the commit index on the disk of a stopped machine to the beginning of its log.
+    fn lose_commit_at(&mut self, at: usize) {
+        let host = &mut self.hosts[at];
+        let durable = &mut host.disk.durable;
+        if let (None, false, Ok(first)) = (&host.node, host.is_witness, durable.first_index()) {
+            self.checker.has_lost_commits = true;
+            durable.set_hard_state(HardState {
+                commit_index: first.previous(),
+                ..durable.hard_state()
+            });
+        }
     }
 
     /// Sets whether the node's storage returns correct results, delays them, or fails.

@@ -58,11 +58,6 @@ impl History {
                 Effect::AnswersAtOnce(index) => {
                     check_read(machine.id, index, self.last_committed())?;
                 }
-                Effect::Contradicts {
-                    term,
-                    entry,
-                    ref error,
-                } => self.check_contradiction(machine, term, entry, error)?,
                 Effect::Drops(read) => self.reads.retain(|&(number, ..)| number != read),
                 Effect::Forgets => self.reads.retain(|&(_, asker, _)| asker != machine.id),
             }
@@ -142,30 +137,6 @@ impl History {
             }
         }
         Ok(())
-    }
-
-    /// Checks whether a node was right to reject a leader's message because an entry in it conflicts with a
-    /// committed entry. This is right only if the committed entry was first committed by a leader of a later
-    /// term. The sender was then already deposed. Normally, a node knows the later term, and ignores the
-    /// sender. But after a crash, the node can have forgotten the later term.
-    fn check_contradiction(
-        &self,
-        machine: &Machine,
-        term: Term,
-        entry: LogId,
-        error: &str,
-    ) -> Checked {
-        let is_deposed = self.committed.iter().any(|&(committed, by)| {
-            committed.id.index == entry.index && committed.id != entry && by > term
-        });
-        if is_deposed {
-            return Ok(());
-        }
-        Err(ViolationKind::MessageRefused {
-            node: machine.id,
-            message: format!("entry {entry} of term {term}"),
-            error: error.into(),
-        })
     }
 
     /// Checks State Machine Safety: a machine's committed entries must equal the entries that leaders have

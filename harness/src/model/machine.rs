@@ -73,16 +73,6 @@ pub(super) enum Effect {
     Drops(u8),
     /// All pending reads of this machine are lost, because it crashed.
     Forgets,
-    /// The node rejected a message of a leader, because the leader's entry conflicts with a committed
-    /// entry.
-    Contradicts {
-        /// The leader's term.
-        term: Term,
-        /// The leader's entry.
-        entry: LogId,
-        /// The error message.
-        error: String,
-    },
 }
 
 /// An entry of a log: its id, and a hash of its content.
@@ -90,6 +80,7 @@ pub(super) enum Effect {
 pub(super) struct Place {
     pub(super) id: LogId,
     pub(super) digest: u64,
+    is_change: bool,
 }
 
 impl Place {
@@ -97,6 +88,7 @@ impl Place {
         Self {
             id: entry.id,
             digest: Digest::of(entry),
+            is_change: matches!(entry.payload, almadia::Payload::Change(_)),
         }
     }
 }

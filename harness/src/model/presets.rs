@@ -46,6 +46,8 @@ pub fn presets() -> Vec<Preset> {
         leases_restarts(),
         witness(),
         witness_changes(),
+        two_changes(),
+        two_changes_unpersisted(),
     ]
 }
 
@@ -347,6 +349,47 @@ fn membership_later() -> Preset {
             &[DiskKind::Immediate; 3],
         )
     }
+}
+
+fn two_changes() -> Preset {
+    let changes = [
+        MemberChange::AddVoter(node(3)),
+        MemberChange::Remove(node(1)),
+    ];
+    Preset {
+        configure: quiet,
+        conf_state: ConfState::of_voters([1, 2].map(node)),
+        opening: vec![
+            Opening::Campaign(node(1)),
+            Opening::Settle(vec![node(1), node(2)]),
+        ],
+        changes: changes.map(|it| MembershipChange::of([it])).into(),
+        bounds: Bounds {
+            max_term: 3,
+            campaigns: 2,
+            changes: 2,
+            crashes: 1,
+            ..Bounds::default()
+        },
+        ..Preset::new(
+            "two-changes",
+            "One of two voters is replaced in two steps. Any node crashes, and any node campaigns.",
+            &[DiskKind::Immediate; 3],
+        )
+    }
+}
+
+fn two_changes_unpersisted() -> Preset {
+    let mut preset = two_changes();
+    preset.name = "two-changes-unpersisted";
+    preset.about =
+        "The same changes. The first leader has a slow disk, applies entries early, and crashes.";
+    preset.configure = |builder| quiet(builder).max_apply_unpersisted_entries(10);
+    preset.machines[0].1 = DiskKind::Delayed;
+    preset.crashing = vec![node(1)];
+    preset.bounds.max_term = 2;
+    preset.bounds.campaigns = 1;
+    preset
 }
 
 fn reads() -> Preset {

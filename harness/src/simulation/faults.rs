@@ -89,6 +89,25 @@ impl<E: Embedder> Simulation<'_, E> {
         let kept = self.dice.position(pending + 1);
         let synced = self.dice.chance(500);
         self.act(MachineAction::Crash { kept, synced }.at(self.id(at)));
+        if self.profile.loses_commits() {
+            self.act(MachineAction::LoseCommit.at(self.id(at)));
+        }
+        if self.profile.keeps_messages() {
+            self.keep_messages_of(self.id(at));
+        }
+    }
+
+    /// Delays the messages of a machine that has crashed, so that most of them arrive after its restart.
+    fn keep_messages_of(&mut self, id: u64) {
+        /// The longest delay in steps. It is long enough for several elections and changes.
+        const LONGEST: u64 = 120;
+        for position in (0..self.cluster.network.len()).rev() {
+            let place = self.cluster.network.place(position);
+            if let Some(place) = place.filter(|it| it.from == id || it.to == id) {
+                let steps = 1 + self.dice.below(LONGEST);
+                self.act(Action::Delay(place, steps));
+            }
+        }
     }
 
     /// Makes storages delay their results or fail, or makes them work correctly again.

@@ -16,7 +16,7 @@ pub enum Clause {
     EmptyLog,
     /// Reads reflect all acknowledged writes.
     ReflectsWrites,
-    /// All data that a node can read when it starts is durable, except the commit index.
+    /// All data that a node can read when it starts is durable, also the commit index.
     DurableAtStart,
     /// Only the embedder changes the stored data.
     OnlyTheEmbedder,
@@ -138,7 +138,7 @@ impl Clause {
             Self::EmptyLog => "An empty log has last_index == first_index - 1.",
             Self::ReflectsWrites => "An answer reflects every write that was acknowledged",
             Self::DurableAtStart => {
-                "All data returned at startup is durable, except the commit index."
+                "All data returned at startup is durable, also the commit index."
             }
             Self::OnlyTheEmbedder => "Only the embedder changes the storage.",
             Self::Replaces => "they replace the existing entries from the first new index on",

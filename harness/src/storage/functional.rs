@@ -185,11 +185,17 @@ impl<S: Subject> Script<'_, S> {
         })
     }
 
-    /// Makes the commit index `index` durable. Also increases the term, because a new commit index by itself
-    /// does not cause an fsync.
+    /// Makes the commit index `index` durable, as a node does before it applies a membership change.
     fn commit(&mut self, index: u64) -> Done {
-        let term = self.session.model.hard_state.current_term.0 + 1;
-        self.hard_state(term, None, index)
+        let commit_index = LogIndex(index);
+        self.write(Write {
+            hard_state: Some(HardState {
+                commit_index,
+                ..self.session.model.hard_state
+            }),
+            must_sync: true,
+            ..Write::default()
+        })
     }
 
     /// Saves a snapshot whose last entry has this term and index.

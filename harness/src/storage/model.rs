@@ -156,11 +156,9 @@ impl Model {
         self.compacted = self.compacted.max(through);
     }
 
-    /// Returns whether the two models are equal. Ignores differences in the commit index and in
-    /// compacted entries.
-    pub(super) fn is_same_but_for_commit(&self, other: &Self) -> bool {
+    /// Returns whether the two models are equal. Ignores differences in compacted entries.
+    pub(super) fn is_same_but_for_compaction(&self, other: &Self) -> bool {
         let mut other = other.clone();
-        other.hard_state.commit_index = self.hard_state.commit_index;
         other.compacted = self.compacted;
         *self == other
     }

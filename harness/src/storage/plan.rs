@@ -296,6 +296,8 @@ impl Choice {
         hard_state.commit_index = hard_state.commit_index + 1 + self.dice.below(uncommitted);
         (uncommitted > 0).then(|| Write {
             hard_state: Some(hard_state),
+            // The commit of a membership change needs an fsync.
+            must_sync: self.dice.chance(300),
             ..Write::default()
         })
     }

@@ -177,13 +177,13 @@ impl<'a, S: Subject> Session<'a, S> {
     }
 
     /// Determines which of the allowed states the store has after it was opened. From now on, this state
-    /// counts as durable, except for the commit index.
+    /// counts as durable.
     fn recognize(&mut self) -> Result<(), Mismatch> {
         let found = self.find(&self.candidates)?;
         self.candidates.truncate(found + 1);
         self.model = self.candidates[found].clone();
         self.candidates
-            .retain(|it| it.is_same_but_for_commit(&self.model));
+            .retain(|it| it.is_same_but_for_compaction(&self.model));
         self.least_first = LogIndex::ZERO;
         self.is_exact = false;
         Ok(())

@@ -36,6 +36,10 @@ pub(crate) enum Bug {
     LosesChangeForms,
     // What it leaves to a crash.
     TwoRecordsForOneWrite,
+    CommitAfterEntries,
+    CommitOnlyInMemory,
+    NoSyncOfCommit,
+    NoSyncOfCommitAtOpening,
     NoSync,
     SyncsFirstOfManyOnly,
     NoChecksum,
@@ -115,6 +119,7 @@ impl<F: Files> FileStore<F> {
     /// makes sure that all which was read is durable.
     fn replay(&mut self) -> Result<(), StoreError> {
         let size = self.file.size_bytes()?;
+        let mut ends_with_commit = false;
         loop {
             let body = match self.read_record(size) {
                 Err(_) if self.bug == Bug::ReadErrorEndsTheLog => break,
@@ -125,6 +130,7 @@ impl<F: Files> FileStore<F> {
                 break;
             };
             let start = self.end + HEADER_BYTES as u64;
+            ends_with_commit = items.iter().all(|it| self.is_only_commit(&it.0));
             for (item, offset, length) in items {
                 self.apply(&item, start + offset as u64, length);
             }
@@ -138,7 +144,8 @@ impl<F: Files> FileStore<F> {
         if self.bug == Bug::OpensInPlace {
             self.rewrite()?;
         }
-        if self.bug != Bug::NoSyncAtOpening {
+        let skips = self.bug == Bug::NoSyncOfCommitAtOpening && ends_with_commit;
+        if self.bug != Bug::NoSyncAtOpening && !skips {
             self.sync()?;
             self.files.sync_directory()?;
         }
@@ -294,6 +301,11 @@ impl<F: Files> FileStore<F> {
         Ok(())
     }
 
+    fn is_only_commit(&self, item: &Item) -> bool {
+        let vote = |it: &HardState| (it.current_term, it.voted_for);
+        matches!(item, Item::HardState(state) if vote(state) == vote(&self.hard_state))
+    }
+
     /// What one write adds to the file.
     fn items(&self, write: &Write) -> Vec<Item> {
         let mut items: Vec<Item> = write
@@ -347,6 +359,27 @@ impl<F: Files> FileStore<F> {
         let items = self.items(write);
         if items.is_empty() {
             return Ok(());
+        }
+        match (self.bug, write.hard_state) {
+            (Bug::CommitAfterEntries, Some(state))
+                if !write.entries.is_empty() && write.snapshot.is_none() =>
+            {
+                let commit_index = self.hard_state.commit_index;
+                let hard_state = Some(HardState {
+                    commit_index,
+                    ..state
+                });
+                self.append(&self.items(&Write {
+                    hard_state,
+                    ..write.clone()
+                }))?;
+                return self.append(&[Item::HardState(state)]);
+            }
+            (Bug::CommitOnlyInMemory, Some(state)) if !write.must_sync => {
+                self.hard_state = state;
+                return Ok(());
+            }
+            _ => {}
         }
         if self.bug == Bug::TwoRecordsForOneWrite && items.len() > 1 {
             let (first, rest) = items.split_at(items.len() - 1);
@@ -472,8 +505,10 @@ impl<F: Files + Place> Subject for FileSubject<F> {
     }
 
     fn write(&self, store: &mut FileStore<F>, write: &Write) -> Result<(), StoreError> {
+        let skips = self.bug == Bug::NoSyncOfCommit
+            && store.items(write).iter().all(|it| store.is_only_commit(it));
         store.write(write)?;
-        if write.must_sync && self.bug != Bug::NoSync {
+        if write.must_sync && self.bug != Bug::NoSync && !skips {
             store.sync()?;
         }
         Ok(())

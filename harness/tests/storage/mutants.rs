@@ -196,6 +196,28 @@ fn wrong_after_a_crash() {
 }
 
 #[test]
+fn a_commit_index_that_falls_behind() {
+    let opening = ["power_loss_after_opening"];
+    for (cases, clause, bug) in [
+        (&CRASHES[..], Clause::Atomic, Bug::CommitAfterEntries),
+        (&CRASHES, Clause::MustSync, Bug::NoSyncOfCommit),
+        (
+            &opening,
+            Clause::DurableAtStart,
+            Bug::NoSyncOfCommitAtOpening,
+        ),
+    ] {
+        let subject = FileSubject::<SimDisk>::with(bug);
+        is_among(Suite::new().crashes(&subject), cases, clause, bug);
+    }
+    is_found_by(
+        "commit_without_fsync",
+        Clause::MustSync,
+        Bug::CommitOnlyInMemory,
+    );
+}
+
+#[test]
 fn wrong_after_an_error() {
     let reads = "read_errors_of_the_place";
     error_is_found_by(reads, Clause::Fails, Bug::ReadErrorIsCompacted);

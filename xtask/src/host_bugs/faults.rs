@@ -82,7 +82,6 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     // A member leaves only when no group needs it.
     ("snapshot-replicas", "a snapshot has the first replicas, and not the present ones", Runs(GROUPS, 0)),
     ("removal-unconfirmed", "a host reports its own removal before the others know it", Test("a_host_reports_its_own_removal_only_after_the_confirmation")),
-    ("removal-unstored", "a leader confirms a removal that it would forget in a crash", Scenario("a_removed_host_stays_while_it_is_needed")),
     ("removed-early", "a host counts as removed although a group needs it", Scenario("a_removal_waits_for_closed_groups")),
     ("closed-ignored", "a member is removed although a closed group needs it", Scenario("a_removal_waits_for_closed_groups")),
     ("groups-unlisted", "a restarted host does not list the groups in its directory", Test("a_restarted_host_lists_the_groups_in_its_directory")),

@@ -94,8 +94,8 @@ pub struct Group<F: Files = Directory> {
     members: Arc<Members>,
     /// The replicas that have ever been members of this group, including removed ones.
     past: Arc<Members>,
-    /// The number of the last `Ready` that has committed a membership change, until its commit index is durable.
-    unstored_change: Option<u64>,
+    /// The number of the last `Ready` that has committed the reset of a recovery, until its commit index is durable.
+    unstored_reset: Option<u64>,
     /// A member can be replaced after it has sent nothing for this number of ticks.
     replace_after: u64,
     peers: Peers,
@@ -162,7 +162,7 @@ impl<F: Files> Group<F> {
             past: Arc::clone(&members),
             members,
             is_removed: false,
-            unstored_change: None,
+            unstored_reset: None,
             replace_after,
             pace: Pace::new(id.0),
             rests: false,
@@ -462,8 +462,8 @@ impl<F: Files> Group<F> {
             }
             let number = ready.number;
             if self.apply_changes(&ready)? {
-                // Without this commit index, a host that restarts would ask the former members for votes, and these may be gone.
-                (ready.must_sync, self.unstored_change) = (true, Some(number));
+                // The Raft node sees only a command in a reset. Without this commit index, it would ask the lost members for votes after a restart.
+                (ready.must_sync, self.unstored_reset) = (true, Some(number));
             }
             ready.must_sync |= self.stores_commits && ready.hard_state.is_some();
             let out = (self.node.storage().id(), &mut *batch);
@@ -495,7 +495,7 @@ impl<F: Files> Group<F> {
     fn finish(&mut self, number: u64, work: &mut Work) -> Result<(), Halted> {
         // This can only fail because the node has halted, since the number comes from a `Ready`.
         drop(self.node.persisted(number));
-        self.unstored_change.take_if(|it| *it <= number);
+        self.unstored_reset.take_if(|it| *it <= number);
         while let Some(ready) = self.pipeline.written(number, work) {
             self.node.recycle(ready);
         }
@@ -506,20 +506,19 @@ impl<F: Files> Group<F> {
         self.node.halted().cloned().map_or(Ok(()), Err)
     }
 
-    /// Applies the membership changes among the committed entries. Returns whether there were any.
+    /// Applies the membership changes among the committed entries. Returns whether there was a reset.
     fn apply_changes(&mut self, ready: &Ready) -> Result<bool, Halted> {
-        let mut has_changes = false;
+        let mut has_reset = false;
         if let Some(snapshot) = &ready.snapshot {
             self.members_term = snapshot.last_included.term;
         }
         for entry in ready.committed_entries.iter().flatten() {
             if let Payload::Data(data) = &entry.payload {
                 if let Some(reset) = reset_in(data) {
-                    has_changes = true;
+                    has_reset = true;
                     self.apply_reset(&reset, entry.id)?;
                 }
             } else if let Payload::Change(change) = &entry.payload {
-                has_changes = true;
                 // Any other error means that the change is impossible on every node, so it has no effect.
                 if let Err(ChangeError::Halted(halted)) = self.node.apply_conf_change(change) {
                     return Err(halted);
@@ -528,7 +527,7 @@ impl<F: Files> Group<F> {
                 self.requested();
             }
         }
-        Ok(has_changes)
+        Ok(has_reset)
     }
 
     /// Records that messages to this node cannot be delivered now.

@@ -14,7 +14,7 @@ use almadia::{
 
 use super::watch::{Seen, check_diligence, check_matches};
 use super::{Claim, Effect, Input, Life, Machine, Place, Process, log_of};
-use crate::checker::is_covered;
+use crate::checker::{check_applied_change, check_uncommitted_changes, is_covered};
 use crate::disk::Write;
 use crate::model::preset::{DiskKind, Preset};
 use crate::node::Batch;
@@ -201,7 +201,6 @@ impl Run<'_> {
             return Ok(false);
         };
         let text = super::describe(&message);
-        let term = message.term;
         // A peer can report that it no longer has an acknowledged entry, and the leader accepts this report
         // (Deviation D4). No other message may decrease a match index.
         let denies = matches!(
@@ -227,14 +226,6 @@ impl Run<'_> {
                 | StepError::Transfer(_)
         );
         if is_expected {
-            return Ok(true);
-        }
-        if let StepError::ConflictsWithCommitted { entry, .. } = error {
-            self.effects.push(Effect::Contradicts {
-                term,
-                entry,
-                error: format!("{text}: {error}"),
-            });
             return Ok(true);
         }
         Err(ViolationKind::MessageRefused {
@@ -267,6 +258,10 @@ impl Run<'_> {
             }
             let result = self.call(|node| node.ready().map_err(|error| error.to_string()))?;
             let Some(ready) = self.expect("ready", result)? else {
+                let commit = self.machine.commit_index();
+                let changes = self.machine.log.iter().filter(|it| it.is_change);
+                let uncommitted = changes.map(|it| it.id.index).filter(|&it| it > commit);
+                check_uncommitted_changes(self.machine.id, uncommitted)?;
                 return check_diligence(&self.machine);
             };
             self.handle(ready)?;
@@ -454,6 +449,7 @@ impl Run<'_> {
                 found: entry.id,
             });
         }
+        check_applied_change(self.machine.id, entry, self.machine.disk().hard_state())?;
         let conf_state = match &entry.payload {
             Payload::Data(_) => None,
             Payload::Change(change) => {

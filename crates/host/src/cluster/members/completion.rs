@@ -152,8 +152,7 @@ impl MemberCall {
         let is_added = |name| replicas.iter().any(|&id| has_name(id, name));
         let is_other = |id, name: &String| raft.name(id).is_some_and(|it| it != *name);
         let is_gone = |name| members.members().into_iter().all(|id| is_other(id, name));
-        let is_final = !members.is_joint() && raft.has_stored_members();
-        is_final && add.iter().all(is_added) && remove.iter().all(is_gone)
+        !members.is_joint() && add.iter().all(is_added) && remove.iter().all(is_gone)
     }
 
     /// Returns whether a group has completed the change, and this host knows all that this depends on.

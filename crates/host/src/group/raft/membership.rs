@@ -61,14 +61,8 @@ impl<F: Files> Group<F> {
         };
         let is_member = self.node.membership().contains(id);
         let was_member = self.past.known.contains_key(&replica);
-        let is_stored = self.has_stored_members() || planted!(RemovalUnstored);
-        let is_gone = was_member && !is_member && is_stored;
+        let is_gone = was_member && !is_member;
         self.node.role() == RoleKind::Leader && is_gone && !self.has_place(&name)
-    }
-
-    /// Returns whether this replica would still know its current members after a crash. Until then, it may need the former ones.
-    pub(crate) const fn has_stored_members(&self) -> bool {
-        self.unstored_change.is_none()
     }
 
     /// Returns whether this replica is or was a member of the group, as far as it knows.

@@ -110,7 +110,7 @@ impl<F: Files> Group<F> {
         let placed = self.placed.as_ref();
         placed.is_some_and(|it| !it.directed.is_older_than(target))
             && (self.has_only(target) || planted!(PlacedEarlyConfirm))
-            && self.has_stored_members()
+            && self.unstored_reset.is_none()
             && !self.pipeline.has_snapshot()
     }
 

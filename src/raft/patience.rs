@@ -1,0 +1,128 @@
+//! Longer timeouts for groups whose disks are slower than an election timeout (Deviation D14).
+//!
+//! Owns the evidence of slow disks, and the additional time that follows from it. There are three kinds of
+//! evidence: a slow write of the own vote, an answer that arrives after the node has stopped waiting, and a
+//! series of split votes. Silence is no evidence, so a partition does not make the timeouts grow. Leases do not
+//! depend on this file.
+
+use core::mem::take;
+
+use crate::config::Config;
+use crate::types::Term;
+
+/// Evidence expires after this number of timeouts.
+const TIMEOUTS: u8 = 4;
+
+/// This number of split votes in a row shows that requests need longer than the random part of the timeout.
+const SPLITS: u8 = 4;
+
+/// The most that one slow write proves, in election timeouts. A disk can hang once, and be fast afterwards.
+const MAX_OF_WRITE: u32 = 8;
+
+/// The longest estimate, in election timeouts.
+const MAX: u32 = 128;
+
+/// What a node has learned about slow disks since it last found a leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Patience {
+    /// The estimated duration of a write. It outlasts its evidence, so that the next late answer doubles it.
+    write_ticks: u32,
+    /// For how long the own vote has been on its way to the disk. On a leader: for how long no quorum has
+    /// answered.
+    waited_ticks: u32,
+    /// The number of timeouts for which the estimate still applies.
+    timeouts_left: u8,
+    /// The term of the last timeout. Answers up to this term are late. Zero after the first of them, so that
+    /// a burst of delayed messages counts once.
+    timed_out_in: Term,
+    /// Whether another node has campaigned in the same term as this one, since the last timeout.
+    has_rival: bool,
+    /// The number of consecutive elections with a rival.
+    splits: u8,
+}
+
+impl Patience {
+    /// Notes that the node begins to write a vote, or to lead.
+    pub(super) const fn begin_wait(&mut self) {
+        self.waited_ticks = 0;
+    }
+
+    /// Notes that the own vote is still not durable after these further ticks.
+    pub(super) fn wait_for_disk(&mut self, ticks: u32, config: &Config) {
+        let timeout = config.election_timeout_ticks;
+        self.waited_ticks = self.waited_ticks.saturating_add(ticks);
+        if self.waited_ticks > timeout / 2 {
+            let proved = self.waited_ticks.min(timeout.saturating_mul(MAX_OF_WRITE));
+            self.write_ticks = self.write_ticks.max(proved);
+            self.timeouts_left = TIMEOUTS;
+        }
+    }
+
+    /// Notes that the node has stopped waiting for a leader, for votes or for a quorum.
+    pub(super) fn time_out(&mut self, term: Term, config: &Config) {
+        self.timed_out_in = term;
+        self.timeouts_left = self.timeouts_left.saturating_sub(1);
+        self.splits = match take(&mut self.has_rival) {
+            true => self.splits.saturating_add(1),
+            false => 0,
+        };
+        if self.splits >= SPLITS {
+            self.double(config);
+        }
+    }
+
+    /// Notes a vote request for the term in which this node has campaigned. A run loop that skips ticks during
+    /// its writes provides no other evidence if all voters write at the same time.
+    pub(super) const fn note_rival(&mut self) {
+        // Elections that the embedder starts prove nothing.
+        self.has_rival = self.timed_out_in.0 > 0 || self.write_ticks > 0;
+    }
+
+    /// Notes an answer of this term that has waited for the disk of a peer.
+    pub(super) fn note_answer(&mut self, term: Term, config: &Config) {
+        if term <= self.timed_out_in {
+            self.double(config);
+            self.timed_out_in = Term::ZERO;
+        }
+    }
+
+    fn double(&mut self, config: &Config) {
+        let timeout = config.election_timeout_ticks;
+        let doubled = self.write_ticks.saturating_mul(2);
+        self.write_ticks = doubled.clamp(timeout, timeout.saturating_mul(MAX));
+        self.timeouts_left = TIMEOUTS;
+    }
+
+    /// Notes the result of a quorum check, and returns whether the leader continues. A peer that waits for
+    /// its disk in `drive` answers no heartbeat, so the leader allows for two writes.
+    pub(super) const fn keeps_leading(&mut self, has_quorum: bool, config: &Config) -> bool {
+        if has_quorum {
+            self.timeouts_left = match self.waited_ticks {
+                0 => self.timeouts_left.saturating_sub(1),
+                _ => TIMEOUTS,
+            };
+            self.waited_ticks = 0;
+            return true;
+        }
+        let timeout = config.election_timeout_ticks;
+        self.waited_ticks = self.waited_ticks.saturating_add(timeout);
+        self.timeouts_left > 0 && self.waited_ticks <= self.write_ticks.saturating_mul(2)
+    }
+
+    /// Returns the random election timeout, plus one to three writes if disks are slow. The random part must
+    /// grow too. Otherwise all voters would campaign before the first vote request can leave.
+    #[inline]
+    pub(super) fn extend(&self, timeout: u32, config: &Config) -> u32 {
+        if self.timeouts_left == 0 {
+            return timeout;
+        }
+        let range = config.max_election_timeout_ticks - config.election_timeout_ticks;
+        let drawn = timeout
+            .saturating_sub(config.election_timeout_ticks)
+            .saturating_sub(config.campaign_delay_ticks)
+            .min(range);
+        let share = u64::from(self.write_ticks) * u64::from(drawn) / u64::from(range);
+        let extended = u64::from(timeout) + u64::from(self.write_ticks) + 2 * share;
+        u32::try_from(extended).unwrap_or(u32::MAX)
+    }
+}

@@ -1,0 +1,138 @@
+//! Logs with several membership changes beyond their commit index (Deviation D15).
+
+use std::cell::Cell;
+
+use almadia::{
+    CampaignError, Entries, EntriesRequest, InitialState, Purpose, Snapshot, Storage, StorageError,
+};
+
+use super::*;
+use crate::common::nodes::{disk, settings};
+
+const ALL: [u64; 5] = [1, 2, 3, 4, 5];
+
+fn grown_in_two_steps() -> Group {
+    let mut group = Group::new(&[1, 2, 3], &[4, 5]);
+    for n in [4, 5] {
+        group.change(1, add(&[n]));
+        group.replicate(1, &ALL);
+    }
+    group
+}
+
+#[test]
+fn a_quorum_of_an_outdated_membership_elects_no_leader() {
+    let mut group = grown_in_two_steps();
+    group.write(1);
+    group.replicate(1, &[1, 4, 5]);
+    group.lose_commit(2);
+    group.lose_commit(3);
+    group.elect(3, &[2, 3]);
+    assert_eq!(group.node(3).role(), RoleKind::PreCandidate);
+}
+
+#[test]
+fn a_leader_commits_its_backlog_with_one_membership_after_the_other() {
+    let mut group = grown_in_two_steps();
+    ALL.into_iter().for_each(|n| group.lose_commit(n));
+    group.sent = group.elect(3, &ALL);
+    group.replicate(3, &[2, 3]);
+    assert_eq!(
+        group.node(3).commit_index(),
+        LogIndex(2),
+        "the first change"
+    );
+    group.replicate(3, &[2, 3, 4]);
+    assert_eq!(group.node(3).commit_index(), LogIndex(4));
+    assert_eq!(group.node(3).membership().voters().len(), 5);
+    group.assert_all_apply_the_same();
+}
+
+#[test]
+fn overlapping_changes_do_not_count_as_committed() {
+    let mut group = Group::with(&[1, 2, 3], &[4, 5], |n| {
+        Config::builder(id(n)).validate_conf_changes(false)
+    });
+    group.change(1, add(&[4]));
+    assert_eq!(group.change(1, add(&[5])).index, LogIndex(3));
+    group.crash(1);
+    group.elect(1, &[1, 4, 5]);
+    assert_eq!(group.node(1).commit_index(), LogIndex(1));
+    group.elect(2, &[2, 3]);
+    group.replicate(2, &ALL);
+    assert_eq!(group.node(1).last_applied(), LogIndex(2));
+    group.assert_all_apply_the_same();
+}
+
+#[test]
+fn a_founder_applies_its_first_change_and_does_not_lead_without_the_others() {
+    let mut group = Group::new(&[1], &[2, 3]);
+    for n in [2, 3] {
+        group.change(1, add(&[n]));
+        group.replicate(1, &[1, 2, 3]);
+    }
+    group.lose_commit(1);
+    group.node(1).campaign().unwrap();
+    group.elect(1, &[1]);
+    assert_eq!(group.node(1).role(), RoleKind::PreCandidate);
+    assert_eq!(group.node(1).membership().voters(), [id(1), id(2)]);
+}
+
+/// A storage that reads in the background, and has only one entry at a time.
+struct OneEntry {
+    disk: MemStorage,
+    wanted: Cell<LogIndex>,
+    fetched: LogIndex,
+}
+
+impl Storage for OneEntry {
+    fn initial_state(&self) -> Result<InitialState, StorageError> {
+        self.disk.initial_state()
+    }
+
+    fn entries(&self, request: &EntriesRequest) -> Result<Entries, StorageError> {
+        self.wanted.set(request.first);
+        match request.first == self.fetched {
+            true => Ok(self.disk.entries(request)?.slice(0, 1)),
+            false => Err(StorageError::TemporarilyUnavailable),
+        }
+    }
+
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
+        self.disk.term(index)
+    }
+
+    fn first_index(&self) -> Result<LogIndex, StorageError> {
+        self.disk.first_index()
+    }
+
+    fn last_index(&self) -> Result<LogIndex, StorageError> {
+        self.disk.last_index()
+    }
+
+    fn snapshot(&self, at_least: LogIndex, to: NodeId) -> Result<Snapshot, StorageError> {
+        self.disk.snapshot(at_least, to)
+    }
+}
+
+#[test]
+fn the_search_for_changes_continues_after_each_fetch() {
+    for is_reported in [true, false] {
+        let storage = OneEntry {
+            disk: disk(3, &[1; 5]),
+            wanted: Cell::default(),
+            fetched: LogIndex::ZERO,
+        };
+        let mut node = RawNode::new(settings(1).build().unwrap(), storage).unwrap();
+        for _ in 0..5 {
+            assert_eq!(node.campaign(), Err(CampaignError::UnappliedChange));
+            node.storage_mut().fetched = node.storage().wanted.get();
+            match is_reported {
+                true => node.on_entries_fetched(Purpose::Scan),
+                false => node.tick_many(20).unwrap(),
+            }
+        }
+        assert_eq!(node.campaign(), Ok(()));
+        assert_eq!(node.commit_index(), LogIndex::ZERO);
+    }
+}
