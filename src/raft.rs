@@ -290,6 +290,12 @@ impl<S: Storage> Raft<S> {
         }
     }
 
+    /// Returns whether this node ignores a request for a later term.
+    fn ignores(&self, candidate: NodeId, request: &RequestVote) -> bool {
+        !request.leadership_transfer
+            && (self.protects_leader_from(candidate) || self.is_busy_voting())
+    }
+
     /// Returns whether this node ignores a vote request from `candidate`, because it has a live leader or is
     /// the leader itself.
     ///
@@ -300,10 +306,6 @@ impl<S: Storage> Raft<S> {
     /// If `candidate` is the leader that this node follows, it no longer leads. So this node does not ignore
     /// its request (Deviation D8). But while a lease of any leader may be valid, this node ignores all
     /// candidates, even its own leader.
-    fn ignores(&self, candidate: NodeId, request: &RequestVote) -> bool {
-        !request.leadership_transfer && self.protects_leader_from(candidate)
-    }
-
     fn protects_leader_from(&self, candidate: NodeId) -> bool {
         if self.core.lease_ticks_left() > 0 {
             return true;

@@ -8,12 +8,13 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
 use super::core::Core;
+use super::patience::Patience;
 use super::{Raft, Role};
 use crate::config::Config;
 use crate::error::{Halted, ReadDropped};
 use crate::event::Event;
 use crate::message::{AppendEntriesResponse, Body, Message};
-use crate::storage::Storage;
+use crate::storage::{Storage, StorageError};
 
 impl<S: Storage> Raft<S> {
     /// Advances the clock by one tick, and does the work that is due.
@@ -75,6 +76,12 @@ impl<S: Storage> Raft<S> {
             Role::PreCandidate(_) | Role::Leader(_) => false,
         };
         is_in_election && !self.core.vote_is_durable()
+    }
+
+    /// Returns whether this node takes part in no further election, because the write of its vote is slow.
+    /// Otherwise candidates could add writes faster than the disk completes them.
+    pub(super) fn is_busy_voting(&self) -> bool {
+        self.clock_is_held() && self.core.patience.is_write_slow(&self.core.config)
     }
 
     /// Sets the clock and the election timeout. Returns false if the node depends on the true time: a leader
@@ -243,6 +250,16 @@ impl<S: Storage> Core<S> {
             .saturating_sub(self.election_elapsed)
     }
 
+    /// Returns to the usual timeouts when the leader has committed an entry, so that a failover is fast.
+    pub(super) fn end_patience(&mut self) -> Result<(), StorageError> {
+        if self.patience.has_evidence()
+            && self.log.term(self.log.commit_index())? == Some(self.current_term)
+        {
+            self.patience = Patience::default();
+        }
+        Ok(())
+    }
+
     /// Looks for evidence of a slow disk in a valid message.
     pub(super) fn note_delay(&mut self, message: &Message) {
         let has_waited = matches!(message.body, Body::RequestVoteResponse(_))
@@ -254,8 +271,11 @@ impl<S: Storage> Core<S> {
         if has_waited {
             self.patience.note_answer(message.term, &self.config);
         }
+        let is_recent =
+            message.term == self.current_term || message.term.next() == self.current_term;
         if matches!(message.body, Body::RequestVote(_))
-            && self.vote() == (message.term, Some(self.id()))
+            && is_recent
+            && self.voted_for == Some(self.id())
         {
             self.patience.note_rival();
         }

@@ -216,7 +216,9 @@ impl<S: Storage> Core<S> {
     pub(super) fn leader_found(&mut self, leader: NodeId) {
         let term = self.current_term;
         self.search = None;
-        self.patience = Patience::default();
+        if !self.patience.has_evidence() {
+            self.patience = Patience::default();
+        }
         self.forget_lost_leader(|_| true);
         self.tell(&Event::LeaderFound { leader, term });
         self.settle_transfer(leader);

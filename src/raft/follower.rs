@@ -57,6 +57,7 @@ impl Follower {
             Body::Heartbeat(heartbeat) => {
                 self.hear(core, from)?;
                 core.on_heartbeat(from, heartbeat);
+                core.end_patience()?;
                 core.ask_for_snapshot(from);
             }
             Body::InstallSnapshot(snapshot) => {

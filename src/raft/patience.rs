@@ -22,7 +22,7 @@ const MAX_OF_WRITE: u32 = 8;
 /// The longest estimate, in election timeouts.
 const MAX: u32 = 128;
 
-/// What a node has learned about slow disks since it last found a leader.
+/// What a node has learned about slow disks since its group last worked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Patience {
     /// The estimated duration of a write. It outlasts its evidence, so that the next late answer doubles it.
@@ -42,6 +42,11 @@ pub(crate) struct Patience {
 }
 
 impl Patience {
+    #[inline]
+    pub(super) const fn has_evidence(&self) -> bool {
+        self.timeouts_left > 0
+    }
+
     /// Notes that the node begins to write a vote, or to lead.
     pub(super) const fn begin_wait(&mut self) {
         self.waited_ticks = 0;
@@ -51,11 +56,15 @@ impl Patience {
     pub(super) fn wait_for_disk(&mut self, ticks: u32, config: &Config) {
         let timeout = config.election_timeout_ticks;
         self.waited_ticks = self.waited_ticks.saturating_add(ticks);
-        if self.waited_ticks > timeout / 2 {
+        if self.is_write_slow(config) {
             let proved = self.waited_ticks.min(timeout.saturating_mul(MAX_OF_WRITE));
             self.write_ticks = self.write_ticks.max(proved);
             self.timeouts_left = TIMEOUTS;
         }
+    }
+
+    pub(super) const fn is_write_slow(&self, config: &Config) -> bool {
+        self.waited_ticks > config.election_timeout_ticks / 2
     }
 
     /// Notes that the node has stopped waiting for a leader, for votes or for a quorum.
@@ -71,7 +80,7 @@ impl Patience {
         }
     }
 
-    /// Notes a vote request for the term in which this node has campaigned. A run loop that skips ticks during
+    /// Notes a vote request for this or the previous term of this candidate. A run loop that skips ticks during
     /// its writes provides no other evidence if all voters write at the same time.
     pub(super) const fn note_rival(&mut self) {
         // Elections that the embedder starts prove nothing.
@@ -106,14 +115,14 @@ impl Patience {
         }
         let timeout = config.election_timeout_ticks;
         self.waited_ticks = self.waited_ticks.saturating_add(timeout);
-        self.timeouts_left > 0 && self.waited_ticks <= self.write_ticks.saturating_mul(2)
+        self.has_evidence() && self.waited_ticks <= self.write_ticks.saturating_mul(2)
     }
 
     /// Returns the random election timeout, plus one to three writes if disks are slow. The random part must
     /// grow too. Otherwise all voters would campaign before the first vote request can leave.
     #[inline]
     pub(super) fn extend(&self, timeout: u32, config: &Config) -> u32 {
-        if self.timeouts_left == 0 {
+        if !self.has_evidence() {
             return timeout;
         }
         let range = config.max_election_timeout_ticks - config.election_timeout_ticks;

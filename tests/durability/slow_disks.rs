@@ -98,15 +98,7 @@ fn groups_with_slow_disks_commit() {
     for disks in groups {
         for run_loop in [Loop::Continues, Loop::Waits, Loop::CatchesUp] {
             for pre_vote in [true, false] {
-                let times: Vec<_> = (0..10)
-                    .map(|seed| first_commit(disks, run_loop, pre_vote, seed))
-                    .collect();
-                println!(
-                    "{disks:?} {run_loop:?} {pre_vote} {:?} {}",
-                    times.iter().max(),
-                    times.iter().flatten().count()
-                );
-                if times.contains(&None) {
+                if (0..10).any(|seed| first_commit(disks, run_loop, pre_vote, seed).is_none()) {
                     failures.push((disks, run_loop, pre_vote));
                 }
             }
@@ -128,8 +120,9 @@ fn a_voter_does_not_campaign_while_it_stores_its_vote() {
     persist(&mut node, &ready);
     assert!((90..260).contains(&node.ticks_until_action()));
 
-    // A failover takes the usual time.
-    tell(&mut node, 1, 1, heartbeat(0));
+    // After the first commit, a failover takes the usual time.
+    tell(&mut node, 1, 1, append((0, 0), &[1], 0));
+    tell(&mut node, 1, 1, heartbeat(1));
     assert!(ticks_until_campaign(&mut node) < 20);
 }
 

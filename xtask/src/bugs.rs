@@ -26,6 +26,9 @@ pub(crate) const MISSES: &[(&str, &str)] = &[
     ("C1", "model"),
     ("C5", "model"),
     ("C8", "model"),
+    ("K3", "model"),
+    ("K5", "model"),
+    ("K6", "model"),
     ("W3", "model"),
     ("W4", "model"),
 ];
@@ -50,7 +53,7 @@ pub(crate) const BUGS: &[Bug] = &[
         ("raft/core.rs", "let is_durable = self.vote_is_durable() && log_through <= self.durability.log();", "let is_durable = crate::bug(\"B02-answer\") || self.vote_is_durable() && log_through <= self.durability.log();"),
     ]),
     bug!("B02-log", "RequestVote does not wait for the log that it names", Some("crashing"), ["slow-followers"], [
-        ("raft/core.rs", "if self.log.last_index() <= self.durability.log() {\n            self.next_ready().messages.extend(messages);", "if crate::bug(\"B02-log\") || self.log.last_index() <= self.durability.log() {\n            self.next_ready().messages.extend(messages);"),
+        ("raft/votes.rs", "self.next_ready().messages_after_persist.extend(messages);", "if crate::bug(\"B02-log\") && self.log.last_index() > self.durability.log() { self.next_ready().messages.extend(messages); return Ok(()); }\n        self.next_ready().messages_after_persist.extend(messages);"),
     ]),
     bug!("B05", "a candidate counts votes of an earlier term", None, ["elections"], [
         ("raft.rs", "                Ordering::Less => {", "                Ordering::Less if crate::bug(\"B05\") && matches!(body, Body::RequestVoteResponse(_)) => true,\n                Ordering::Less => {"),
@@ -153,6 +156,26 @@ pub(crate) const BUGS: &[Bug] = &[
     ]),
     bug!("E72", "a restarted node votes within the lease that it may have promised", Some("leases-crashes"), ["leases-restarts"], [
         ("raft/core.rs", "        core.heard_from_leader();\n", "        if !crate::bug(\"E72\") { core.heard_from_leader(); }\n"),
+    ]),
+    bug!("K1", "RequestVote does not wait for its term", None, ["elections"], [
+        ("raft/votes.rs", "self.next_ready().messages_after_persist.extend(messages);", "if crate::bug(\"K1\") && self.log.last_index() <= self.durability.log() { self.next_ready().messages.extend(messages); return Ok(()); }\n        self.next_ready().messages_after_persist.extend(messages);"),
+    ]),
+    bug!("K2", "a change is applied before it is stored, and the next one does not wait for the commit index", Some("hurried-unpersisted"), ["two-changes-unpersisted"], [
+        ("raft/reconfigure.rs", ".min(core.log.commit_index())", ".min(if crate::bug(\"K2\") { LogIndex::MAX } else { core.log.commit_index() })"),
+        ("raft/output.rs", "        if let Some(change) = self.unapplied", "        let durable_commit = if crate::bug(\"K2\") && self.log.applying() > self.durability.log() { LogIndex::MAX } else { durable_commit };\n        if let Some(change) = self.unapplied"),
+    ]),
+    bug!("K3", "a node with several uncommitted changes needs only a quorum of its own membership", Some("hurried-lost-commits"), [], [
+        ("raft/backlog.rs", "if !self.may_have_backlog() {", "if !self.may_have_backlog() || crate::bug(\"K3\") {"),
+    ]),
+    bug!("K4", "a change is applied before its commit is durable", Some("hurried"), ["two-changes"], [
+        ("raft/output.rs", "let durable_commit = self.durability.commit_index();", "let durable_commit = if crate::bug(\"K4\") { self.durability.log() } else { self.durability.commit_index() };"),
+        ("raft/drive.rs", "self.persist_commit_of_changes(duties)?;", "if !crate::bug(\"K4\") { self.persist_commit_of_changes(duties)?; }"),
+    ]),
+    bug!("K5", "a voter campaigns while it stores its vote", Some("asynchronous"), [], [
+        ("raft/clock.rs", "follower.leader.is_none() &&", "follower.leader.is_none() && !crate::bug(\"K5\") &&"),
+    ]),
+    bug!("K6", "a node takes a commit index without its term", None, [], [
+        ("raft.rs", "if !self.reach_term_of_commit(", "if !crate::bug(\"K6\") && !self.reach_term_of_commit("),
     ]),
     bug!("W1", "a witness campaigns", Some("witness"), ["witness"], [
         ("raft.rs", "        self.check_stores_data()?;\n", "        if !crate::bug(\"W1\") {\n            self.check_stores_data()?;\n        }\n"),

@@ -39,10 +39,10 @@ const BUGS: &[Bug] = &[
         ("raft.rs", "                Role::Leader(_) => true,", "                Role::Leader(_) => !(crate::bug(\"L2\") && self.core.id().get() == 1),"),
     ]),
     bug!("L3", "a candidate of lower priority is refused for good", [
-        ("raft/core.rs", "&& self.priority_ticks_left() > 0\n", "&& (self.priority_ticks_left() > 0 || crate::bug(\"L3\") && self.id().get() == 1)\n"),
+        ("raft/votes.rs", "&& self.priority_ticks_left() > 0\n", "&& (self.priority_ticks_left() > 0 || crate::bug(\"L3\") && self.id().get() == 1)\n"),
     ]),
     bug!("L3-short", "priority counts for one election timeout alone", [
-        ("raft/core.rs", "        let is_barred = is_outranked", "        let has_waited = crate::bug(\"L3-short\") && self.id().get() == 1 && 3 * self.config.max_election_timeout_ticks - self.priority_ticks_left() >= self.config.election_timeout_ticks;\n        let is_outranked = is_outranked && !has_waited;\n        let is_barred = is_outranked"),
+        ("raft/votes.rs", "        let is_barred = is_outranked", "        let has_waited = crate::bug(\"L3-short\") && self.id().get() == 1 && 3 * self.config.max_election_timeout_ticks - self.priority_ticks_left() >= self.config.election_timeout_ticks;\n        let is_outranked = is_outranked && !has_waited;\n        let is_barred = is_outranked"),
     ]),
     bug!("L14", "every other membership change is said to be pending", [
         ("raft/reconfigure.rs", "        let membership = core.membership.changed(change)?;\n        if", "        if crate::bug(\"L14\") && core.id().get() == 1 && core.log.last_index().0 % 2 == 0 {\n            return Err(ProposeError::ChangePending);\n        }\n        let membership = core.membership.changed(change)?;\n        if"),
@@ -118,7 +118,7 @@ const BUGS: &[Bug] = &[
         ("raft/core.rs", "        self.forward_reads(leader);", "        if !(crate::bug(\"L34-never\") && self.id().get() == 1) {\n            self.forward_reads(leader);\n        }"),
     ]),
     bug!("L35", "a member is refused as a stranger", [
-        ("raft/door.rs", "if members_only && !core.membership.contains(from) {", "if members_only && (!core.membership.contains(from) || crate::bug(\"L35\") && core.id().get() == 1 && core.log.last_index().0 % 4 == 0) {"),
+        ("raft/door.rs", "if members_only && !core.knows(from) {", "if members_only && (!core.knows(from) || crate::bug(\"L35\") && core.id().get() == 1 && core.log.last_index().0 % 4 == 0) {"),
     ]),
     bug!("L38", "what the storage could not give is not asked for again", [
         ("progress.rs", "self.commit_sent = self.commit_sent.min(commit_index);\n        self.fetching = false;", "self.commit_sent = self.commit_sent.min(commit_index);\n        self.fetching &= crate::bug(\"L38\");"),
