@@ -29,7 +29,7 @@ struct Release {
     exceptions: &'static [Exception],
 }
 
-const RELEASES: [Release; 3] = [
+const RELEASES: [Release; 4] = [
     Release {
         commit: "875fdeafdaf1",
         parts: &[
@@ -71,6 +71,27 @@ const RELEASES: [Release; 3] = [
         ],
         exceptions: exceptions::OF_9F77F3F,
     },
+    Release {
+        commit: "39292e2fa3a8",
+        parts: &[
+            (Part::Core, "."),
+            (Part::Example, "examples/five_mem_node"),
+            (Part::Codec, "proto"),
+            (Part::Harness, "harness"),
+            (Part::Host, "crates/host"),
+            (Part::HostTests, "crates/host/tests"),
+            (Part::Http, "crates/http"),
+            (Part::Raft, "crates/raft"),
+            (Part::Store, "crates/store"),
+        ],
+        helpers: &[
+            "benches/etcd",
+            "proto/oracle",
+            "crates/store/format-1",
+            "crates/store/front",
+        ],
+        exceptions: exceptions::OF_39292E2,
+    },
 ];
 
 impl Release {
@@ -94,9 +115,12 @@ impl Release {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Core,
+    Example,
     Codec,
     Harness,
     Host,
+    HostTests,
+    Http,
     Raft,
     Store,
 }
@@ -105,9 +129,12 @@ impl Part {
     fn name(self) -> &'static str {
         match self {
             Self::Core => "almadia",
+            Self::Example => "almadia-five-mem-node",
             Self::Codec => "almadia-proto",
             Self::Harness => "almadia-harness",
             Self::Host => "almadia-host",
+            Self::HostTests => "almadia-host-tests",
+            Self::Http => "almadia-http",
             Self::Raft => "almadia-raft",
             Self::Store => "almadia-store",
         }
@@ -120,14 +147,19 @@ impl Part {
             Self::Codec => Some("proto"),
             Self::Harness => Some("harness"),
             Self::Host => Some("crates/host"),
+            Self::Http => Some("crates/http"),
             Self::Raft => Some("crates/raft"),
-            Self::Store => None,
+            Self::Example | Self::HostTests | Self::Store => None,
         }
     }
 }
 
-/// The packages whose released tests start the current program of the same name.
-const PROGRAMS: [Part; 2] = [Part::Harness, Part::Store];
+/// The packages whose released tests start a current program, each with the name of that program.
+const PROGRAMS: [(Part, &str); 3] = [
+    (Part::Harness, "almadia-harness"),
+    (Part::Http, "almadiactl"),
+    (Part::Store, "almadia-store"),
+];
 
 /// Compiles all released tests and examples, and runs those of the first release of the core.
 ///
@@ -249,9 +281,9 @@ fn cargo(target: &Path) -> Command {
         }
     }
     // Tests get the path of their package's program from this variable when they are compiled.
-    for part in PROGRAMS {
-        let variable = format!("CARGO_BIN_EXE_{}", part.name());
-        command.env(variable, program_copy(target, part.name()));
+    for (part, name) in PROGRAMS {
+        let variable = format!("CARGO_BIN_EXE_{name}");
+        command.env(variable, program_path(target, part, name));
     }
     command
 }
@@ -268,8 +300,8 @@ fn compile(target: &Path) -> Outcome<()> {
 /// Builds and runs the released tests and examples of one package.
 fn test(root: &Path, target: &Path, release: &Release, part: Part) -> Outcome<()> {
     let package = release.package(part.name());
-    if PROGRAMS.contains(&part) {
-        build_program(root, target, part.name())?;
+    if let Some((_, name)) = PROGRAMS.iter().find(|it| it.0 == part) {
+        build_program(root, target, part, name)?;
     }
     let mut command = cargo(target);
     command.args(["test", "--no-fail-fast", "--package", &package]);
@@ -338,21 +370,25 @@ fn only_failures(output: &str) -> String {
 }
 
 /// Where the released tests find a current program. Cargo replaces the original when it builds the
-/// package with other features.
-fn program_copy(target: &Path, name: &str) -> PathBuf {
-    target.join("released").join(name)
+/// package with other features, so they get a copy.
+fn program_path(target: &Path, part: Part, name: &str) -> PathBuf {
+    match part == Part::Http {
+        // These tests look for their examples beside the program.
+        true => target.join(format!("debug/released-{name}")),
+        false => target.join("released").join(name),
+    }
 }
 
 /// Builds a program of the current version for the released tests.
-fn build_program(root: &Path, target: &Path, name: &str) -> Outcome<()> {
+fn build_program(root: &Path, target: &Path, part: Part, name: &str) -> Outcome<()> {
     let mut command = Command::new("cargo");
     command
-        .args(["build", "--quiet", "--package", name, "--bin", name])
+        .args(["build", "--quiet", "--package", part.name(), "--bin", name])
         // The simulations of the tests need its optimizations.
         .args(["--profile", "test"])
         .current_dir(root);
     let built = program::build(name, &mut command)?;
-    fs::copy(built, program_copy(target, name))?;
+    fs::copy(built, program_path(target, part, name))?;
     Ok(())
 }
 

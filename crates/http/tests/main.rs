@@ -7,6 +7,7 @@ mod leaders;
 mod operating;
 mod pages;
 mod processes;
+mod released;
 mod single;
 #[path = "../examples/wallet/wallet.rs"]
 mod wallet;

@@ -131,8 +131,14 @@ impl Drop for Cluster {
 impl Cluster {
     /// Starts the first three hosts.
     pub(crate) fn new(names: &str) -> Self {
-        let machine = |name| {
-            let (peers, url) = (free_address(), format!("http://{}", free_address()));
+        let hosts = names.chars().map(|it| (it, free_address()));
+        Self::open(TempDir::new().unwrap(), hosts)
+    }
+
+    /// Like `new`, with the address of each host for its peers. The folder can contain their directories.
+    pub(crate) fn open(folder: TempDir, hosts: impl Iterator<Item = (char, String)>) -> Self {
+        let machine = |(name, peers)| {
+            let url = format!("http://{}", free_address());
             (
                 name,
                 Machine {
@@ -143,14 +149,12 @@ impl Cluster {
             )
         };
         let mut cluster = Self {
-            folder: TempDir::new().unwrap(),
-            machines: names.chars().map(machine).collect(),
+            folder,
+            machines: hosts.map(machine).collect(),
         };
-        names
-            .chars()
-            .take(3)
-            .for_each(|it| cluster.start(it, false));
-        cluster.wait_for(&names[..3], "ready");
+        let names = String::from_iter(cluster.machines.keys().take(3));
+        names.chars().for_each(|it| cluster.start(it, false));
+        cluster.wait_for(&names, "ready");
         cluster
     }
 

@@ -45,3 +45,9 @@ fn a_recording_of_format_3_is_replayed() {
 fn a_recording_of_format_4_is_replayed() {
     check_recording(4);
 }
+
+/// Commit 39292e2f has written it.
+#[test]
+fn a_recording_of_format_5_is_replayed() {
+    check_recording(5);
+}

@@ -46,6 +46,75 @@ const PRE_VOTES_ALONE: &str = "expects that voters protect their leader with pre
 /// Log messages are for people, and can change.
 const LOG_TEXT: &str = "waits for the text of a log message";
 
+/// The exceptions among the tests of commit 39292e2f.
+pub(super) const OF_39292E2: &[Exception] = &[
+    Exception {
+        part: Part::Core,
+        scope: Scope::File("tests/architecture.rs"),
+        reason: SOURCE_TEXT,
+    },
+    Exception {
+        part: Part::Core,
+        scope: Scope::File("tests/links.rs"),
+        reason: DOCUMENTATION,
+    },
+    Exception {
+        part: Part::Core,
+        scope: Scope::File("tests/wording.rs"),
+        reason: DOCUMENTATION,
+    },
+    Exception {
+        part: Part::Core,
+        scope: Scope::File("tests/scenarios/table.rs"),
+        reason: DOCUMENTATION,
+    },
+    Exception {
+        part: Part::Core,
+        scope: Scope::Test("compatibility::the_format_versions_are_those_of_the_code"),
+        reason: DOCUMENTATION,
+    },
+    Exception {
+        part: Part::Core,
+        scope: Scope::Test("compatibility::the_features_are_those_of_the_manifests"),
+        reason: DOCUMENTATION,
+    },
+    Exception {
+        part: Part::Harness,
+        scope: Scope::File("tests/recorder/sources.rs"),
+        reason: SOURCE_TEXT,
+    },
+    Exception {
+        part: Part::Harness,
+        scope: Scope::Test("timeline::every_kind_of_event_has_its_words"),
+        reason: SOURCE_TEXT,
+    },
+    Exception {
+        part: Part::Harness,
+        scope: Scope::Test("timeline::every_kind_of_message_has_its_group"),
+        reason: SOURCE_TEXT,
+    },
+    Exception {
+        part: Part::Harness,
+        scope: Scope::Test("storage::every_clause_is_a_line_of_the_contract"),
+        reason: DOCUMENTATION,
+    },
+    Exception {
+        part: Part::Harness,
+        scope: Scope::Test("lockstep::the_deviations_are_these"),
+        reason: DOCUMENTATION,
+    },
+    Exception {
+        part: Part::Host,
+        scope: Scope::File("tests/architecture.rs"),
+        reason: SOURCE_TEXT,
+    },
+    Exception {
+        part: Part::Host,
+        scope: Scope::File("tests/tutorial.rs"),
+        reason: DOCUMENTATION,
+    },
+];
+
 /// The exceptions among the tests of commit 9f77f3f.
 pub(super) const OF_9F77F3F: &[Exception] = &[
     Exception {

@@ -23,7 +23,8 @@ const REMOVED: [&str; 6] = [
 ];
 
 /// The released libraries that tests need, and that are no public API.
-const HELPERS: [&str; 3] = [
+const HELPERS: [&str; 4] = [
+    "almadia-etcd",
     "almadia-proto-oracle",
     "almadia-store-1",
     "almadia-store-front",
@@ -75,6 +76,8 @@ fn released(root: &Path, release: &Release, folder: &str) -> Outcome<String> {
 
 /// Returns the changed manifest of a released package.
 fn package(text: &str, release: &Release, part: Option<Part>, current: &str) -> Outcome<String> {
+    let own_library = sections(text, |header| header == "[lib]");
+    let own_path = own_library.lines().find(|it| it.starts_with("path = "));
     let text = sections(text, |header| {
         !REMOVED.iter().any(|it| header.starts_with(it))
     });
@@ -108,7 +111,12 @@ fn package(text: &str, release: &Release, part: Option<Part>, current: &str) -> 
             );
             "name = \"released_tests\"\npath = \"no_library.rs\"".to_owned()
         }
-        None => format!("name = \"{}\"", name.replace('-', "_")),
+        None if part == Some(Part::Example) => return Ok(text),
+        None => format!(
+            "name = \"{}\"\n{}",
+            name.replace('-', "_"),
+            own_path.unwrap_or_default()
+        ),
     };
     Ok(format!(
         "{text}\n[lib]\n{library}\ntest = false\ndoctest = false\n"
@@ -126,6 +134,8 @@ fn redirect(text: &str, release: &Release, current: &str) -> String {
         }
         let (part, _) = release.parts.iter().find(|(it, _)| it.name() == name)?;
         let (folder, (_, after)) = (part.library()?, path.split_once('"')?);
+        // The harness names the exact version of the host, but gets the current one.
+        let after = after.replace("version = \"=", "version = \"");
         Some(format!("{before}path = \"{current}/{folder}\"{after}"))
     };
     text.lines()

@@ -37,7 +37,8 @@ impl Features {
     pub const ALL: Self = Self(4095);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
-    /// The features of each release: the commits 2f2ccf8 and 9f77f3f.
+    /// The features of each release that lacks some: the commits 2f2ccf8 and 9f77f3f. Commit 39292e2f has the bits 4095, so add it
+    /// together with the next feature.
     pub const RELEASED: [Self; 2] = [Self::NONE, Self(127)];
 
     pub(crate) const fn has(self, feature: Self) -> bool {
