@@ -18,7 +18,7 @@ use almadia_host::{Placeable, Service};
 use bytes::Bytes;
 use hyper::Method;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{sleep, timeout};
 
 use self::connection::{Connector, Request, escape, read_all};
@@ -267,6 +267,9 @@ fn id_in(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
+/// A value has at most 128 levels, and a variant with fields takes two levels of the format.
+const MAX_LEVELS: usize = 2 * 128 + 4;
+
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     let failed = |it| {
         Error::new(
@@ -274,6 +277,10 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
             format!("the result cannot be decoded: {it}. Check the type of the service"),
         )
     };
+    // rmp-serde limits the levels of enums only if it reads them as maps.
+    let mut levels = rmp_serde::Deserializer::from_read_ref(bytes);
+    levels.set_max_depth(MAX_LEVELS);
+    <IgnoredAny as serde::Deserialize>::deserialize(&mut levels).map_err(failed)?;
     rmp_serde::from_slice(bytes).map_err(failed)
 }
 
@@ -349,5 +356,23 @@ impl<S: Placeable> RemoteGroup<S> {
             self.clone(),
             to_message_pack(&question, ErrorKind::Invalid).map(Bytes::from),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::decode;
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    enum Filter {
+        All,
+        Not(Box<Self>),
+    }
+
+    #[test]
+    fn a_deep_result_is_an_error() {
+        let nested = |count| [&b"\x81\xa3Not".repeat(count), &b"\xa3All"[..]].concat();
+        assert!(decode::<Filter>(&nested(128)).is_ok());
+        assert!(decode::<Filter>(&nested(200_000)).is_err());
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! 1. `listener` accepts its connection, within the limits of `config`.
 //! 2. `access` checks its origin and its token, for the role that `routes` names. That table is also the OpenAPI document.
-//! 3. `calls` or `admin` reads the body with `format`. `services` finds the group, and hides its type.
+//! 3. `calls` or `admin` reads the body with `format`, and `depth` limits its levels. `services` finds the group, and hides its type.
 //! 4. `failure` turns an error of the host into a response.
 //!
 //! `monitoring` has the routes for probes and for people, and `settings` reads the file of a process.
@@ -13,6 +13,7 @@ mod access;
 mod admin;
 mod calls;
 mod config;
+mod depth;
 mod failure;
 mod format;
 mod listener;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::error::backup::BackupError;
 use crate::placement::Policy;
+use crate::service::format::decode_own;
 use crate::transport::MAX_FRAME_BYTES;
 use crate::transport::wire::{read_frame, write_frame};
 
@@ -125,7 +126,7 @@ pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<(u64, Item, 
         .ok()
         .flatten();
     let (number, item) = content
-        .and_then(|it| rmp_serde::from_slice(&it).ok())
+        .and_then(|it| decode_own(&it).ok())
         .ok_or_else(|| damaged(offset))?;
     Ok((number, item, 8 + u64::from(length)))
 }

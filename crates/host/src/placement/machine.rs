@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use super::catalog::{Catalog, Change, Head};
 use super::record::Record;
 use crate::machine::{Command, StateMachine};
+use crate::service::format::decode_own;
 use crate::small::SMALL_BYTES;
 
 const VERSION: u8 = 1;
@@ -26,7 +27,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    rmp_serde::from_slice(bytes.strip_prefix(&[VERSION])?).ok()
+    decode_own(bytes.strip_prefix(&[VERSION])?).ok()
 }
 
 /// Returns the value of [`Catalog::apply`] from the result of a command.

@@ -29,6 +29,7 @@ use crate::jobs::{Jobs, TypedJob, reply};
 use crate::membership::{CATALOG, FIRST_GROUP, Liveness};
 use crate::node::tuning::REQUEST_TICKS;
 use crate::placement::{CatalogCopy, Reconciler};
+use crate::service::format::decode_own;
 use crate::storage::log::{Batch, GroupId};
 use crate::storage::{Random, Storage};
 use crate::transport::{Link, NoReply, Transport};
@@ -125,7 +126,7 @@ impl Agent {
     }
 
     pub(crate) fn asked(&mut self, link: Link, request: &[u8], host: &mut Surroundings<'_>) {
-        match rmp_serde::from_slice(request) {
+        match decode_own(request) {
             Ok(request) => self.serve(request, Asker::Other(link), host),
             Err(_) => host
                 .transport

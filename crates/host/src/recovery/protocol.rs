@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::membership::{Fence, Member};
 use crate::placement::Amendment;
+use crate::service::format::decode_own;
 use crate::storage::Reach;
 use crate::transport::NoReply;
 
@@ -263,7 +264,7 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(super) fn decode_outcome(reply: Result<Bytes, NoReply>) -> Outcome {
-    rmp_serde::from_slice(&reply?).map_err(failed)?
+    decode_own(&reply?).map_err(failed)?
 }
 
 pub(super) fn decode_entries(bytes: Bytes) -> Result<AppendEntries, Failure> {

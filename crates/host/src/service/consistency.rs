@@ -28,6 +28,7 @@ use self::settling::Settling;
 pub(crate) use self::stamps::Due;
 use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
 pub(crate) use self::versions::{KindVersion, Progress};
+use super::format::decode_own;
 use super::value::Value;
 use crate::api::settings::{Divergence, Settings};
 use crate::machine::{Agenda, CheckKind, IsSame, Items, Losses, Rules};
@@ -465,7 +466,7 @@ impl Checks {
         note_clock: impl FnOnce(u64),
     ) -> Option<DecodedCheck> {
         let mut check = None;
-        match rmp_serde::from_slice(note).ok()? {
+        match decode_own(note).ok()? {
             Note::Standing(standing) => {
                 note_clock(standing.clock);
                 self.settling.until = 0;
@@ -473,7 +474,7 @@ impl Checks {
                 let more = Value::split(note)
                     .map(|it| it.1)
                     .filter(|it| !it.is_empty());
-                let more = more.and_then(|it| rmp_serde::from_slice(it).ok());
+                let more = more.and_then(|it| decode_own(it).ok());
                 let peer = Peer::new(&standing, more, self.me, tick);
                 for (at, stream) in self.streams.iter_mut().enumerate() {
                     if is_new {

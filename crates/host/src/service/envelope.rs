@@ -271,7 +271,11 @@ fn mark_of(reply: &[u8]) -> Option<String> {
 /// # Errors
 ///
 /// If the result contains no reply.
-pub fn decode_reply<S: Service>(result: &[u8]) -> Result<S::Reply, CallError> {
+pub fn decode_reply<S: Service>(mut result: &[u8]) -> Result<S::Reply, CallError> {
+    // The bytes can come from another host, so they must not decide the depth of the recursion.
+    while let [REPEATED, REPEATED, ..] = result {
+        result = &result[1..];
+    }
     match *result {
         _ if result == OTHER_COMMAND => Err(CallError::OtherCommand),
         [REPLY, ref reply @ ..] => mark_of(reply).map_or_else(|| reading::reply(reply), Err).map_err(CallError::Reply),

@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 
 use rmp::Marker;
 
-use super::value::{hash_of, head, mix};
+use super::value::{MAX_LEVELS, hash_of, head, mix};
 
 /// Longer texts are hashed with CRC-32, which is much faster for them.
 const SHORT_BYTES: usize = 32;
@@ -18,6 +18,7 @@ pub(super) struct Fingerprint {
     open: Vec<Container>,
     hash: u64,
     size_bytes: u64,
+    is_too_deep: bool,
 }
 
 #[derive(PartialEq)]
@@ -42,6 +43,7 @@ impl Fingerprint {
                 0 => self.add(mix(
                     (own.len() as u64) << 32 | u64::from(crc32fast::hash(own))
                 )),
+                _ if self.open.len() == MAX_LEVELS => self.is_too_deep = true,
                 missing => self.open.push(Container {
                     is_map: matches!(
                         Marker::from_u8(own[0]),
@@ -83,6 +85,8 @@ impl Fingerprint {
 }
 
 /// A reader or a writer, and the fingerprint of the bytes that have passed it. Put a buffer in front of it.
+///
+/// The reader fails before it returns a part of a value that is too deep.
 pub(super) struct Traced<T>(pub(super) T, pub(super) Fingerprint);
 
 impl<W: Write> Write for Traced<W> {
@@ -101,7 +105,10 @@ impl<R: Read> Read for Traced<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.0.read(buffer)?;
         self.1.update(&buffer[..length]);
-        Ok(length)
+        match self.1.is_too_deep {
+            true => Err(io::ErrorKind::InvalidData.into()),
+            false => Ok(length),
+        }
     }
 }
 

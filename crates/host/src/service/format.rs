@@ -2,16 +2,15 @@
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::depth::{self, MAX_DEPTH};
 use super::fingerprint::{Fingerprint, Traced};
 use super::structure::{Difference, differences};
+use super::value::{MAX_LEVELS, is_too_deep};
 use crate::machine::Steps;
 
-/// A variant with fields takes two levels of the format.
-const MAX_LEVELS: usize = 2 * MAX_DEPTH + 4;
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Appends a value to `out`.
@@ -69,9 +68,23 @@ fn write(value: &impl Serialize, out: &mut impl Write) -> Result<(), String> {
 
 /// Decodes a value, and ignores unknown fields.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    // The limit of rmp-serde does not count enums.
+    if is_too_deep(bytes) {
+        return Err(format!("it has more than {MAX_DEPTH} levels"));
+    }
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
     deserializer.set_max_depth(MAX_LEVELS);
     T::deserialize(&mut deserializer).map_err(|error| error.to_string().chars().take(200).collect())
+}
+
+/// Decodes one of the host's own types. These are not recursive, but an unknown field can have any depth. The default limit of rmp-serde
+/// is too high for the stack of an unoptimized program.
+pub(crate) fn decode_own<'a, T: Deserialize<'a>>(
+    bytes: &'a [u8],
+) -> Result<T, rmp_serde::decode::Error> {
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
+    deserializer.set_max_depth(MAX_DEPTH);
+    T::deserialize(&mut deserializer)
 }
 
 struct Counted<'a, W>(W, &'a Steps);
@@ -148,6 +161,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::service::value::Value;
 
     fn comes_back<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> bool {
         let (copy, differences) =
@@ -179,5 +193,52 @@ mod tests {
         assert!(error.contains("128 levels"), "{error}");
         assert!(decode::<serde_json::Value>(&vec![0x91; 1 << 20]).is_err());
         assert!(encode(&Some(None::<u8>), &mut Vec::new()).is_err());
+    }
+
+    #[derive(Clone, PartialEq, Serialize, Deserialize)]
+    enum Filter {
+        All {},
+        Not(Box<Self>),
+        Named { inner: Box<Self> },
+    }
+
+    #[test]
+    fn deep_enums_are_not_decoded() {
+        let levels: [&[u8]; 3] = [b"\x81\xa3Not", b"\xde\0\x01\x01", b"\xdf\0\0\0\x01\x01"];
+        for level in levels {
+            for (count, is_valid) in [
+                (MAX_LEVELS, false),
+                (MAX_LEVELS - 1, true),
+                (200_000, false),
+            ] {
+                let bytes = [&level.repeat(count), &b"\x81\xa3All\x80"[..]].concat();
+                assert_eq!(decode::<Filter>(&bytes).is_ok(), is_valid);
+                assert_eq!(Value::split(&bytes).is_some(), is_valid);
+                let streamed = decode_stream::<Filter>(&bytes[..], &Steps::default());
+                assert_eq!(streamed.is_some(), is_valid && level == levels[0]);
+                assert!(decode::<Filter>(&level.repeat(count)).is_err());
+            }
+        }
+    }
+
+    #[test]
+    fn the_deepest_value_that_can_be_encoded_is_decoded() {
+        let wrap = |inner, _| Filter::Named {
+            inner: Box::new(inner),
+        };
+        let nested = |depth| (0..depth).fold(Filter::All {}, wrap);
+        assert!(encode(&nested(MAX_DEPTH + 1), &mut Vec::new()).is_err());
+        assert!(comes_back(&nested(MAX_DEPTH)));
+        assert!(comes_back(&vec![nested(MAX_DEPTH - 1); 3]));
+        let bytes = encoded(&nested(MAX_DEPTH));
+        assert!(decode_stream::<Filter>(&bytes[..], &Steps::default()).is_some());
+    }
+
+    #[test]
+    fn a_deep_unknown_field_is_not_decoded() {
+        let nested = |count| [&b"\x81\xa3All\x81\xa1x"[..], &vec![0x91; count], &[0]].concat();
+        assert!(decode_own::<Filter>(&nested(100)).is_ok());
+        assert!(decode_own::<Filter>(&nested(MAX_DEPTH)).is_err());
+        assert!(decode::<Filter>(&nested(200_000)).is_err());
     }
 }

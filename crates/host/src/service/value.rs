@@ -2,6 +2,11 @@
 
 use rmp::Marker;
 
+use super::depth::MAX_DEPTH;
+
+/// The limit for lists and maps inside each other. A variant with fields takes two of them, so each value that `depth` accepts is within it.
+pub(super) const MAX_LEVELS: usize = 2 * MAX_DEPTH + 4;
+
 /// Stands for NaN in a [rewritten](Value::rewrite) value. It is exact in both sizes of floats.
 const ANY_NUMBER: f32 = 1.234_567e-30;
 
@@ -74,6 +79,31 @@ pub(super) fn head(bytes: &[u8]) -> Option<Head> {
     })
 }
 
+/// Returns whether the first value has more than [`MAX_LEVELS`]. Only the part before a cut or a wrong marker counts.
+pub(super) fn is_too_deep(mut bytes: &[u8]) -> bool {
+    if bytes.len() <= MAX_LEVELS {
+        return false;
+    }
+    // The number of the values that have not begun yet, for each open level.
+    let (mut missing, mut level) = ([1; MAX_LEVELS + 1], 0);
+    while let Some(head) = head(bytes) {
+        bytes = bytes[head.header..].get(head.data..).unwrap_or_default();
+        missing[level] -= 1;
+        if head.parts > 0 {
+            if level == MAX_LEVELS {
+                return true;
+            }
+            level += 1;
+            missing[level] = head.parts;
+        }
+        match missing[..=level].iter().rposition(|&it| it > 0) {
+            Some(open) => level = open,
+            None => break,
+        }
+    }
+    false
+}
+
 pub(super) const fn mix(number: u64) -> u64 {
     let mixed = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -91,8 +121,12 @@ pub(super) fn whole(float: f64) -> Option<i128> {
 }
 
 impl<'a> Value<'a> {
-    /// Returns the first value, and the bytes after it.
+    /// Returns the first value, and the bytes after it. The other methods are recursive, so this one refuses a value that is too deep.
     pub(super) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        Self::split_any(bytes).filter(|it| !is_too_deep(it.0.0))
+    }
+
+    fn split_any(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (mut rest, mut missing) = (bytes, 1_usize);
         while missing > 0 {
             let head = head(rest)?;
@@ -238,7 +272,7 @@ impl<'a> Iterator for Values<'a> {
 
     fn next(&mut self) -> Option<Value<'a>> {
         let value;
-        (value, self.0) = Value::split(self.0)?;
+        (value, self.0) = Value::split_any(self.0)?;
         Some(value)
     }
 }

@@ -13,12 +13,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::config::Limits;
+use super::depth::Shallow;
 use crate::error::{Error, ErrorKind};
 use crate::files::text_of;
 use crate::protocol::{JSON, MESSAGE_PACK, to_message_pack};
 
-/// The JSON parser has the same limit.
-const MAX_DEPTH: usize = 128;
 /// The number of suspicious names in one value that are tested. Each test decodes the value again.
 const MAX_TESTED: usize = 16;
 
@@ -115,8 +114,8 @@ impl Encoded {
             Format::MessagePack => {
                 let mut rest = &self.1[..];
                 let mut from = rmp_serde::Deserializer::new(&mut rest);
-                from.set_max_depth(MAX_DEPTH);
-                let value = serde_ignored::deserialize(&mut from, note).map_err(Error::invalid)?;
+                let value = serde_ignored::deserialize(Shallow::new(&mut from), note)
+                    .map_err(Error::invalid)?;
                 match rest.is_empty() {
                     true => value,
                     false => return Err(Error::invalid("further bytes follow the value")),
@@ -225,5 +224,43 @@ mod tests {
                     .is_err()
             );
         }
+    }
+
+    #[derive(Serialize, Deserialize)]
+    enum Filter {
+        All,
+        Not(Box<Self>),
+        Named { inner: Box<Self> },
+        Pair(u8, Box<Self>),
+        Maybe(Option<Wrapped>),
+        Any(Vec<Self>),
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Wrapped(Box<Filter>);
+
+    #[test]
+    fn each_kind_of_variant_is_one_level() {
+        let levels: [(&[u8], usize); 6] = [
+            (b"\x81\xa3Not", 128),
+            (b"\xde\0\x01\x01", 128),
+            (b"\x81\xa5Named\x81\xa5inner", 128),
+            (b"\x81\xa4Pair\x92\0", 128),
+            (b"\x81\xa5Maybe", 128),
+            (b"\x81\xa3Any\x91", 64),
+        ];
+        for (level, max) in levels {
+            let error = |count| {
+                let bytes = [&level.repeat(count), &b"\xa3All"[..]].concat();
+                Encoded(Format::MessagePack, bytes.into())
+                    .decode::<Filter>()
+                    .err()
+            };
+            assert_eq!(error(max), None);
+            let too_deep = Some(Error::invalid("the value has more than 128 levels"));
+            assert_eq!(error(max + 1), too_deep);
+            assert_eq!(error(200_000), too_deep);
+        }
+        assert!(decode::<Filter>(&r#"{"Not":"#.repeat(200_000)).is_err());
     }
 }

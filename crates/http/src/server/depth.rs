@@ -1,0 +1,162 @@
+//! Limits the levels of a value while it is decoded, so that no request overflows the stack.
+//!
+//! The limit of rmp-serde does not count enums. A check of the bytes is not enough either: there, a variant with fields looks like two
+//! levels. So this module wraps each object that serde passes between the format and the type. It depends on neither of them.
+
+use std::fmt;
+
+use serde::de::{
+    DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
+};
+
+/// The JSON parser and the host have the same limit.
+const MAX_DEPTH: usize = 128;
+
+/// An object of serde, and the number of the lists, maps and variants around its value.
+pub(super) struct Shallow<T>(T, usize);
+
+impl<T> Shallow<T> {
+    pub(super) const fn new(deserializer: T) -> Self {
+        Self(deserializer, 0)
+    }
+}
+
+/// Each part of a list, a map or a variant is decoded with a seed, so the levels are counted here.
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Shallow<S> {
+    type Value = S::Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<S::Value, D::Error> {
+        match self.1 < MAX_DEPTH {
+            true => self.0.deserialize(Shallow(from, self.1 + 1)),
+            false => Err(Error::custom(format_args!(
+                "the value has more than {MAX_DEPTH} levels"
+            ))),
+        }
+    }
+}
+
+type Name = &'static str;
+type Names = &'static [Name];
+
+macro_rules! with_visitor {
+    ($($method:ident($($argument:ident: $kind:ty),*))*) => {$(
+        fn $method<V: Visitor<'de>>(self, $($argument: $kind,)* visitor: V) -> Result<V::Value, Self::Error> {
+            self.0.$method($($argument,)* Shallow(visitor, self.1))
+        }
+    )*};
+}
+
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for Shallow<D> {
+    type Error = D::Error;
+
+    with_visitor! {
+        deserialize_any() deserialize_ignored_any() deserialize_identifier() deserialize_bool() deserialize_f32() deserialize_f64()
+        deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
+        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
+        deserialize_char() deserialize_str() deserialize_string() deserialize_bytes() deserialize_byte_buf()
+        deserialize_option() deserialize_unit() deserialize_unit_struct(name: Name) deserialize_newtype_struct(name: Name)
+        deserialize_seq() deserialize_tuple(length: usize) deserialize_tuple_struct(name: Name, length: usize)
+        deserialize_map() deserialize_struct(name: Name, fields: Names) deserialize_enum(name: Name, variants: Names)
+    }
+
+    fn is_human_readable(&self) -> bool {
+        self.0.is_human_readable()
+    }
+}
+
+macro_rules! simple_values {
+    ($($method:ident($($value:ident: $kind:ty)?))*) => {$(
+        fn $method<E: Error>(self, $($value: $kind)?) -> Result<Self::Value, E> {
+            self.0.$method($($value)?)
+        }
+    )*};
+}
+
+macro_rules! containers {
+    ($($method:ident($access:ident))*) => {$(
+        fn $method<A: $access<'de>>(self, access: A) -> Result<Self::Value, A::Error> {
+            self.0.$method(Shallow(access, self.1))
+        }
+    )*};
+}
+
+impl<'de, V: Visitor<'de>> Visitor<'de> for Shallow<V> {
+    type Value = V::Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.expecting(f)
+    }
+
+    simple_values! {
+        visit_none() visit_unit() visit_bool(it: bool) visit_f32(it: f32) visit_f64(it: f64)
+        visit_i8(it: i8) visit_i16(it: i16) visit_i32(it: i32) visit_i64(it: i64) visit_i128(it: i128)
+        visit_u8(it: u8) visit_u16(it: u16) visit_u32(it: u32) visit_u64(it: u64) visit_u128(it: u128)
+        visit_char(it: char) visit_str(it: &str) visit_borrowed_str(it: &'de str) visit_string(it: String)
+        visit_bytes(it: &[u8]) visit_borrowed_bytes(it: &'de [u8]) visit_byte_buf(it: Vec<u8>)
+    }
+    containers! {
+        visit_some(Deserializer) visit_newtype_struct(Deserializer) visit_seq(SeqAccess) visit_map(MapAccess) visit_enum(EnumAccess)
+    }
+}
+
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Shallow<A> {
+    type Error = A::Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, A::Error> {
+        self.0.next_element_seed(Shallow(seed, self.1))
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        self.0.size_hint()
+    }
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Shallow<A> {
+    type Error = A::Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, A::Error> {
+        self.0.next_key_seed(Shallow(seed, self.1))
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
+        self.0.next_value_seed(Shallow(seed, self.1))
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        self.0.size_hint()
+    }
+}
+
+impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for Shallow<A> {
+    type Error = A::Error;
+    type Variant = Shallow<A::Variant>;
+
+    /// The name of a variant is no level of its own.
+    fn variant_seed<S: DeserializeSeed<'de>>(
+        self,
+        seed: S,
+    ) -> Result<(S::Value, Self::Variant), A::Error> {
+        let (name, content) = self.0.variant_seed(seed)?;
+        Ok((name, Shallow(content, self.1)))
+    }
+}
+
+impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Shallow<A> {
+    type Error = A::Error;
+
+    fn unit_variant(self) -> Result<(), A::Error> {
+        self.0.unit_variant()
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
+        self.0.newtype_variant_seed(Shallow(seed, self.1))
+    }
+
+    with_visitor! { tuple_variant(length: usize) struct_variant(fields: Names) }
+}
