@@ -87,10 +87,11 @@ impl<'a> ClusterBackup<'a> {
     }
 
     /// Writes the backup into a file on this host. Blocks the thread. After an error, an existing file with this name is unchanged.
+    /// If `path` is a symbolic link, its target gets the backup.
     ///
     /// # Errors
     ///
-    /// The same errors as [`write_to`](Self::write_to).
+    /// If `path` is no regular file, such as a device or a pipe. Also the errors of [`write_to`](Self::write_to).
     pub fn save(self, path: impl AsRef<Path>) -> Result<BackupSummary, BackupError> {
         backup::replace(path.as_ref(), |file| self.write_to(BufWriter::new(file)))
     }

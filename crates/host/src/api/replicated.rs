@@ -245,11 +245,11 @@ impl<M: Machine> Replicated<M> {
 
     /// Writes the whole state of the group into a file, while the cluster continues to work. The file contains all commands whose
     /// writes had returned before this call. Blocks the thread. [`HostBuilder::restore`](crate::HostBuilder::restore) starts a
-    /// new cluster with the file.
+    /// new cluster with the file. If `path` is a symbolic link, its target gets the backup.
     ///
     /// # Errors
     ///
-    /// If this host stops, or the file cannot be written. In both cases, an existing file with this name stays unchanged.
+    /// If this host stops, if the file cannot be written, or if it is a device or a pipe. In all cases, an existing file with this name stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         with_large_stack(|| backup::write(&mut block_on(self.backup_content())?, path))

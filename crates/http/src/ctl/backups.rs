@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use almadia_host::{BackupFile, BackupSummary, GroupBackup, inspect_directory, log::sync_name};
@@ -25,6 +25,8 @@ use crate::files::failure;
 const RESTORED: usize = 16;
 const FIRST_BYTES: &[u8] = b"almadia cluster backup";
 const PIECE_BYTES: u64 = 256 << 10;
+/// The maximum length of a chain of symbolic links.
+const MAX_LINKS: usize = 40;
 /// A host gives up a backup much earlier if it makes no progress.
 const SILENCE: Duration = Duration::from_secs(600);
 
@@ -48,6 +50,35 @@ fn describe(session: &Session, first: &str, summary: &BackupSummary) -> Reply {
     }
 }
 
+/// Returns the file that a backup to `path` creates or replaces. A rename would replace a symbolic link or a device itself, so this
+/// follows the former, and refuses the latter.
+fn target_of(path: &Path) -> io::Result<PathBuf> {
+    let refuse = |kind| Err(io::Error::new(kind, "it is no regular file. Name a file"));
+    match path.metadata() {
+        Ok(found) if found.is_dir() => return refuse(io::ErrorKind::IsADirectory),
+        Ok(found) if !found.is_file() => return refuse(io::ErrorKind::InvalidInput),
+        // The system refuses to follow some links of other users, which `read_link` would not notice.
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Ok(_) | Err(_) => {}
+    }
+    let mut target = Path::new(".").join(path);
+    for _ in 0..=MAX_LINKS {
+        let folder = target.parent().unwrap_or(&target);
+        // These links stand for the open files of a process, such as its redirected output.
+        if folder
+            .canonicalize()
+            .is_ok_and(|it| it.starts_with("/proc") || it.starts_with("/dev/fd"))
+        {
+            break;
+        }
+        if !target.is_symlink() {
+            return Ok(target);
+        }
+        target = folder.join(target.read_link()?);
+    }
+    refuse(io::ErrorKind::InvalidInput)
+}
+
 /// Only a complete backup replaces a file, and only an earlier backup.
 fn check_target(path: &Path, is_partial: bool) -> Result<(), &'static str> {
     let is_backup = || {
@@ -57,7 +88,6 @@ fn check_target(path: &Path, is_partial: bool) -> Result<(), &'static str> {
     };
     match path.metadata() {
         _ if path == Path::new("-") => Err("the backup is checked, so it needs a file. Name one"),
-        Ok(found) if !found.is_file() => Err("it is no regular file. Name a file"),
         Ok(found) if found.len() == 0 => Ok(()),
         Ok(_) if is_partial => {
             Err("it may have groups that a partial backup lacks. Name a new file")
@@ -68,12 +98,10 @@ fn check_target(path: &Path, is_partial: bool) -> Result<(), &'static str> {
 }
 
 pub(super) async fn save(session: &Session, path: &Path, is_partial: bool) -> Result<Reply, Error> {
-    let (unwritable, folder) = (
-        |it: io::Error| failure(path, it),
-        path.parent().unwrap_or(path),
-    );
+    let unwritable = |it: io::Error| failure(path, it);
+    let target = target_of(path).map_err(unwritable)?;
     check_target(path, is_partial).map_err(|it| failure(path, it))?;
-    let mut file = NamedTempFile::new_in(Path::new(".").join(folder)).map_err(unwritable)?;
+    let mut file = NamedTempFile::new_in(target.parent().unwrap_or(&target)).map_err(unwritable)?;
     let call = Call::new(Method::GET, &format!("backup?partial={is_partial}"), None);
     let mut body = session
         .first_response(&call, || Ok(call.request(true)))
@@ -99,8 +127,8 @@ pub(super) async fn save(session: &Session, path: &Path, is_partial: bool) -> Re
     }
     file.as_file().sync_all().map_err(unwritable)?;
     let backup = BackupFile::open(file.path()).map_err(|it| failure(path, it))?;
-    file.persist(path).map_err(|it| unwritable(it.error))?;
-    sync_name(path).map_err(unwritable)?;
+    file.persist(&target).map_err(|it| unwritable(it.error))?;
+    sync_name(&target).map_err(unwritable)?;
     Ok(describe(session, "", backup.summary()))
 }
 

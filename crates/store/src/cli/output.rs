@@ -24,7 +24,7 @@ pub(super) fn about(file: &Path, error: &io::Error) -> Failure {
 /// Returns a path, and the targets of the symbolic links at its end. Unlike `canonicalize`, this also finds a file that does not exist yet.
 fn chain(path: &Path) -> impl Iterator<Item = PathBuf> {
     let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
-    std::iter::successors(std::path::absolute(path).ok(), follow).take(MAX_LINKS)
+    std::iter::successors(std::path::absolute(path).ok(), follow).take(MAX_LINKS + 1)
 }
 
 /// Returns the number of the open file of this process that a path names, such as `/dev/stdout`.
@@ -164,6 +164,14 @@ mod tests {
         assert!(replace(&file, fail).await.is_err());
         assert_eq!(read(&file), "both");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 3);
+    }
+
+    #[test]
+    fn the_longest_chain_of_links_ends_at_its_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |number: usize| directory.path().join(number.to_string());
+        (0..MAX_LINKS).for_each(|it| symlink(path(it + 1), path(it)).unwrap());
+        assert_eq!(chain(&path(0)).last(), Some(path(MAX_LINKS)));
     }
 
     #[test]
