@@ -10,6 +10,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use crate::error::Error;
 
 const MAX_FILE_BYTES: u64 = 4 << 20;
+pub(crate) const PRIVATE_KEY: &str = "private key";
 
 /// Decodes UTF-8 or UTF-16, with or without a byte-order mark.
 pub(crate) fn text_of(bytes: &[u8]) -> Option<Cow<'_, str>> {
@@ -25,8 +26,20 @@ pub(crate) fn text_of(bytes: &[u8]) -> Option<Cow<'_, str>> {
     }
 }
 
+/// Returns whether a text looks like a private key: in the PEM format, without its markers, or encoded in base64 again.
+pub(crate) fn is_key(text: &str) -> bool {
+    let is_encoded = |it: char| it.is_ascii_alphanumeric() || "+/=\\ \r\n".contains(it);
+    let begins_like_one = text.starts_with('M') || text.starts_with("LS0t");
+    text.contains("PRIVATE KEY-")
+        || begins_like_one && text.len() >= 64 && text.chars().all(is_encoded)
+}
+
 pub(crate) fn failure(path: &Path, reason: impl std::fmt::Display) -> Error {
-    Error::invalid(format_args!("{}: {reason}", path.display()))
+    let path = match path.to_string_lossy() {
+        text if is_key(&text) => "(a key in place of the path of its file)".into(),
+        text => text,
+    };
+    Error::invalid(format_args!("{path}: {reason}"))
 }
 
 pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
@@ -78,8 +91,14 @@ pub(crate) fn read_pem<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, 
     let tidy: String = lines(&text).flat_map(|it| [it, "\n"]).collect();
     match T::pem_slice_iter(tidy.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(all) if !all.is_empty() => Ok(all),
+        Ok(_) | Err(_) if what == PRIVATE_KEY && text.contains("ENCRYPTED") => {
+            Err("the key is encrypted. Remove its password with `openssl pkey`".to_owned())
+        }
         Ok(_) => Err(format!("it contains no {what} in the PEM format")),
-        Err(error) => Err(format!("the {what} is cut or damaged ({error})")),
+        // The error of the parser can quote a private key.
+        Err(_) => Err(format!(
+            "the {what} is cut or damaged. Copy the file again, with its line breaks"
+        )),
     }
     .map_err(|it| failure(path, it))
 }

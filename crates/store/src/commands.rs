@@ -82,7 +82,14 @@ struct Recover {
 /// Runs the program `almadia-store` with the arguments of this process.
 #[must_use]
 pub fn main() -> std::process::ExitCode {
-    let cli = Cli::parse();
+    let cli = Cli::try_parse().unwrap_or_else(|error| {
+        // A key begins with dashes, so the error would quote it as an unknown flag.
+        if almadia_store_front::tls::is_key(&error.to_string()) {
+            let text = "an argument is a private key. Pass the path of its file\n";
+            clap::Error::raw(error.kind(), text).exit()
+        }
+        error.exit()
+    });
     let _running = match cli.telemetry.start() {
         Ok(running) => running,
         Err(error) => return fail(&error),

@@ -388,3 +388,31 @@ fn files_that_do_not_fit_are_named() {
     ];
     assert_eq!(try_to_serve(&dir, &more).0, Some(2));
 }
+
+#[test]
+fn no_error_shows_a_private_key() {
+    let dir = TempDir::new().unwrap();
+    let pem = Pem::write(dir.path(), "nodes", "127.0.0.1");
+    let key = std::fs::read_to_string(&pem.key).unwrap();
+    let (part, address) = (&key[40..56], "127.0.0.1:0");
+    let numbers = format!("{:?}", part.as_bytes());
+    std::fs::write(&pem.key, key.replace('\n', " ")).unwrap();
+    let [ca, cert, file] = [&pem.ca, &pem.cert, &pem.key].map(|it| it.to_str().unwrap());
+    let (peers, joined) = (format!("1={address}"), format!("--tls-key={key}"));
+    for given in [&["--tls-key", file][..], &["--tls-key", &key], &[&joined]] {
+        let tls = [&["--tls-ca", ca, "--tls-cert", cert], given].concat();
+        let node = [&["--peers", &peers, "--listen", address], &tls[..]].concat();
+        let mut client = Command::new(PROGRAM);
+        client
+            .args(["cli", "--node", address, "get", "a"])
+            .args(tls);
+        let of_client = String::from_utf8(client.output().unwrap().stderr).unwrap();
+        for text in [try_to_serve(&dir, &node).1, of_client] {
+            assert!(
+                text.contains("line breaks") || text.contains("path of its file"),
+                "{text}"
+            );
+            assert!(!text.contains(part) && !text.contains(numbers.trim_matches(['[', ']'])));
+        }
+    }
+}

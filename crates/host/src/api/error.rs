@@ -6,7 +6,7 @@ pub(crate) mod replica;
 
 use core::net::SocketAddr;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use almadia::{StartError, StorageError};
 use thiserror::Error;
@@ -368,4 +368,23 @@ pub struct TlsError {
     pub path: PathBuf,
     /// The reason why the file cannot be used.
     pub reason: String,
+}
+
+impl TlsError {
+    /// Errors reach logs and other hosts, so this hides a key that was given as a path.
+    pub(crate) fn new(path: &Path, reason: String) -> Self {
+        let path = match is_key(&path.to_string_lossy()) {
+            true => "(a key in place of the path of its file)".into(),
+            false => path.to_path_buf(),
+        };
+        Self { path, reason }
+    }
+}
+
+/// Returns whether a text looks like a private key: in the PEM format, without its markers, or encoded in base64 again.
+fn is_key(text: &str) -> bool {
+    let is_encoded = |it: char| it.is_ascii_alphanumeric() || "+/=\\ \r\n".contains(it);
+    let begins_like_one = text.starts_with('M') || text.starts_with("LS0t");
+    text.contains("PRIVATE KEY-")
+        || begins_like_one && text.len() >= 64 && text.chars().all(is_encoded)
 }

@@ -221,10 +221,7 @@ pub(super) fn is_tls_error(error: &io::Error) -> bool {
 }
 
 fn error_in(path: &Path, error: impl ToString) -> TlsError {
-    TlsError {
-        path: path.to_path_buf(),
-        reason: error.to_string(),
-    }
+    TlsError::new(path, error.to_string())
 }
 
 fn server_name(address: &str) -> io::Result<ServerName<'static>> {

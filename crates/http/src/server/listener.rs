@@ -26,7 +26,7 @@ use super::access::Access;
 use super::config::{Limits, ServerConfig};
 use super::routes::unknown;
 use crate::error::{Error, ErrorKind};
-use crate::files::{failure, read_pem, read_tokens};
+use crate::files::{PRIVATE_KEY, failure, read_pem, read_tokens};
 
 const MAX_HEAD_BYTES: usize = 64 << 10;
 /// The time for the last responses after the end of the host.
@@ -48,7 +48,7 @@ fn acceptor(config: &ServerConfig) -> Result<Option<TlsAcceptor>, Error> {
     };
     let (chain, mut keys) = (
         read_pem(certificate, "certificate")?,
-        read_pem(key, "private key")?,
+        read_pem(key, PRIVATE_KEY)?,
     );
     let builder = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions();

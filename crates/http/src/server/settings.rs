@@ -17,7 +17,7 @@ use tracing_subscriber::prelude::*;
 use super::config::ServerConfig;
 use super::failure::with_commands;
 use crate::error::{Error, ErrorKind};
-use crate::files::{failure, read_text};
+use crate::files::{failure, is_key, read_text};
 
 const USAGE: &str = "pass one of these:
   FILE                              run a host with these settings
@@ -92,7 +92,8 @@ impl Settings {
     /// If the file cannot be read, or has a wrong or an unknown setting.
     pub fn read(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref();
-        toml::from_str(&read_text(path)?).map_err(|it| failure(path, it))
+        let text = read_text(path)?;
+        toml::from_str(&text).map_err(|it| failure(path, describe(&it, &text)))
     }
 
     /// Reads the file that the first argument of the program names. Further arguments change what [`open`](Self::open) does:
@@ -159,6 +160,18 @@ impl Settings {
             }
         }
     }
+}
+
+/// The parser quotes the wrong line, and its values. So a file with a private key gets only the number of that line.
+fn describe(error: &toml::de::Error, text: &str) -> String {
+    if !is_key(text) && !text.split(['"', '\'', '=', ' ', '\n']).any(is_key) {
+        return error.to_string();
+    }
+    let before = text.bytes().take(error.span().map_or(0, |it| it.start));
+    let line = before.filter(|&it| it == b'\n').count() + 1;
+    format!(
+        "line {line} is wrong, and the file seems to contain a private key. Save the key in a file of its own, and set `tls_key` to its path"
+    )
 }
 
 fn failed(error: impl std::fmt::Display) -> Error {

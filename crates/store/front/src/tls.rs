@@ -60,12 +60,12 @@ impl Files {
 #[derive(Debug, Error)]
 pub enum TlsError {
     /// A file with a certificate or a key cannot be read.
-    #[error("{}: {error}", path.display())]
+    #[error("{}: {reason}", path.display())]
     File {
         /// The path of the file.
         path: PathBuf,
-        /// The error while reading the file.
-        error: pem::Error,
+        /// What is wrong with the file. It contains no part of the file.
+        reason: String,
     },
     /// A file contains no certificate.
     #[error("{}: the file contains no certificate in the PEM format", .0.display())]
@@ -92,6 +92,31 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
+/// Returns whether a text looks like a private key: in the PEM format, without its markers, or encoded in base64 again.
+#[must_use]
+pub fn is_key(text: &str) -> bool {
+    let is_encoded = |it: char| it.is_ascii_alphanumeric() || "+/=\\ \r\n".contains(it);
+    let begins_like_one = text.starts_with('M') || text.starts_with("LS0t");
+    text.contains("PRIVATE KEY-")
+        || begins_like_one && text.len() >= 64 && text.chars().all(is_encoded)
+}
+
+/// The errors of the parser can quote a private key, so only those of the system keep their text.
+fn unreadable(path: &Path, error: &pem::Error) -> TlsError {
+    let reason = if let pem::Error::Io(error) = error {
+        error.to_string()
+    } else if matches!(error, pem::Error::NoItemsFound) {
+        "the file contains no private key in the PEM format, or the key has a password".to_owned()
+    } else {
+        "the file is cut or damaged. Copy the file again, with its line breaks".to_owned()
+    };
+    let path = match is_key(&path.to_string_lossy()) {
+        true => "(a key in place of the path of its file)".into(),
+        false => path.to_owned(),
+    };
+    TlsError::File { path, reason }
+}
+
 /// Reads the certificates in a file.
 ///
 /// # Errors
@@ -99,10 +124,7 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// If the file contains no certificate.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let found: Vec<_> = found.map_err(|error| TlsError::File {
-        path: path.to_owned(),
-        error,
-    })?;
+    let found: Vec<_> = found.map_err(|error| unreadable(path, &error))?;
     match found.is_empty() {
         true => Err(TlsError::NoCertificate(path.to_owned())),
         false => Ok(found),
@@ -115,10 +137,7 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Tl
 ///
 /// If the file contains no key.
 pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| TlsError::File {
-        path: path.to_owned(),
-        error,
-    })
+    PrivateKeyDer::from_pem_file(path).map_err(|error| unreadable(path, &error))
 }
 
 /// Reads the certificates of the authorities in a file.

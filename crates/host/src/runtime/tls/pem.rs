@@ -22,12 +22,15 @@ fn tidy(bytes: &[u8]) -> String {
     lines.flat_map(|it| [it, "\n"]).collect()
 }
 
+/// The text of `error` can quote a private key, so the result does not contain it.
 fn describe(error: &Error, wanted: &str) -> String {
     match matches!(error, Error::NoItemsFound) {
         true => format!(
             "the file contains no {wanted} in the PEM format, whose first line begins with `-----BEGIN`"
         ),
-        false => format!("the {wanted} is cut or damaged ({error}). Copy the file again"),
+        false => {
+            format!("the {wanted} is cut or damaged. Copy the file again, with its line breaks")
+        }
     }
 }
 
