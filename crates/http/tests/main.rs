@@ -3,6 +3,7 @@
 mod access;
 mod calls;
 mod exactly_once;
+mod files;
 mod leaders;
 mod operating;
 mod pages;
