@@ -30,9 +30,9 @@ fn e1_nobody_leads_before_its_own_vote_is_durable() {
     cluster.stall_disk(1);
     cluster.campaign(1);
     cluster.deliver_all();
-    // Both others voted for it, and it knows.
+    // Its vote requests wait for the same write.
     assert_eq!(cluster.node(1).role(), RoleKind::Candidate);
-    assert_eq!(cluster.node(2).hard_state().voted_for, Some(id(1)));
+    assert_eq!(cluster.node(2).hard_state().voted_for, None);
     assert_eq!(cluster.propose(1, "too early"), None);
 
     cluster.crash(1);
@@ -48,6 +48,7 @@ fn e1_nobody_leads_before_its_own_vote_is_durable() {
     cluster.campaign(1);
     cluster.deliver_all();
     cluster.complete_writes(1);
+    cluster.deliver_all();
     assert_eq!(cluster.node(1).role(), RoleKind::Leader);
 }
 

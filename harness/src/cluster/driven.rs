@@ -328,7 +328,7 @@ mod tests {
     #[test]
     fn a_share_of_the_machines_is_driven_and_loses_power_while_it_writes() {
         let (mut driven, mut others, mut failures) = (0, 0, 0);
-        for cluster in played(40) {
+        for cluster in played(80) {
             failures += cluster.driven_power_failures;
             for host in &cluster.hosts {
                 match host.is_driven {

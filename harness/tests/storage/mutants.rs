@@ -212,7 +212,7 @@ fn a_commit_index_that_falls_behind() {
     }
     is_found_by(
         "commit_without_fsync",
-        Clause::MustSync,
+        Clause::HardState,
         Bug::CommitOnlyInMemory,
     );
 }
