@@ -133,7 +133,7 @@ pub enum MachineAction {
         campaign_delay_ticks: u32,
     },
     /// The disk of a stopped machine keeps its entries, but loses their commit index. This breaks the contract of
-    /// a log store, but programs for raft-rs have written such logs.
+    /// a log store, but programs for raft-rs have written such logs. A recovery returns the index.
     LoseCommit,
 }
 

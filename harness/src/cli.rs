@@ -11,6 +11,7 @@ pub(crate) mod play;
 pub(crate) mod replay;
 pub(crate) mod scripts;
 pub(crate) mod sim;
+pub(crate) mod spec;
 pub(crate) mod storage;
 pub(crate) mod timeline;
 

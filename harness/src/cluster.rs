@@ -34,6 +34,7 @@ use crate::network::Network;
 use crate::node::{Kind, Node};
 use crate::recorder::{Options, Recorded};
 use crate::scenario::{MachineSetup, Scenario};
+use crate::spec::{NodeTrace, Translator};
 use crate::state_machine::StateMachine;
 use crate::stats::Stats;
 use crate::trace::{TraceRecorder, What};
@@ -131,6 +132,8 @@ pub struct Cluster<E: Embedder = Simulated> {
     hides_witnesses: bool,
     /// The recorder, if the run is recorded.
     recorder: Option<TraceRecorder>,
+    /// The trace for the specification. If there is one, it replaces the checks of safety.
+    pub(crate) translator: Option<Translator>,
     seed: u64,
 }
 
@@ -219,6 +222,7 @@ impl<E: Embedder> Cluster<E> {
             proposed_configurations: Vec::new(),
             hides_witnesses: false,
             recorder: None,
+            translator: None,
             seed: scenario.seed,
         }
     }
@@ -580,9 +584,23 @@ impl<E: Embedder> Cluster<E> {
         self.stats.trace = Digest::fold(self.stats.trace, event);
     }
 
+    /// Reports an event of a machine to the translator, if there is one.
+    fn translate(&mut self, at: usize, report: impl FnOnce(&mut NodeTrace<'_>, &Host<E>)) {
+        if let Some(translator) = &mut self.translator {
+            report(&mut translator.of(self.hosts[at].id), &self.hosts[at]);
+        }
+    }
+
     pub(crate) fn check(&mut self, checked: Result<(), ViolationKind>) {
         let Err(kind) = checked else { return };
-        if self.violation.is_some() {
+        let ends_run = self.translator.is_none()
+            || matches!(
+                kind,
+                ViolationKind::Panicked(_)
+                    | ViolationKind::CallFailed { .. }
+                    | ViolationKind::NoProgress { .. }
+            );
+        if self.violation.is_some() || !ends_run {
             return;
         }
         let violation = Violation {

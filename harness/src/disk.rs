@@ -79,6 +79,8 @@ pub(crate) struct Disk<E: Embedder> {
     /// them.
     unsynced: Vec<Write>,
     pub(crate) is_stalled: bool,
+    /// The highest commit index that `MachineAction::LoseCommit` has removed.
+    pub(crate) lost_commit: LogIndex,
     pub(crate) fault: EmbedderFault,
     /// The content of the disk before the last write of entries. [`EmbedderFault::LosesEntries`] restores
     /// this content in a crash.
@@ -94,6 +96,7 @@ impl<E: Embedder> Disk<E> {
             pending: VecDeque::new(),
             unsynced: Vec::new(),
             is_stalled: false,
+            lost_commit: LogIndex::ZERO,
             fault: EmbedderFault::None,
             before_last_entries: None,
         }

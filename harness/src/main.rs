@@ -24,6 +24,7 @@ enum Command {
     Model(cli::model::Arguments),
     Play(cli::play::Arguments),
     Sim(cli::sim::Arguments),
+    Spec(cli::spec::Arguments),
     Timeline(cli::timeline::Arguments),
     Storage(cli::storage::Arguments),
     #[cfg(unix)]
@@ -37,6 +38,7 @@ fn main() -> ExitCode {
         Command::Model(arguments) => cli::model::run(&arguments),
         Command::Play(arguments) => cli::play::run(&arguments),
         Command::Sim(arguments) => cli::sim::run(&arguments),
+        Command::Spec(arguments) => cli::spec::run(&arguments),
         Command::Timeline(arguments) => cli::timeline::run(&arguments),
         Command::Storage(arguments) => cli::storage::run(&arguments),
         #[cfg(unix)]

@@ -6,6 +6,7 @@ mod hurried;
 #[cfg(feature = "raft-rs")]
 mod mixed;
 mod replaying;
+mod specified;
 mod steered;
 mod unrepaired;
 mod witness;

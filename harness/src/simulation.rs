@@ -23,6 +23,7 @@ use crate::host::Settings;
 use crate::node::Embedding;
 use crate::profile::{Membership, Mix, Profile};
 use crate::scenario::{MachineSetup, Scenario, caught};
+use crate::spec::Translator;
 use crate::stats::Stats;
 use crate::violation::Violation;
 
@@ -47,17 +48,36 @@ pub fn run_with<E: Embedder>(seed: u64, profile: &Profile) -> Result<Stats, Viol
 
 /// Makes the same run as [`run_with`], and also returns its actions, so that you can repeat the run.
 pub fn record<E: Embedder>(seed: u64, profile: &Profile) -> (Scenario, Result<Stats, Violation>) {
+    let (scenario, _, result) = simulate::<E>(seed, profile, false);
+    (scenario, result)
+}
+
+/// Makes a run for the trace check of the specification.
+pub(crate) fn translate(
+    seed: u64,
+    profile: &Profile,
+) -> (Option<Translator>, Result<Stats, Violation>) {
+    let (_, translator, result) = simulate::<Simulated>(seed, profile, true);
+    (translator, result)
+}
+
+fn simulate<E: Embedder>(
+    seed: u64,
+    profile: &Profile,
+    translates: bool,
+) -> (Scenario, Option<Translator>, Result<Stats, Violation>) {
     let mut dice = Dice::new(seed ^ 0x5eed);
     let settings = varied(profile.settings, &mut dice);
     let scenario = opening(seed, profile, settings, &mut dice);
-    let cluster = match caught(seed, || scenario.cluster::<E>(None)) {
+    let mut cluster = match caught(seed, || scenario.cluster::<E>(None)) {
         Ok(cluster) => cluster,
-        Err(violation) => return (scenario, Err(violation)),
+        Err(violation) => return (scenario, None, Err(violation)),
     };
+    cluster.translator = translates.then(|| Translator::new(cluster.hosts[0].machine.conf_state()));
     let mut simulation = Simulation::new(cluster, scenario, settings, profile, dice);
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| simulation.run()));
     let result = simulation.cluster.end(outcome);
-    (simulation.scenario, result)
+    (simulation.scenario, simulation.cluster.translator, result)
 }
 
 /// Creates the scenario of a run, without actions.

@@ -32,8 +32,9 @@ fn small_explorations_run_to_their_ends() {
     let ticking = with(|it| (it.ticks, it.in_flight) = (3, 2), until(2, 0));
     let writing = with(|it| (it.proposals, it.crashes) = (1, 1), until(1, 0));
     let losing = with(|it| (it.crashes, it.in_flight) = (1, 2), until(3, 1));
+    let twice = with(|it| (it.changes, it.crashes) = (2, 1), until(1, 0));
     let explorations = [
-        ("elections", crashing, 1375),
+        ("elections", crashing, 1077),
         ("pre-votes", until(1, 1), 63),
         (
             "replication",
@@ -58,7 +59,9 @@ fn small_explorations_run_to_their_ends() {
         ("leases", ticking, 336),
         ("leases-restarts", with(|it| it.crashes = 1, ticking), 3876),
         ("witness", writing, 119),
-        ("witness-changes", with(|it| it.crashes = 1, changing), 110),
+        ("witness-changes", with(|it| it.crashes = 1, changing), 112),
+        ("two-changes", twice, 729),
+        ("two-changes-unpersisted", twice, 670),
     ];
     let explored = explorations.map(|(name, bounds, _)| {
         let preset = preset(name);

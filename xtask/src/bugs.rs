@@ -33,6 +33,9 @@ pub(crate) const MISSES: &[(&str, &str)] = &[
     ("W4", "model"),
 ];
 
+/// The bugs that break a rule of the specification. The others affect only progress, or features that it lacks.
+pub(crate) const SPECIFIED: &[&str] = &["K1"];
+
 macro_rules! bug {
     ($id:literal, $what:literal, $profile:expr, [$($preset:literal),*], [$(($file:literal, $from:literal, $to:literal)),+ $(,)?]) => {
         Bug { id: $id, what: $what, patches: &[$(($file, $from, $to)),+], profile: $profile, presets: &[$($preset),*] }

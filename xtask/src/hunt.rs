@@ -5,14 +5,14 @@
 
 use std::error::Error;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::bugs::{BUGS, Bug, MISSES, Patch};
+use crate::bugs::{BUGS, Bug, MISSES, Patch, SPECIFIED};
 use crate::tests::{self, Fate, Test, fate_of};
-use crate::tree;
+use crate::{spec, tree};
 
 /// What stands at the end of `lib.rs` in the copy.
 pub(crate) const SWITCH: &str = "
@@ -42,18 +42,10 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 pub(crate) fn run(root: &Path, only: &str, by: &str) -> Outcome<()> {
     let folder = root.join("target/bugs");
     let tree = folder.join("tree");
-    tree::copy(root, &tree)?;
-    put_all_in(&tree)?;
-    tree::allow_lints(&tree, SWITCH)?;
-    let program = folder.join("build/release/almadia-harness");
-    let built = Command::new("cargo")
-        .args(["build", "--release", "-p", "almadia-harness"])
-        .env("CARGO_TARGET_DIR", folder.join("build"))
-        .env("RUSTFLAGS", "--cap-lints allow")
-        .current_dir(&tree)
-        .status()?;
-    if !built.success() {
-        return Err("the workspace with the bugs does not build".into());
+    let checker = (by == "spec").then(|| spec::build(root)).transpose()?;
+    let program = build(root, &folder, &tree)?;
+    if let Some(checker) = checker {
+        return by_spec(&program, &checker, only);
     }
     let [by_runs, by_model, by_tests] = TOOLS.map(|tool| tool.contains(by));
     let tests = if by_tests {
@@ -107,6 +99,55 @@ pub(crate) fn run(root: &Path, only: &str, by: &str) -> Outcome<()> {
         return Ok(());
     }
     Err(format!("against the list in bugs.rs: {}", unexpected.join(", ")).into())
+}
+
+/// Builds the simulator with all bugs, and returns its path.
+fn build(root: &Path, folder: &Path, tree: &Path) -> Outcome<PathBuf> {
+    tree::copy(root, tree)?;
+    put_all_in(tree)?;
+    tree::allow_lints(tree, SWITCH)?;
+    let program = folder.join("build/release/almadia-harness");
+    let built = Command::new("cargo")
+        .args(["build", "--release", "-p", "almadia-harness"])
+        .env("CARGO_TARGET_DIR", folder.join("build"))
+        .env("RUSTFLAGS", "--cap-lints allow")
+        .current_dir(tree)
+        .status()?;
+    if !built.success() {
+        return Err("the workspace with the bugs does not build".into());
+    }
+    Ok(program)
+}
+
+/// Prints the first rejection of the trace check for each bug that breaks a rule of the specification.
+fn by_spec(program: &Path, checker: &Path, only: &str) -> Outcome<()> {
+    println!("| bug | rejection |\n|---|---|");
+    let (mut found, mut all) = (0, 0);
+    for id in SPECIFIED.iter().filter(|id| id.contains(only)) {
+        let mut harness = Command::new(program);
+        harness.env("BUG", id);
+        let sample = spec::Sample {
+            seeds: 1000,
+            from: 0,
+        };
+        let (_, report) = spec::check(harness, checker, &sample, Stdio::null)?;
+        // A panic of the core, or a run without progress, is no merit of the specification.
+        let rejection = report
+            .lines()
+            .next()
+            .and_then(|it| it.strip_prefix("rejected: "));
+        let rejection = rejection.filter(|_| !report.contains("line: failed"));
+        println!("| {id} | {} |", rejection.unwrap_or("-"));
+        all += 1;
+        found += u32::from(rejection.is_some());
+    }
+    println!("\n{found} of {all} bugs found");
+    match found == all && all > 0 {
+        true => Ok(()),
+        false => {
+            Err("the trace check must reject each bug in the list SPECIFIED of bugs.rs".into())
+        }
+    }
 }
 
 fn put_all_in(tree: &Path) -> Outcome<()> {

@@ -18,6 +18,7 @@ mod mutate;
 mod package;
 mod program;
 mod released;
+mod spec;
 mod step;
 mod tests;
 mod tree;
@@ -35,6 +36,14 @@ usage: cargo xtask mutants [--jobs N] [--only TEXT]
        cargo xtask instructions [--only TEXT] [--record]
        cargo xtask package
        cargo xtask released [--all] [--only TEXT]
+       cargo xtask spec [--seeds N] [--from S] [--harness PROGRAM]
+
+spec
+Checks the proofs in spec/ with Lean, and replays runs of the simulator against the specification.
+
+  --seeds N          the number of runs (default 200); with 0, only the proofs are checked
+  --from S           the first seed (default 0)
+  --harness PROGRAM  use this build of almadia-harness
 
 mutants
 
@@ -53,7 +62,7 @@ which tool of the test-kit finds each, after how many seeds or states. The last 
 `F of N bugs found`.
 
   --only TEXT   only bugs whose id contains TEXT
-  --by TOOL     only by runs, model or tests
+  --by TOOL     only by runs, model or tests; or by spec, the trace check, which needs Lean
 
 host-bugs
 Switches on the faults that are planted in almadia-host, one at a time, in a build below
@@ -106,6 +115,7 @@ fn main() -> ExitCode {
         "instructions",
         "package",
         "released",
+        "spec",
     ];
     if !commands.contains(&command.as_str()) {
         eprint!("{USAGE}");
@@ -113,6 +123,13 @@ fn main() -> ExitCode {
     }
     let (mut jobs, mut only, mut by) = (2, String::new(), String::new());
     let (mut record, mut all) = (false, false);
+    let (mut sample, mut harness) = (
+        spec::Sample {
+            seeds: 200,
+            from: 0,
+        },
+        None,
+    );
     while let Some(argument) = arguments.next() {
         if argument == "--record" && command == "instructions" {
             record = true;
@@ -123,13 +140,19 @@ fn main() -> ExitCode {
             continue;
         }
         let value = arguments.next();
-        match (argument.as_str(), value) {
-            ("--jobs", Some(value)) if value.parse().is_ok_and(|jobs: usize| jobs > 0) => {
-                jobs = value.parse().unwrap_or(jobs);
+        let number = value.as_ref().and_then(|it| it.parse::<u64>().ok());
+        match (argument.as_str(), value, number) {
+            ("--jobs", _, Some(number @ 1..)) => jobs = usize::try_from(number).unwrap_or(jobs),
+            ("--only", Some(value), _) => only = value,
+            ("--by", Some(value), _)
+                if hunt::TOOLS.contains(&value.as_str()) || value == "spec" =>
+            {
+                by = value
             }
-            ("--only", Some(value)) => only = value,
-            ("--by", Some(value)) if hunt::TOOLS.contains(&value.as_str()) => by = value,
-            (_, _) => {
+            ("--seeds", _, Some(number)) if command == "spec" => sample.seeds = number,
+            ("--from", _, Some(number)) if command == "spec" => sample.from = number,
+            ("--harness", Some(value), _) if command == "spec" => harness = Some(value.into()),
+            (_, _, _) => {
                 eprint!("{USAGE}");
                 return ExitCode::FAILURE;
             }
@@ -143,6 +166,7 @@ fn main() -> ExitCode {
         "figure" => figure::run(&root),
         "package" => package::run(&root),
         "released" => released::run(&root, all, &only),
+        "spec" => spec::run(&root, &sample, harness),
         "instructions" => instructions::run(&root, &only, record),
         _ => mutants::run(&root, jobs, &only),
     };

@@ -120,6 +120,8 @@ impl<E: Embedder> Cluster<E> {
         } else {
             0
         };
+        self.settle_clock(at);
+        self.translate(at, |it, _| it.will_receive(&message));
         let refusal = match self.call(at, |node| node.step(message)) {
             Some(Err(refusal)) => refusal,
             Some(Ok(())) => {
@@ -266,6 +268,10 @@ impl<E: Embedder> Cluster<E> {
             self.save_snapshot_at(at);
         }
         let mut write = Write::take_from(&mut batch);
+        self.translate(at, |it, _| {
+            it.hand_out(batch.committed_entries.iter().flatten());
+            it.begin_write(&write);
+        });
         let host = &mut self.hosts[at];
         if let Some(snapshot) = &write.snapshot {
             host.jobs.push_back(ApplyJob::Restore {
@@ -313,6 +319,13 @@ impl<E: Embedder> Cluster<E> {
     }
 
     pub(super) fn send(&mut self, at: usize, message: Message) {
+        self.translate(at, |it, host| {
+            // `Record::translate` has put the promises of `drive` between its writes.
+            if !host.is_driven {
+                it.send_promise(&message);
+            }
+            it.send_rest(&message);
+        });
         let checked = self.checker.on_send(&self.hosts[at], at, &message);
         self.check(checked);
         self.post(message);
@@ -340,6 +353,7 @@ impl<E: Embedder> Cluster<E> {
             .complete(&write)
             .map_err(|error| error.to_string());
         self.expect(at, "the write", result);
+        self.translate(at, |it, _| it.complete_write(&write));
         self.tell_persisted(at, &write);
         if !write.is_acknowledged {
             self.acknowledge(at, &mut write);
@@ -476,6 +490,7 @@ impl<E: Embedder> Cluster<E> {
                 };
                 let before = host.machine.conf_state();
                 let result = node.apply_conf_change(change, entry.index(), before);
+                self.translate(at, |it, _| it.apply_change());
                 self.observe(at);
                 self.stats.changes += 1;
                 let refusal = result.as_ref().map(drop).map_err(String::clone);
@@ -518,6 +533,11 @@ impl<E: Embedder> Cluster<E> {
         self.stats.starts_ahead += u64::from(is_ahead);
         let result = host.start();
         self.expect(at, "start", result);
+        self.translate(at, |it, host| {
+            if let Some(node) = &host.node {
+                it.started(node, &host.disk.durable, host.machine.applied_index());
+            }
+        });
         self.tell_start(at);
         let checked = self.checker.on_start(&self.hosts[at], at);
         self.check(checked);
@@ -532,6 +552,16 @@ impl<E: Embedder> Cluster<E> {
         self.stats.crashes += 1;
         self.tell_crash(at, kept);
         self.trace(&(at, "crash", kept));
+        self.translate(at, |it, host| {
+            host.disk
+                .pending
+                .iter()
+                .take(kept)
+                .for_each(|write| it.complete_write(write));
+            if synced {
+                it.sync();
+            }
+        });
         self.hosts[at].stop();
         let result = self.hosts[at].disk.crash(kept, synced);
         self.expect(at, "the write", result.map_err(|error| error.to_string()));
@@ -582,6 +612,9 @@ impl<E: Embedder> Cluster<E> {
     // --- Checks ---
 
     pub(super) fn observe(&mut self, at: usize) {
+        self.translate(at, |it, host| {
+            host.node.iter().for_each(|node| it.observe(node))
+        });
         self.check_reports(at);
         self.tell_changes(at);
         let before = self.checker.last_led();

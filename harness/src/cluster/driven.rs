@@ -9,8 +9,8 @@ use std::io;
 use std::mem::take;
 
 use almadia::{
-    Committed, ConfState, Duties, Entry, Membership, Message, ReadState, Snapshot, StorageError,
-    TransferOutcome,
+    Committed, ConfState, Duties, Entry, LogIndex, Membership, Message, ReadState, Snapshot,
+    Status, StorageError, TransferOutcome,
 };
 
 use super::Cluster;
@@ -20,6 +20,7 @@ use crate::disk::{EmbedderFault, Write};
 use crate::embedder::{Embedder, Store};
 use crate::host::{DiskMode, Host};
 use crate::node::{Batch, Kind};
+use crate::spec::NodeTrace;
 use crate::trace::What;
 use crate::unreliable::Unreliable;
 use crate::violation::ViolationKind;
@@ -58,6 +59,8 @@ pub(crate) struct PowerFailure {
 struct Record {
     outputs: Vec<Output>,
     steps: Vec<Step>,
+    /// For each `Step::Apply`: the number of earlier outputs, and its position in `steps`.
+    applies: Vec<(usize, usize)>,
     transfers: Vec<TransferOutcome>,
     /// Whether a power failure interrupts the next write. `None` means that there is no power failure.
     /// `Some(true)` means that the disk completes the interrupted write anyway, and `Some(false)` means
@@ -120,6 +123,7 @@ impl<S: Store> Duties<Unreliable<S>> for Record {
             ));
         }
         let entries = committed.entries().cloned().collect();
+        self.applies.push((self.outputs.len(), self.steps.len()));
         self.steps.push(Step::Apply(entries, membership.cloned()));
         Ok(())
     }
@@ -134,6 +138,42 @@ impl<S: Store> Duties<Unreliable<S>> for Record {
 
     fn end_transfer(&mut self, outcome: TransferOutcome) {
         self.transfers.push(outcome);
+    }
+}
+
+impl Record {
+    /// Reports the callbacks in their order. `before` is the node before the call, and `commit` its commit index
+    /// afterwards.
+    fn translate(&self, trace: &mut NodeTrace<'_>, before: Status, commit: LogIndex) {
+        let matches = before
+            .progress
+            .iter()
+            .map(|(id, it)| (*id, it.match_index()))
+            .collect();
+        let mut membership = before.membership;
+        let mut applies = self.applies.iter().peekable();
+        for position in 0..=self.outputs.len() {
+            while let Some(Step::Apply(entries, next)) = applies
+                .next_if(|it| it.0 == position)
+                .map(|it| &self.steps[it.1])
+            {
+                trace.commit_after_write(&membership, &matches, commit);
+                if let Some(next) = next.as_ref().and_then(|it| Membership::try_from(it).ok()) {
+                    membership = next;
+                }
+                trace.hand_out(entries.iter());
+                trace.apply(entries.last().map(Entry::index).unwrap_or_default());
+            }
+            match self.outputs.get(position) {
+                Some(Output::Sent(message)) => trace.send_promise(message),
+                Some(Output::Written(write)) => {
+                    trace.begin_write(write);
+                    trace.complete_write(write);
+                }
+                Some(Output::Lost(write)) => trace.begin_write(write),
+                None => {}
+            }
+        }
     }
 }
 
@@ -187,6 +227,11 @@ impl<E: Embedder> Cluster<E> {
             ..Record::default()
         };
         let membership = node.membership().clone();
+        let before = self
+            .translator
+            .as_ref()
+            .and(node.as_almadia())
+            .map(|it| it.status());
         let mut result = node.drive(&mut record);
         let state = (
             at,
@@ -204,6 +249,20 @@ impl<E: Embedder> Cluster<E> {
                 .for_each(|it| it.writes_left = it.writes_left.saturating_sub(1));
         }
         self.trace(&state);
+        if let Some(before) = before {
+            self.translate(at, |it, _| record.translate(it, before, state.3));
+        }
+        self.process(at, record, membership, result);
+    }
+
+    /// Processes the callbacks and the result of a call that began with this membership.
+    fn process(
+        &mut self,
+        at: usize,
+        record: Record,
+        membership: Membership,
+        result: Result<(), String>,
+    ) {
         for output in record.outputs {
             self.carry_out(at, output);
         }

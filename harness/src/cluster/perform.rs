@@ -18,6 +18,9 @@ impl<E: Embedder> Cluster<E> {
             Action::Step => {
                 self.stats.steps += 1;
                 self.now += 1;
+                if let Some(translator) = &mut self.translator {
+                    translator.step(self.stats.steps);
+                }
                 self.network.release(self.now);
                 self.send_due_reports();
             }
@@ -59,8 +62,14 @@ impl<E: Embedder> Cluster<E> {
             }
             Action::Join { node, like } => self.join(*node, *like),
             Action::Heal => self.heal(),
-            Action::RecoverPartitioned => self.recover_partitioned(),
-            Action::Recover => self.recover(),
+            Action::RecoverPartitioned => {
+                self.return_commits();
+                self.recover_partitioned();
+            }
+            Action::Recover => {
+                self.return_commits();
+                self.recover();
+            }
         }
     }
 
@@ -152,10 +161,28 @@ impl<E: Embedder> Cluster<E> {
         let durable = &mut host.disk.durable;
         if let (None, false, Ok(first)) = (&host.node, host.is_witness, durable.first_index()) {
             self.checker.has_lost_commits = true;
+            host.disk.lost_commit = host.disk.lost_commit.max(durable.hard_state().commit_index);
             durable.set_hard_state(HardState {
                 commit_index: first.previous(),
                 ..durable.hard_state()
             });
+        }
+    }
+
+    /// Restarts machines with the commit indexes that they have lost. Without these, a group is safe, but its only
+    /// voter may not know that it has a vote.
+    fn return_commits(&mut self) {
+        for at in 0..self.hosts.len() {
+            let lost = std::mem::take(&mut self.hosts[at].disk.lost_commit);
+            if lost > self.hosts[at].disk.durable.hard_state().committed() {
+                self.crash_at(at, 0, false);
+                let durable = &mut self.hosts[at].disk.durable;
+                durable.set_hard_state(HardState {
+                    commit_index: lost,
+                    ..durable.hard_state()
+                });
+                self.start(at);
+            }
         }
     }
 

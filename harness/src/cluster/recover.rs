@@ -64,7 +64,8 @@ impl<E: Embedder> Cluster<E> {
     pub(super) fn pass_tick(&mut self, tick: u64) {
         self.tick_all();
         self.deliver_all();
-        if tick % 10 != 0 {
+        // The specification has no snapshots.
+        if tick % 10 != 0 || self.translator.is_some() {
             return;
         }
         for at in 0..self.hosts.len() {

@@ -1,0 +1,122 @@
+import Almadia.Log
+
+/-! # Messages, and the state of a node -/
+
+namespace Almadia
+
+/-- The content of a message that waits for the disk of its sender. -/
+inductive Promise
+  | requestVote (last : LogId)
+  | vote (candidate : NodeId)
+  /-- The log of the sender equals that of the leader up to this index. -/
+  | acknowledge (index : Nat)
+  deriving DecidableEq, Repr
+
+/-- Other messages of the core can only make a node enter a term, step down or campaign. A node may do
+that at any time, so they are left out. -/
+inductive Body
+  | promise (promise : Promise)
+  | append (previous : LogId) (entries : Log) (leaderCommit : Nat)
+  | heartbeat (receiver : NodeId) (leaderCommit : Nat)
+  /-- The last committed entry, as a part of a vote request, a pre-vote request or a refusal. -/
+  | committed (last : LogId)
+  deriving DecidableEq, Repr
+
+structure Message where
+  sender : NodeId
+  /-- The term of the sender. On the wire, a pre-vote request contains the next one. -/
+  term : Nat
+  body : Body
+  deriving DecidableEq, Repr
+
+/-- One version of the state that a node stores: in its memory, in a write, or on its disk. -/
+structure Stored where
+  term : Nat := 0
+  votedFor : Option NodeId := none
+  commitIndex : Nat := 0
+  log : Log := []
+  /-- The messages that may leave once this version is durable, with their terms: the `messages_after_persist`
+  of this write and of all earlier ones. A real disk does not contain them. -/
+  promises : List (Nat × Promise) := []
+
+/-- A pre-candidate counts as a follower. -/
+inductive Role
+  | follower
+  | candidate (votes : List NodeId)
+  /-- A match index is at most the highest of these acknowledgements, so it may also fall (Deviation D4). -/
+  | leader (acknowledgements : List (NodeId × Nat))
+
+structure Node where
+  role : Role := .follower
+  memory : Stored := {}
+  /-- The writes that are not durable yet, oldest first. -/
+  writes : List Stored := []
+  disk : Stored := {}
+  /-- The entries that the state machine has, or has received to apply. -/
+  handedOut : Log := []
+  /-- The number of these entries that count as applied. Their membership changes are in effect. -/
+  applied : Nat := 0
+
+def Stored.committed (stored : Stored) : Log := stored.log.take stored.commitIndex
+
+def Stored.commitTo (stored : Stored) (index : Nat) : Stored :=
+  { stored with commitIndex := max stored.commitIndex index }
+
+def Stored.promise (stored : Stored) (promise : Promise) : Stored :=
+  { stored with promises := (stored.term, promise) :: stored.promises }
+
+def Stored.enterTerm (stored : Stored) (term : Nat) : Stored := { stored with term, votedFor := none }
+
+def Stored.voteFor (stored : Stored) (candidate : NodeId) : Stored :=
+  Stored.promise { stored with votedFor := some candidate } (.vote candidate)
+
+/-- A leader appends an entry. Like a follower, it acknowledges the entry when it is durable. -/
+def Stored.appendOwn (stored : Stored) (payload : Payload) : Stored :=
+  let log := stored.log ++ [{ term := stored.term, payload }]
+  Stored.promise { stored with log } (.acknowledge log.length)
+
+/-- Adds an acknowledgement of these entries, if this version has them and the term. -/
+def Stored.acknowledge (term : Nat) (entries : Log) (stored : Stored) : Stored :=
+  if stored.term = term ∧ entries <+: stored.log then stored.promise (.acknowledge entries.length) else stored
+
+namespace Node
+
+abbrev term (node : Node) : Nat := node.memory.term
+
+abbrev log (node : Node) : Log := node.memory.log
+
+abbrev commitIndex (node : Node) : Nat := node.memory.commitIndex
+
+def isLeader (node : Node) : Bool := node.role matches .leader _
+
+def isCandidate (node : Node) : Bool := node.role matches .candidate _
+
+def votes (node : Node) : List NodeId := if let .candidate votes := node.role then votes else []
+
+def acknowledgements (node : Node) : List (NodeId × Nat) := if let .leader all := node.role then all else []
+
+def appliedEntries (node : Node) : Log := node.handedOut.take node.applied
+
+abbrev hasAppliedAllChanges (node : Node) : Prop :=
+  changeCount node.memory.committed ≤ changeCount node.appliedEntries
+
+/-- All versions of the stored state, oldest first. -/
+def versions (node : Node) : List Stored := node.disk :: node.writes ++ [node.memory]
+
+/-- Acknowledges the log up to `index`. The message waits only for the first write that contains the current
+term and these entries. If the disk has them already, it does not wait. -/
+def acknowledge (node : Node) (index : Nat) : Node :=
+  let add := Stored.acknowledge node.term (node.log.take index)
+  { node with memory := add node.memory, writes := node.writes.map add, disk := add node.disk }
+
+/-- Whether a leader has the acknowledgement of a peer for this index. -/
+def peerHas (node : Node) (peer : NodeId) (index : Nat) : Bool :=
+  node.acknowledgements.any fun (sender, last) => sender = peer && index ≤ last
+
+/-- Whether a durable write of this leader's term reaches this index. -/
+def diskHas (node : Node) (index : Nat) : Bool :=
+  node.disk.promises.any fun
+    | (term, .acknowledge last) => term = node.term && index ≤ last
+    | _ => false
+
+end Almadia.Node

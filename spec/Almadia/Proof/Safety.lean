@@ -1,0 +1,86 @@
+import Almadia.Proof.Disk
+import Almadia.Proof.Elections
+
+/-! # The invariant holds in every run, and implies the theorems -/
+
+namespace Almadia
+
+variable {group : Group} {h : History} {earlier later : Cluster} {a b : NodeId}
+
+theorem Context.action {n} (known : Context group h a n) (action : Action) (enabled : Enabled group h (action.rule group a n)) :
+    Preserves group h a (action.rule group a n) := by
+  cases action with
+  | enterTerm => exact known.enterTerm enabled
+  | stepDown => exact known.stepDown
+  | campaign => exact known.campaign enabled
+  | grantVote => exact known.grantVote enabled
+  | countVote => exact known.countVote enabled
+  | becomeLeader => exact known.becomeLeader enabled
+  | sendCommit => exact known.sendCommit
+  | learnCommit => exact known.learnCommit enabled
+  | propose => exact known.propose enabled
+  | sendAppend => exact known.sendAppend enabled
+  | receiveAppend => exact known.receiveAppend enabled
+  | countAcknowledgement => exact known.countAcknowledgement enabled
+  | commit => exact known.commit enabled
+  | sendHeartbeat => exact known.sendHeartbeat enabled
+  | receiveHeartbeat => exact known.receiveHeartbeat enabled
+  | beginWrite => exact known.beginWrite
+  | completeWrite => exact known.completeWrite
+  | sendPromise => exact known.sendPromise enabled
+  | handOut => exact known.handOut enabled
+  | apply => exact known.apply enabled
+  | restart => exact known.restart enabled
+
+theorem Run.invariant (run : Run group earlier later) (holds : Invariant group h earlier) :
+    ∃ h', Extends h h' ∧ Invariant group h' later := by
+  induction run with
+  | empty => exact ⟨h, .refl _, holds⟩
+  | @step _ id action _ _ step ih =>
+    obtain ⟨middle, first, holds⟩ := ih
+    simp only [Cluster.step, Option.ite_none_right_eq_some, Option.some.injEq, Cluster.allows, Bool.and_eq_true] at step
+    obtain ⟨⟨received, conditions⟩, rfl⟩ := step
+    have preserves := (holds.context id).action action ⟨fun m is => holds.network m (by simpa [is] using received), conditions⟩
+    exact (holds.after preserves).imp fun _ => .imp_left first.trans
+
+namespace Moments
+
+variable (moments : Moments group earlier later)
+include moments
+
+theorem contexts (a b) : ∃ h h', Extends h h' ∧ Context group h a (earlier.node a) ∧ Context group h' b (later.node b) :=
+  have ⟨h, _, first⟩ := moments.1.invariant .initial
+  have ⟨h', e, second⟩ := moments.2.invariant first
+  ⟨h, h', e, first.context a, second.context b⟩
+
+theorem leaders (first : (earlier.node a).isLeader) (second : (later.node b).isLeader)
+    (same : (earlier.node a).term = (later.node b).term) : a = b ∧ (earlier.node a).log <+: (later.node b).log := by
+  obtain ⟨_, _, e, x, y⟩ := moments.contexts a b
+  have ⟨⟨_, wonA⟩, logA, _, _, _⟩ := x.leadership first
+  have ⟨⟨_, wonB⟩, logB, _, _, _⟩ := y.leadership second
+  rw [← logA, ← logB, same]
+  exact ⟨y.sound.unique (same ▸ e.won wonA) wonB, e.log _⟩
+
+theorem logs {id} (first : holds (earlier.node a).log id) (second : holds (later.node b).log id) :
+    (earlier.node a).log.take id.index = (later.node b).log.take id.index := by
+  obtain ⟨_, _, e, x, y⟩ := moments.contexts a b
+  exact ((x.sound.genuine x.node.memory.genuine (List.take_prefix _ _)).mono e).matching
+    (y.sound.genuine y.node.memory.genuine (List.take_prefix _ _)) (first.trans second.symm)
+
+theorem leader_has (is : (later.node b).isLeader) (le : (earlier.node a).term ≤ (later.node b).term) :
+    (earlier.node a).memory.committed <+: (later.node b).log := by
+  obtain ⟨_, _, e, x, y⟩ := moments.contexts a b
+  have leads := y.leadership is
+  exact leads.log ▸ y.sound.leader_has ((x.node.memory.committed.mono e).later le) (leads.log ▸ leads.nonempty)
+
+theorem machines {index : Nat} {x y} (first : (earlier.node a).handedOut[index]? = some x)
+    (second : (later.node b).handedOut[index]? = some y) : x = y := by
+  obtain ⟨_, _, e, p, q⟩ := moments.contexts a b
+  have agree := q.sound.agree ((p.node.memory.committed.shorter p.node.handedOut).mono e) (q.node.memory.committed.shorter q.node.handedOut)
+  rcases agree with ⟨_, longer⟩ | ⟨_, longer⟩ <;> grind
+
+theorem changes {version} (member : version ∈ (later.node a).versions) : changeCount version.log ≤ changeCount version.committed + 1 :=
+  have ⟨_, _, _, _, known⟩ := moments.contexts a a
+  (known.node.stored version member).1.oneChange
+
+end Almadia.Moments

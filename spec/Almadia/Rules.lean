@@ -1,0 +1,193 @@
+import Almadia.Embedder
+
+/-! # The rules of a node
+
+Each action has one rule. A rule sees only the state of one node, and one received message. A node may take any
+action whose conditions hold, at any time. So timers, flow control, priorities and pre-votes need no rule.
+
+`{ node with role := .follower }` is a copy of `node` with another role. -/
+
+namespace Almadia
+
+/-- The names of the conditions. The trace check reports them, and `Counterexamples.lean` removes some. -/
+inductive Condition
+  | laterTerm | isLeader | isNotLeader | isCandidate | isVoter
+  | allChangesApplied | noOtherVote | logIsUpToDate | ownVoteIsDurable | quorumHasVoted
+  | previousChangeIsDone | entriesAreInLog | indexIsCommitted | peerHasAcknowledged
+  | indexIsNew | entryIsOfOwnTerm | quorumHasEntry | termOfCommitIsReached
+  | messageExists | requestIsDurable | answerIsDurable | writeIsPending
+  | entriesAreDurable | termOfCommitIsDurable | commitOfChangesIsDurable | entriesAreHandedOut
+  deriving DecidableEq, Repr
+
+structure Rule where
+  receives : Option Message := none
+  requires : List (Condition × Bool) := []
+  becomes : Node
+  /-- The message that leaves, with its term. -/
+  sends : Option (Nat × Body) := none
+
+namespace Rule
+
+variable (group : Group) (self : NodeId) (node : Node)
+
+/-! ## Elections -/
+
+/-- A node enters a later term, usually that of a message (Raft 5.1). -/
+def enterTerm (term : Nat) : Rule where
+  requires := [(.laterTerm, node.term < term)]
+  becomes := { node with role := .follower, memory := node.memory.enterTerm term }
+
+/-- A leader or a candidate gives up. It keeps its vote. -/
+def stepDown : Rule where
+  becomes := { node with role := .follower }
+
+/-- A voter that knows the committed membership starts an election (Raft 5.2, Thesis 4.1). -/
+def campaign : Rule where
+  requires := [(.isVoter, (node.membership group).isVoter self), (.allChangesApplied, node.hasAppliedAllChanges)]
+  becomes :=
+    let memory := (node.memory.enterTerm (node.term + 1)).promise (.requestVote (lastId node.log))
+    { node with role := .candidate [], memory := memory.voteFor self }
+
+/-- A node votes once in a term, and only for a log that is at least as up-to-date as its own (Raft 5.4.1). -/
+def grantVote (candidate : NodeId) (last : LogId) : Rule where
+  receives := some ⟨candidate, node.term, .promise (.requestVote last)⟩
+  requires := [
+    (.noOtherVote, node.memory.votedFor = none ∨ node.memory.votedFor = some candidate),
+    (.logIsUpToDate, isUpToDate last node.log)]
+  becomes := { node with memory := node.memory.voteFor candidate }
+
+/-- A candidate counts a vote of its term. -/
+def countVote (voter : NodeId) : Rule where
+  receives := some ⟨voter, node.term, .promise (.vote self)⟩
+  requires := [(.isCandidate, node.isCandidate)]
+  becomes := { node with role := .candidate (voter :: node.votes) }
+
+/-- A candidate with a quorum leads, and appends an empty entry (Raft 5.2 and 8, Deviation D1). -/
+def becomeLeader : Rule where
+  requires := [
+    (.isCandidate, node.isCandidate),
+    (.ownVoteIsDurable, (node.term, .vote self) ∈ node.disk.promises),
+    (.quorumHasVoted, (node.membership group).isQuorum (· ∈ self :: node.votes))]
+  becomes := { node with role := .leader [], memory := node.memory.appendOwn (.command 0) }
+
+/-- A vote request, a pre-vote request or a refusal names the last committed entry (Deviation D13). -/
+def sendCommit : Rule where
+  becomes := node
+  sends := some (node.term, .committed (lastId node.memory.committed))
+
+/-- The receiver commits that entry, if it has the entry and the term of the sender. A candidate gives up if
+this commits a change (Deviation D13). -/
+def learnCommit (sender : NodeId) (term : Nat) (last : LogId) : Rule where
+  receives := some ⟨sender, term, .committed last⟩
+  requires := [
+    (.isNotLeader, !node.isLeader),
+    (.termOfCommitIsReached, term ≤ node.term),
+    (.entriesAreInLog, holds node.log last)]
+  becomes :=
+    let node := { node with memory := node.memory.commitTo last.index }
+    if node.hasAppliedAllChanges then node else { node with role := .follower }
+
+/-! ## Replication -/
+
+/-- A leader appends an entry. A change must wait until all earlier ones are applied and within the commit
+index (Thesis 4.1, Deviation D12). -/
+def propose (payload : Payload) : Rule where
+  requires := [
+    (.isLeader, node.isLeader),
+    (.previousChangeIsDone,
+      payload.isChange → changeCount node.log ≤ min (changeCount node.appliedEntries) (changeCount node.memory.committed))]
+  becomes := { node with memory := node.memory.appendOwn payload }
+
+/-- A leader sends any part of its log, which need not be durable, with its current commit index (Raft 5.3). -/
+def sendAppend (previous count : Nat) : Rule where
+  requires := [(.isLeader, node.isLeader), (.entriesAreInLog, previous + count ≤ node.log.length)]
+  becomes := node
+  sends := some (node.term, .append (lastId (node.log.take previous)) ((node.log.drop previous).take count) node.commitIndex)
+
+/-- A node follows the leader of its term. It accepts the entries if it has the entry before them, or has
+committed beyond it. It commits at most up to the last received entry (Figure 2, Deviation D3). -/
+def receiveAppend (leader : NodeId) (previous : LogId) (entries : Log) (leaderCommit : Nat) : Rule where
+  receives := some ⟨leader, node.term, .append previous entries leaderCommit⟩
+  requires := [(.isNotLeader, !node.isLeader)]
+  becomes :=
+    if previous.index < node.commitIndex ∨ holds node.log previous then
+      let last := previous.index + entries.length
+      let log := node.log.take previous.index ++ merge (node.log.drop previous.index) entries
+      let memory := Stored.commitTo { node.memory with log } (min leaderCommit last)
+      Node.acknowledge { node with role := .follower, memory } (max node.commitIndex last)
+    else { node with role := .follower }
+
+/-- A leader counts an acknowledgement of its term. -/
+def countAcknowledgement (peer : NodeId) (index : Nat) : Rule where
+  receives := some ⟨peer, node.term, .promise (.acknowledge index)⟩
+  requires := [(.isLeader, node.isLeader)]
+  becomes := { node with role := .leader ((peer, index) :: node.acknowledgements) }
+
+/-- A leader commits an entry of its own term that is durable on a quorum (Raft 5.3 and 5.4.2). -/
+def commit (index : Nat) : Rule where
+  requires := [
+    (.isLeader, node.isLeader),
+    (.indexIsNew, node.commitIndex < index),
+    (.entryIsOfOwnTerm, holds node.log ⟨node.term, index⟩),
+    (.quorumHasEntry, (node.membership group).isQuorum fun voter =>
+      if voter = self then node.diskHas index else node.peerHas voter index)]
+  becomes := { node with memory := node.memory.commitTo index }
+
+/-- A heartbeat names no entry, so its commit index is one that the peer has acknowledged (Deviation D2). -/
+def sendHeartbeat (peer : NodeId) (index : Nat) : Rule where
+  requires := [
+    (.isLeader, node.isLeader),
+    (.indexIsCommitted, index ≤ node.commitIndex),
+    (.peerHasAcknowledged, index = 0 ∨ node.peerHas peer index)]
+  becomes := node
+  sends := some (node.term, .heartbeat peer index)
+
+/-- The receiver commits up to that index, without a comparison of the logs. -/
+def receiveHeartbeat (leader : NodeId) (index : Nat) : Rule where
+  receives := some ⟨leader, node.term, .heartbeat self index⟩
+  requires := [(.isNotLeader, !node.isLeader)]
+  becomes := { node with role := .follower, memory := node.memory.commitTo index }
+
+/-! ## The disk and the state machine -/
+
+/-- The node passes its state to the embedder, in a `Ready` or through `Duties::persist`. -/
+def beginWrite : Rule where
+  becomes := { node with writes := node.writes ++ [node.memory] }
+
+/-- The oldest write becomes durable. A write without an fsync can stay pending for any time. -/
+def completeWrite : Rule where
+  requires := [(.writeIsPending, !node.writes.isEmpty)]
+  becomes := node.completeWrite
+
+/-- A vote or an acknowledgement leaves when its write is durable (Figure 2). So does a vote request
+(Deviation D1). -/
+def sendPromise (term : Nat) (promise : Promise) : Rule where
+  requires := [
+    (.messageExists, (term, promise) ∈ node.memory.promises),
+    (if promise matches .requestVote _ then .requestIsDurable else .answerIsDurable, (term, promise) ∈ node.disk.promises)]
+  becomes := node
+  sends := some (term, .promise promise)
+
+/-- The node passes committed entries to the state machine. They are durable, and no pending write replaces
+them. The term of their commit is durable, and for a change also the commit itself (Deviations D12 and D13). -/
+def handOut (index : Nat) : Rule :=
+  let entries := node.log.take index
+  { requires := [
+      (.indexIsNew, node.handedOut.length < index),
+      (.indexIsCommitted, index ≤ node.commitIndex),
+      (.entriesAreDurable, ∀ version ∈ node.versions, entries <+: version.log),
+      (.termOfCommitIsDurable, node.disk.term = node.term ∨ index ≤ node.disk.commitIndex),
+      (.commitOfChangesIsDurable, changeCount entries ≤ changeCount node.disk.committed)]
+    becomes := { node with handedOut := node.handedOut ++ entries.drop node.handedOut.length } }
+
+/-- Entries count as applied, and their membership changes take effect (Deviation D9). -/
+def apply (index : Nat) : Rule where
+  requires := [(.indexIsNew, node.applied < index), (.entriesAreHandedOut, index ≤ node.handedOut.length)]
+  becomes := { node with applied := index }
+
+/-- The node crashes, and starts from its disk and its state machine. -/
+def restart (applied : Nat) : Rule where
+  requires := [(.entriesAreHandedOut, applied ≤ node.handedOut.length)]
+  becomes := node.restart applied
+
+end Almadia.Rule

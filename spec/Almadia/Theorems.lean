@@ -1,0 +1,53 @@
+import Almadia.Proof.Safety
+
+/-! # The theorems
+
+They hold for any group, and for any number of nodes, terms, entries, changes and crashes. `earlier` and `later` are
+any two moments of a run, and `a` and `b` are any two nodes. Both can be the same. The first five are the properties
+in Figure 3 of the Raft paper. Read `→` as "then", and skip the proof after `:=`. -/
+
+namespace Almadia
+
+variable {group : Group} {earlier later : Cluster} {a b : NodeId}
+
+/-- A term has at most one leader. -/
+theorem election_safety (run : Moments group earlier later) :
+    (earlier.node a).isLeader → (later.node b).isLeader → (earlier.node a).term = (later.node b).term →
+    a = b :=
+  fun x y same => (run.leaders x y same).1
+
+/-- A leader only appends to its log. -/
+theorem leader_append_only (run : Moments group earlier later) :
+    (earlier.node a).isLeader → (later.node a).isLeader → (earlier.node a).term = (later.node a).term →
+    (earlier.node a).log <+: (later.node a).log :=
+  fun x y same => (run.leaders x y same).2
+
+/-- If two logs have an entry with the same index and term, they are equal up to and including it. -/
+theorem log_matching (run : Moments group earlier later) (id : LogId) :
+    holds (earlier.node a).log id → holds (later.node b).log id →
+    (earlier.node a).log.take id.index = (later.node b).log.take id.index :=
+  run.logs
+
+/-- If a node has committed entries in a term, the leaders of this term and of all later ones have them. -/
+theorem leader_completeness (run : Moments group earlier later) :
+    (later.node b).isLeader → (earlier.node a).term ≤ (later.node b).term →
+    (earlier.node a).memory.committed <+: (later.node b).log :=
+  run.leader_has
+
+/-- All state machines receive the same entry at the same position, also across restarts. -/
+theorem state_machine_safety (run : Moments group earlier later) (position : Nat) (x y : Entry) :
+    (earlier.node a).handedOut[position]? = some x → (later.node b).handedOut[position]? = some y →
+    x = y :=
+  run.machines
+
+/-- A log has at most one change beyond its commit index: in memory, in each write, and on the disk. -/
+theorem one_uncommitted_change (run : Moments group earlier later) :
+    ∀ version ∈ (later.node a).versions, changeCount version.log ≤ changeCount version.committed + 1 :=
+  fun _ => run.changes
+
+/-- A quorum before a single or joint change shares a node with each quorum after it. -/
+theorem quorums_overlap (members : Membership) (change : Change) (before after : NodeId → Bool) :
+    members.isQuorum before → (members.changed change).isQuorum after → ∃ id, before id ∧ after id :=
+  Membership.changed_overlaps
+
+end Almadia
