@@ -189,7 +189,8 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Enters the term of the sender, so that this node can use its commit index (Deviation D13). Returns
-    /// false if the node stays in an earlier term: a correct leader of that term may lack these entries.
+    /// false if the node stays in an earlier term: a correct leader of that term may lack these entries
+    /// (Leader Completeness).
     fn reach_term_of_commit(
         &mut self,
         message: &Message,

@@ -25,6 +25,12 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install --yes xz-utils protobuf-compiler
       # Each new version of clippy has new lints.
       - run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt --target wasm32-unknown-unknown
+      # It installs the Lean of spec/lean-toolchain. `.ci/run` checks the proofs.
+      - uses: leanprover/lean-action@v1
+        with:
+          lake-package-directory: spec
+          auto-config: false
+          use-mathlib-cache: false
       - run: .ci/run
         env:
           RUSTUP_TOOLCHAIN: 1.95.0

@@ -62,6 +62,7 @@ fn small_explorations_run_to_their_ends() {
         ("witness-changes", with(|it| it.crashes = 1, changing), 112),
         ("two-changes", twice, 729),
         ("two-changes-unpersisted", twice, 670),
+        ("single-voter", until(1, 1), 6),
     ];
     let explored = explorations.map(|(name, bounds, _)| {
         let preset = preset(name);

@@ -1,7 +1,7 @@
 //! Elections of a node whose log has several membership changes beyond its commit index (Deviation D15).
 //!
-//! A leader proposes a change only after the previous one is committed, and a node stores entries together
-//! with their commit index. So a log usually has at most one such change, and the quorums of the node overlap
+//! A leader proposes a change only after the previous one is committed (Thesis 4.1), and a node stores entries
+//! together with their commit index. So a log usually has at most one such change, and the quorums of the node overlap
 //! all quorums in use. But programs for raft-rs store the commit index separately, and can lose it. Then the
 //! node may be several memberships behind its group.
 //!

@@ -66,7 +66,7 @@ impl<S: Storage> Core<S> {
     /// receives no entries. The entries could contain membership changes, which cannot be applied to an
     /// unknown membership.
     ///
-    /// A membership change waits until its commit is durable (Deviation D12).
+    /// A membership change waits until its commit is durable (Thesis 4.1, Deviation D12).
     fn may_apply(&self) -> LogIndex {
         if self.awaits_membership() {
             return LogIndex::ZERO;
@@ -79,7 +79,8 @@ impl<S: Storage> Core<S> {
 
     /// Returns whether the next entry to apply waits until the current term is durable. After a restart, an
     /// applied entry in the log counts as committed, so the node must still have the term of that commit
-    /// (Deviation D13). An entry of the current term need not wait, because no disk has it without its term.
+    /// (Leader Completeness, Deviation D13). An entry of the current term need not wait, because
+    /// no disk has it without its term.
     fn awaits_term(&self) -> bool {
         self.durability.vote().0 < self.current_term
             && self.log.term_in_memory(self.log.applying().next()) != Some(self.current_term)

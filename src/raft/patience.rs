@@ -1,4 +1,4 @@
-//! Longer timeouts for groups whose disks are slower than an election timeout (Deviation D14).
+//! Longer timeouts for groups whose disks are slower than an election timeout (Raft 5.6, Deviation D14).
 //!
 //! Owns the evidence of slow disks, and the additional time that follows from it. There are three kinds of
 //! evidence: a slow write of the own vote, an answer that arrives after the node has stopped waiting, and a

@@ -136,7 +136,8 @@ impl<S: Storage> Core<S> {
     }
 
     /// Asks all members for their commit index, if elections fail while the log has an uncommitted change
-    /// (Deviation D13). Only a learner or a witness may know that it is committed, and these never campaign.
+    /// (Thesis 4.1, Deviation D13). Only a learner or a witness may know that it is committed,
+    /// and these never campaign.
     ///
     /// The question is a pre-vote request that names only the committed part of the log. Each member that
     /// has the change refuses it, and a refusal contains the commit index.

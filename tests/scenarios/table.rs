@@ -158,8 +158,8 @@ fn every_rule_stands_where_its_row_says_and_has_tests() {
     let mut rules = 0;
     let mut known = BTreeSet::new();
     for row in rows("docs/protocol.md") {
-        let [rule, source, code, shown_by] = &row[..] else {
-            panic!("{row:?} has no four cells");
+        let [rule, source, code, shown_by, _] = &row[..] else {
+            panic!("{row:?} has no five cells");
         };
         if rule == "rule" {
             continue;
@@ -202,4 +202,15 @@ fn every_rule_stands_where_its_row_says_and_has_tests() {
             );
         }
     }
+}
+
+#[test]
+fn the_rules_name_all_actions_of_the_specification() {
+    let rules = fs::read_to_string(root().join("spec/Almadia/Rules.lean")).expect("the rules");
+    let actions = rules
+        .lines()
+        .filter_map(|it| it.strip_prefix("def ")?.split(' ').next());
+    let rows = rows("docs/protocol.md");
+    let named: BTreeSet<&str> = rows.iter().flat_map(|row| quoted(&row[4])).collect();
+    assert_eq!(named, actions.collect());
 }

@@ -34,7 +34,33 @@ pub(crate) const MISSES: &[(&str, &str)] = &[
 ];
 
 /// The bugs that break a rule of the specification. The others affect only progress, or features that it lacks.
-pub(crate) const SPECIFIED: &[&str] = &["K1"];
+pub(crate) const SPECIFIED: &[&str] = &[
+    "B01",
+    "B02",
+    "B02-answer",
+    "B02-log",
+    "B05",
+    "B06",
+    "B07",
+    "B15",
+    "B16",
+    "B23",
+    "B25",
+    "B26",
+    "B29",
+    "B30",
+    "B32",
+    "B33",
+    "B39",
+    "B41",
+    "B43",
+    "B57",
+    "AE2",
+    "C5",
+    "K1",
+    "K4",
+    "K6",
+];
 
 macro_rules! bug {
     ($id:literal, $what:literal, $profile:expr, [$($preset:literal),*], [$(($file:literal, $from:literal, $to:literal)),+ $(,)?]) => {
@@ -48,7 +74,7 @@ pub(crate) const BUGS: &[Bug] = &[
     bug!("B01", "the vote is not in the hard state with its term", None, ["elections"], [
         ("raft/output.rs", "ready.hard_state = Some(hard_state);", "ready.hard_state = Some(HardState {\n                voted_for: if crate::bug(\"B01\") { None } else { hard_state.voted_for },\n                ..hard_state\n            });"),
     ]),
-    bug!("B02", "a candidate leads before its own vote is durable", None, ["elections"], [
+    bug!("B02", "a candidate leads before its own vote is durable", Some("one"), ["single-voter"], [
         ("raft/candidate.rs", "VoteResult::Won if core.vote_is_durable() => Next::Lead", "VoteResult::Won if core.vote_is_durable() || crate::bug(\"B02\") => Next::Lead"),
         ("raft.rs", "self.core.vote_is_durable(),\n            \"a leader's", "self.core.vote_is_durable() || crate::bug(\"B02\"),\n            \"a leader's"),
     ]),

@@ -48,6 +48,7 @@ pub fn presets() -> Vec<Preset> {
         witness_changes(),
         two_changes(),
         two_changes_unpersisted(),
+        single_voter(),
     ]
 }
 
@@ -66,6 +67,23 @@ fn elections() -> Preset {
             "elections",
             "Three nodes with slow disks campaign. One node crashes and loses any part of its writes.",
             &[DiskKind::Delayed; 3],
+        )
+    }
+}
+
+fn single_voter() -> Preset {
+    Preset {
+        bounds: Bounds {
+            max_term: 4,
+            campaigns: 4,
+            proposals: 2,
+            crashes: 2,
+            ..Bounds::default()
+        },
+        ..Preset::new(
+            "single-voter",
+            "The only voter has a slow disk, campaigns again and again, and crashes.",
+            &[DiskKind::LateWord],
         )
     }
 }
