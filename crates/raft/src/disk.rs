@@ -12,7 +12,7 @@ use almadia::{
 use crate::convert::{
     conf_state_to_native, entry_to_native, hard_state_to_native, snapshot_to_native, term_to_native,
 };
-use crate::eraftpb::{self, Entry};
+use crate::eraftpb::{self, Entry, HardState};
 use crate::errors;
 use crate::storage::{GetEntriesContext, RaftState, Storage};
 
@@ -155,7 +155,7 @@ impl<T: Storage> almadia::Storage for Place<T> {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         let storage = self.get()?;
         let mut state = storage.initial_state().map_err(error)?;
-        complete(&mut state, storage).map_err(error)?;
+        repair(&mut state.hard_state, storage).map_err(error)?;
         Ok(InitialState {
             hard_state: hard_state_to_native(&state.hard_state),
             conf_state: conf_state_to_native(&state.conf_state),
@@ -234,23 +234,22 @@ fn snapshot_with<T: Storage>(
     requested.ok_or(errors::StorageError::SnapshotTemporarilyUnavailable.into())
 }
 
-/// Adds to a stored hard state what follows from the log.
+/// Makes a stored hard state fit the log.
 ///
-/// Applications write the log and the hard state separately, so a crash can leave the hard state behind. The node has then sent
-/// nothing in the later term. Some applications also create their first snapshot or their first entries without a hard state.
-fn complete<T: Storage>(state: &mut RaftState, storage: &T) -> errors::Result<()> {
-    let RaftState {
-        hard_state: state,
-        conf_state,
-    } = state;
+/// Applications write the log and the hard state separately, so a crash can leave either of them behind. The node has then sent
+/// nothing that depends on these writes. Some applications also create their first snapshot or their first entries without a hard
+/// state.
+pub(crate) fn repair<T: Storage>(state: &mut HardState, storage: &T) -> errors::Result<()> {
     let (start, last) = (
-        storage.first_index()?.saturating_sub(1),
+        first_known(storage)?.saturating_sub(1),
         storage.last_index()?,
     );
     let term = term(storage, last)?.unwrap_or(0);
-    // A member has then lost its votes, and the `almadia` node explains that. A node that joins has not voted yet.
-    let is_lost = state.term == 0 && last > start && term > 1 && !conf_state.voters.is_empty();
-    if state.term < term && !is_lost {
+    if state.commit > last {
+        // The missing write may have replaced entries, unless they come from the same leader.
+        state.commit = if term == state.term { last } else { start };
+    }
+    if state.term < term {
         (state.term, state.vote) = (term, 0);
     }
     state.commit = state.commit.max(start);

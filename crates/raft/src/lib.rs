@@ -28,6 +28,9 @@
 //!         node.mut_store().wl().set_hardstate(hard_state.clone());
 //!     }
 //!     let mut light = node.advance(ready);
+//!     if let Some(commit) = light.commit_index() {
+//!         node.mut_store().wl().mut_hard_state().commit = commit;
+//!     }
 //!     applied.extend(light.take_committed_entries());
 //!     node.advance_apply();
 //! }
@@ -58,6 +61,7 @@ mod disk;
 #[cfg(not(feature = "raft-proto"))]
 pub mod eraftpb;
 mod errors;
+mod hard_state;
 mod held;
 mod output;
 mod raft;

@@ -12,8 +12,9 @@ use almadia_proto::Encode;
 
 use crate::convert;
 use crate::eraftpb::{Entry, Message};
+use crate::hard_state::HardStates;
 use crate::held::{add_writes, next, prepend};
-use crate::raft::{Raft, SoftState, StateRole};
+use crate::raft::{Raft, SoftState, StateRole, Write};
 use crate::ready::{LightReady, RareSnapshot, Ready};
 use crate::storage::Storage;
 use crate::util::NO_LIMIT;
@@ -36,11 +37,11 @@ pub(crate) struct Output {
     /// The leader and the role that the application has received last.
     soft_state: SoftState,
     number: Number,
-    /// The `Ready`s whose writes may not be durable yet. Each item contains the numbers of the `Ready`, and the last index in
-    /// its snapshot if it has one.
-    unpersisted: VecDeque<(Number, Option<u64>)>,
-    /// The [`Number::own`] of the last one of them that has entries or a snapshot.
-    last_with_data: u64,
+    hard_states: HardStates,
+    /// The last entry that was committed and durable before the last `Ready`. raft 0.7 returns it in that `Ready`.
+    applicable: u64,
+    /// The commit index of the last `LightReady` whose writes had to wait for a `Ready`.
+    held_commit: Option<u64>,
 }
 
 /// The two numbers of a `Ready`. `own` counts the `Ready`s that the application receives, so it increases with each of them.
@@ -51,11 +52,15 @@ pub(crate) struct Output {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Number {
     pub(crate) own: u64,
-    native: u64,
+    pub(crate) native: u64,
 }
 
 impl Output {
-    pub(crate) fn new<T: Storage>(raft: &Raft<T>, skipped: Option<Entries>) -> Self {
+    pub(crate) fn new<T: Storage>(
+        raft: &Raft<T>,
+        skipped: Option<Entries>,
+        is_repaired: bool,
+    ) -> Self {
         Self {
             returned: None,
             is_combined: false,
@@ -65,8 +70,9 @@ impl Output {
             applying: raft.raft_log.applied,
             soft_state: raft.soft_state(),
             number: Number::default(),
-            unpersisted: VecDeque::new(),
-            last_with_data: 0,
+            hard_states: HardStates::new(raft.raft_log.committed, is_repaired),
+            applicable: 0,
+            held_commit: None,
         }
     }
 
@@ -75,10 +81,17 @@ impl Output {
         raft.raft_log.node.has_ready()
             || self.returned.as_ref().is_some_and(|it| has_writes(it))
             || raft.held.ready.is_some()
-            || !self.committed.is_empty()
+            || self.hard_states.is_due
+            || !self.committed.is_empty() && self.limit(raft).is_none()
             || !raft.outgoing.outbox.read_states.is_empty()
             || !raft.outgoing.outbox.msgs.is_empty()
             || self.soft_state != raft.soft_state()
+    }
+
+    /// Returns the last index that the application may apply, if later entries wait for a hard state.
+    #[inline]
+    fn limit<T: Storage>(&self, raft: &Raft<T>) -> Option<u64> {
+        self.hard_states.limit(raft.writes.durable)
     }
 
     pub(crate) fn ready<T: Storage>(&mut self, raft: &mut Raft<T>) -> Ready {
@@ -86,18 +99,11 @@ impl Output {
         let soft_state = raft.soft_state();
         let ss = (soft_state != self.soft_state).then_some(soft_state);
         self.soft_state = soft_state;
-        self.is_combined = raft.held.ready.is_some();
-        let next = match self.is_combined {
-            true => self.take_held(raft),
-            false => raft.peek(next),
-        };
-        let next = match (self.returned.take(), next) {
-            (Some(dropped), Some(mut next)) => {
-                add_writes(*dropped, &mut next);
-                Some(next)
-            }
-            (dropped, next) => next.or(dropped),
-        };
+        let next = self.take_next(raft);
+        let log = &raft.raft_log;
+        self.applicable = log.committed.min(log.persisted);
+        let (hs, must_sync) = self.hard_states.next(next.as_deref(), log, self.applying);
+        let hs = hs.map(convert::hard_state);
         let Some(mut next) = next else {
             let committed_entries = self.take_committed(raft);
             let (messages, persisted_messages) = self.add_outbox(raft, Vec::new(), Vec::new());
@@ -109,6 +115,8 @@ impl Output {
             return Ready {
                 number: self.number,
                 ss,
+                hs,
+                must_sync,
                 light,
                 persisted_messages,
                 read_states: take(&mut raft.outgoing.outbox.read_states),
@@ -134,23 +142,44 @@ impl Output {
             None => RareSnapshot::default(),
         };
         let entries = convert::entries(&next.entries);
+        // raft 0.7 has no `Ready` whose only write is the commit index of a `LightReady`. So its `advance` reports nothing more.
+        if self.held_commit.take() == Some(raft.raft_log.committed) && entries.is_empty() {
+            self.applicable = 0;
+        }
         Ready {
             number: self.number,
             ss,
-            hs: next.hard_state.map(convert::hard_state),
+            hs,
             read_states: take(&mut raft.outgoing.outbox.read_states),
             entries,
             snapshot,
             persisted_messages,
             light,
-            must_sync: next.must_sync,
+            must_sync,
+        }
+    }
+
+    /// Returns all output of the `almadia` node, including the writes of a dropped `Ready`.
+    #[inline(always)]
+    fn take_next<T: Storage>(&mut self, raft: &mut Raft<T>) -> Option<Box<almadia::Ready>> {
+        self.is_combined = raft.held.ready.is_some();
+        let next = match self.is_combined {
+            true => self.take_held(raft),
+            false => raft.peek(next),
+        };
+        match (self.returned.take(), next) {
+            (Some(dropped), Some(mut next)) => {
+                add_writes(*dropped, &mut next);
+                Some(next)
+            }
+            (dropped, next) => next.or(dropped),
         }
     }
 
     /// Returns whether all messages of a `Ready` are `persisted_messages`. In raft 0.7, only a leader has other messages, and
     /// programs rely on this.
     fn do_messages_wait<T: Storage>(&self, raft: &Raft<T>) -> bool {
-        raft.state != StateRole::Leader || self.vote.is_some()
+        raft.state != StateRole::Leader || self.vote.is_some() || self.hard_states.is_due
     }
 
     /// Moves the messages that did not come with the output of the `almadia` node to one of the lists of a `Ready`.
@@ -198,6 +227,7 @@ impl Output {
         let committed_entries = match self.committed.is_empty()
             && raft.max_committed_size == NO_LIMIT
             && !self.is_limited
+            && self.limit(raft).is_none()
         {
             true => self.return_committed(&from.committed_entries, raft),
             false => {
@@ -218,10 +248,11 @@ impl Output {
     #[inline(never)]
     fn take_committed<T: Storage>(&mut self, raft: &mut Raft<T>) -> Vec<Entry> {
         let (mut runs, mut bytes, mut is_first) = (Vec::new(), 0, true);
+        let limit = self.limit(raft).unwrap_or(u64::MAX);
         // At least one entry fits. Like raft 0.7, this counts the encoded entries.
         let mut fits = |entry: &&almadia::Entry| {
             bytes += entry.encoded_len() as u64;
-            take(&mut is_first) || bytes <= raft.max_committed_size
+            entry.id.index.0 <= limit && (take(&mut is_first) || bytes <= raft.max_committed_size)
         };
         while let Some(run) = self.committed.pop_front() {
             let part = run.slice(0, run.iter().take_while(&mut fits).count());
@@ -254,6 +285,17 @@ impl Output {
         convert::entries(runs)
     }
 
+    /// Like [`finish`](Self::finish), and reports all returned entries as applied.
+    #[inline]
+    pub(crate) fn advance<T: Storage>(&mut self, raft: &mut Raft<T>, number: Number) -> LightReady {
+        let (applied, has_returned_all) = (self.applying, self.committed.is_empty());
+        let light = self.finish(raft, number, Some(applied));
+        if applied < self.applicable && has_returned_all {
+            raft.report_delayed(self.applicable.min(self.applying));
+        }
+        light
+    }
+
     /// Records that the writes of the `Ready` with this number are durable. Returns the output that is available as a result.
     ///
     /// If the application has also reported entries as applied, `applied` is the index of the last of them.
@@ -270,6 +312,8 @@ impl Output {
         let has_returned_all = self.committed.is_empty();
         let is_plain = has_returned_all && !self.is_combined;
         let restored = returned.as_deref().and_then(restored);
+        let restored = restored.max(raft.writes.complete(number.own));
+        self.hard_states.written(number.own);
         raft.call(|node| {
             // The node has returned this number and this index, so it refuses neither.
             match (returned, applied) {
@@ -335,21 +379,22 @@ impl Output {
         light.commit_index = held
             .hard_state
             .map(|it| it.commit_index.0.min(raft.raft_log.persisted));
+        self.held_commit = light.commit_index;
         raft.held.ready = Some(held);
         light
     }
 
     /// Records that the storage contains the writes of the `Ready` with this number. They need not be durable yet:
     /// [`persisted`](Self::persisted) reports this later.
-    pub(crate) fn finish_later<T: Storage>(&mut self, raft: &mut Raft<T>, number: Number) {
+    pub(crate) fn finish_later<T: Storage>(&mut self, raft: &mut Raft<T>, ready: &Ready) {
+        let number = ready.number;
         let returned = self.returned.take_if(|_| number == self.number);
         let snapshot = returned.as_deref().and_then(restored);
-        self.unpersisted.push_back((number, snapshot));
-        if number != self.number
+        let has_data = number != self.number
             || snapshot.is_some()
-            || returned.as_ref().is_some_and(|it| !it.entries.is_empty())
-        {
-            self.last_with_data = self.last_with_data.max(number.own);
+            || returned.as_ref().is_some_and(|it| !it.entries.is_empty());
+        if number == self.number {
+            self.hard_states.written(number.own);
         }
         if snapshot.is_some() {
             raft.outgoing.snapshot = None;
@@ -358,39 +403,20 @@ impl Output {
         returned
             .into_iter()
             .for_each(|it| raft.raft_log.node.recycle(it));
-        self.count_own_vote(raft);
-    }
-
-    /// Lets a candidate count its own vote, without a report that the vote is durable. Some programs report only entries. This is safe,
-    /// because the requests for the other votes wait for this write.
-    pub(crate) fn count_own_vote<T: Storage>(&mut self, raft: &mut Raft<T>) {
-        let has_no_data = self
-            .unpersisted
-            .front()
-            .is_some_and(|it| it.0.own > self.last_with_data);
-        if raft.state == StateRole::Candidate && has_no_data && self.vote.is_none() {
-            self.persisted(raft, self.number.own);
-        }
+        raft.begin_write(Write {
+            number,
+            snapshot,
+            has_data,
+            has_hard_state: ready.hs.is_some(),
+            must_sync: ready.must_sync,
+        });
     }
 
     /// Records that the writes of a `Ready` are durable, and also those of all earlier ones. `own` is the [`Number::own`] of
     /// this `Ready`.
     pub(crate) fn persisted<T: Storage>(&mut self, raft: &mut Raft<T>, own: u64) {
         self.vote.take_if(|it| *it <= own);
-        let (mut last, mut restored) = (None, None);
-        while let Some(&(number, snapshot)) = self.unpersisted.front().filter(|it| it.0.own <= own)
-        {
-            last = Some(number.native);
-            restored = restored.max(snapshot);
-            self.unpersisted.pop_front();
-        }
-        if let Some(number) = last {
-            raft.call(|node| {
-                // The node refuses only 0, which means that the node had nothing to write.
-                drop(node.persisted(number));
-                note_applied(node, restored);
-            });
-        }
+        raft.end_writes(own);
     }
 }
 
@@ -403,7 +429,10 @@ fn restored(ready: &almadia::Ready) -> Option<u64> {
     snapshot.map(|it| it.last_included.index.0)
 }
 
-fn note_applied<S: almadia::Storage>(node: &mut almadia::RawNode<S>, applied: Option<u64>) {
+pub(crate) fn note_applied<S: almadia::Storage>(
+    node: &mut almadia::RawNode<S>,
+    applied: Option<u64>,
+) {
     if let Some(applied) = applied.filter(|&it| it > node.last_applied().0) {
         // The node has returned this index, so it does not refuse it.
         drop(node.applied(LogIndex(applied)));

@@ -10,6 +10,7 @@
 //! * `transfers` starts, redirects and cancels transfers of the leadership.
 //! * `reads` forwards reads, and keeps them waiting.
 //! * `outbox` shows the messages and reads of the next `Ready` as fields.
+//! * `writes` tracks the writes in the background, and replaces missing reports.
 //! * `fields` carries out changes of the public fields.
 //! * `settings` and `queries` contain the remaining methods.
 
@@ -23,6 +24,7 @@ mod queries;
 mod reads;
 mod settings;
 mod transfers;
+mod writes;
 
 use std::sync::OnceLock;
 
@@ -34,11 +36,13 @@ pub use self::elections::{
     CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, vote_resp_msg_type,
 };
 use self::fields::Shown;
-use self::leading::Lead;
+use self::leading::{Lead, SlowDisks};
 pub use self::outbox::Outbox;
 use self::outbox::Outgoing;
 use self::proposals::Proposals;
 use self::reads::Reads;
+pub(crate) use self::writes::Write;
+use self::writes::Writes;
 use crate::config::Config;
 use crate::disk::Place;
 use crate::held::{self, Held};
@@ -111,6 +115,10 @@ pub struct Raft<T: Storage> {
     pub max_msg_size: u64,
     shown: Shown,
     lead: Lead,
+    slow_disks: SlowDisks,
+    pub(crate) writes: Writes,
+    /// The number of ticks since the start. It wraps around.
+    now: usize,
     pub(crate) outgoing: Outgoing,
     pub(crate) activity: Activity,
     reads: Reads,
@@ -149,6 +157,9 @@ impl<T: Storage> Raft<T> {
             max_msg_size: config.max_size_per_msg,
             shown: Shown::default(),
             lead: Lead::default(),
+            slow_disks: SlowDisks::default(),
+            writes: Writes::default(),
+            now: 0,
             outgoing: Outgoing::default(),
             activity: Activity::default(),
             reads: Reads::default(),

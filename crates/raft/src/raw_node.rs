@@ -59,7 +59,11 @@ impl<T: Storage> RawNode<T> {
     /// Returns an error if a setting is invalid, if the storage cannot be read, or if data in the storage is missing.
     pub fn new(config: &Config, store: T, logger: &Logger) -> Result<Self> {
         config.validate()?;
-        let Start { applied, skipped } = Start::of(config, &store)?;
+        let Start {
+            applied,
+            skipped,
+            is_repaired,
+        } = Start::of(config, &store)?;
         let node =
             almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
         let mut raft = Raft::new(node.map_err(Error::other)?, config);
@@ -70,7 +74,7 @@ impl<T: Storage> RawNode<T> {
         raft.skipped_change = change.map(|it| it.id.index.0);
         raft.raft_log.applied -= u64::from(skipped.is_some());
         raft.raft_log.reported = raft.raft_log.applied;
-        let output = Output::new(&raft, skipped);
+        let output = Output::new(&raft, skipped, is_repaired);
         Ok(Self { raft, output })
     }
 
@@ -269,8 +273,7 @@ impl<T: Storage> RawNode<T> {
     /// [`advance_apply`](Self::advance_apply).
     #[expect(clippy::needless_pass_by_value, reason = "raft 0.7 has this signature")]
     pub fn advance(&mut self, rd: Ready) -> LightReady {
-        let applied = self.output.applying;
-        self.output.finish(&mut self.raft, rd.number, Some(applied))
+        self.output.advance(&mut self.raft, rd.number)
     }
 
     /// Reports that everything in this [`Ready`] is stored and sent. The committed entries need not be applied yet: report this
@@ -287,14 +290,15 @@ impl<T: Storage> RawNode<T> {
     /// A loss of power could still undo these writes. Call [`on_persist_ready`](Self::on_persist_ready) when they are durable.
     #[expect(clippy::needless_pass_by_value, reason = "raft 0.7 has this signature")]
     pub fn advance_append_async(&mut self, rd: Ready) {
-        self.output.finish_later(&mut self.raft, rd.number);
+        self.output.finish_later(&mut self.raft, &rd);
     }
 
     /// Reports that the writes of a [`Ready`] are durable, and also those of all earlier ones. `number` is the
     /// [number](Ready::number) of this `Ready`.
+    ///
+    /// Report each `Ready` with [`must_sync`](Ready::must_sync), also one without entries.
     pub fn on_persist_ready(&mut self, number: u64) {
         self.output.persisted(&mut self.raft, number);
-        self.output.count_own_vote(&mut self.raft);
     }
 
     /// Reports that the application has applied all committed entries that it has received.

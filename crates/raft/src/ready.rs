@@ -53,6 +53,8 @@ impl Ready {
     }
 
     /// Returns the hard state to store, if it has changed: the term, the vote and the commit index.
+    ///
+    /// A `Ready` with [`must_sync`](Self::must_sync) can also repeat the hard state.
     #[must_use]
     pub const fn hs(&self) -> Option<&HardState> {
         self.hs.as_ref()
@@ -130,7 +132,7 @@ impl Ready {
     }
 
     /// Returns true if the application must call fsync after the writes. Returns false if there is nothing to write, or only a
-    /// new commit index, which need not survive a loss of power.
+    /// new commit index that need not survive a loss of power. The commit index of a membership change must survive it.
     #[must_use]
     pub const fn must_sync(&self) -> bool {
         self.must_sync

@@ -1,12 +1,12 @@
 //! The position at which a node continues after a start.
 
-use almadia::{Entries, LogId};
+use almadia::{Entries, LogId, StartError, Term};
 
 use crate::config::Config;
 use crate::convert::entry_to_native;
-use crate::disk::{first_known, term};
+use crate::disk::{first_known, repair, term};
 use crate::errors::{Error, Result, StorageError};
-use crate::storage::{GetEntriesContext, Storage};
+use crate::storage::{GetEntriesContext, RaftState, Storage};
 
 pub(crate) struct Start {
     /// The last entry that the `almadia` node counts as applied. Usually, this is the entry at [`Config::applied`]. But if the log
@@ -15,6 +15,8 @@ pub(crate) struct Start {
     /// The first entry of the log, if the application has not applied it, and the `almadia` node cannot use it: see
     /// [`first_known`].
     pub(crate) skipped: Option<Entries>,
+    /// Whether the node starts with another hard state than the stored one: see [`repair`].
+    pub(crate) is_repaired: bool,
 }
 
 impl Start {
@@ -31,8 +33,35 @@ impl Start {
             term => term?.ok_or(StorageError::Compacted)?,
         };
         let applied = LogId::new(term, index);
-        Ok(Self { applied, skipped })
+        let stored = store.initial_state()?;
+        check_hard_state(config, store, &stored)?;
+        let mut repaired = stored.hard_state.clone();
+        repair(&mut repaired, store)?;
+        Ok(Self {
+            applied,
+            skipped,
+            is_repaired: repaired != stored.hard_state,
+        })
     }
+}
+
+/// Returns an error if a member has no hard state, and a crash during its first write cannot explain this.
+fn check_hard_state<T: Storage>(config: &Config, store: &T, stored: &RaftState) -> Result<()> {
+    let (first, last) = (store.first_index()?.max(1), store.last_index()?);
+    let voters = &stored.conf_state.voters;
+    if stored.hard_state.term != 0 || last < first || voters.is_empty() {
+        return Ok(());
+    }
+    let term_at = |index| term(store, index).map(Option::unwrap_or_default);
+    // The first write of a single voter opens the next term. Other nodes can receive entries of any term.
+    let has_skipped_terms = *voters == [config.id] && term_at(first)? > term_at(first - 1)? + 1;
+    if term_at(last)? > 1 && (config.applied >= first || has_skipped_terms) {
+        return Err(Error::other(StartError::TermBehindLog {
+            current_term: Term::ZERO,
+            last_log: LogId::new(term_at(last)?, last),
+        }));
+    }
+    Ok(())
 }
 
 fn committed_entry<T: Storage>(store: &T, index: u64) -> Result<Entries> {

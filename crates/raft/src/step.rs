@@ -65,6 +65,9 @@ impl<T: Storage> Raft<T> {
         if !is_frequent && self.step_rare(message)? {
             return Ok(());
         }
+        if self.state != StateRole::Leader {
+            self.note_answer(message);
+        }
         let (from, term) = (message.from, message.term);
         let message = convert::message_to_native(message, self.raft_log.node.id())?;
         // The error is large, so even a success would be slow to move.
@@ -83,7 +86,7 @@ impl<T: Storage> Raft<T> {
     fn step_rare(&mut self, message: &mut Message) -> Result<bool> {
         use MessageType::{
             MsgPropose, MsgReadIndex, MsgRequestPreVote, MsgRequestPreVoteResponse, MsgRequestVote,
-            MsgTransferLeader,
+            MsgRequestVoteResponse, MsgTransferLeader,
         };
 
         let kind = message.get_msg_type();
@@ -117,7 +120,17 @@ impl<T: Storage> Raft<T> {
         {
             message.term = self.term.max(1);
         }
-        Ok(false)
+        // After a crash between its writes, a node of raft 0.7 can have an earlier term than its log. It soon learns the later term.
+        let is_of_election = [
+            MsgRequestVote,
+            MsgRequestVoteResponse,
+            MsgRequestPreVote,
+            MsgRequestPreVoteResponse,
+        ]
+        .contains(&kind);
+        Ok(is_of_election
+            && message.term != 0
+            && message.term < message.log_term.max(message.commit_term))
     }
 
     const fn is_outdated(&self, message: &Message) -> bool {

@@ -230,6 +230,10 @@ impl ProgressTracker {
             membership: status.membership,
             votes: match node.why_no_leader() {
                 Some(NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes)) => votes,
+                Some(NoLeader::OwnVoteUnpersisted) => Votes {
+                    granted: vec![node.id()],
+                    ..Votes::default()
+                },
                 _ => Votes::default(),
             },
             groups: groups.clone(),

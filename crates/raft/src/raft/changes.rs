@@ -12,6 +12,7 @@ use crate::codec::ConfChangeI;
 use crate::convert;
 use crate::eraftpb::{ConfState, Entry, EntryType};
 use crate::errors::{Error, Result};
+use crate::output::note_applied;
 use crate::storage::{GetEntriesContext, Storage};
 
 /// A committed membership change that the application has received, but has not passed to `apply_conf_change` yet.
@@ -123,6 +124,16 @@ impl<T: Storage> Raft<T> {
             (self.changes.len()..before).for_each(|_| self.reject());
         }
         applied > self.raft_log.node.last_applied().0 || self.elections.is_special
+    }
+
+    /// Extends the report of `advance` to the entries of its `LightReady` up to `index`, which have only waited for the hard state.
+    /// raft 0.7 returns them in the `Ready`, so the application may never report them separately.
+    #[cold]
+    pub(crate) fn report_delayed(&mut self, index: u64) {
+        for change in &mut self.changes {
+            change.is_late |= change.index <= index;
+        }
+        self.call(|node| note_applied(node, Some(index)));
     }
 
     /// Returns whether a committed membership change follows the entries that the application has reported as applied.

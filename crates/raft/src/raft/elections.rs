@@ -9,7 +9,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use almadia::{CampaignError, ElectionKind, LogIndex, RoleKind, Term};
+use almadia::{CampaignError, ElectionKind, LogIndex, NoLeader, RoleKind, Term};
 
 use super::{INVALID_ID, Raft, StateRole};
 use crate::config::ticks;
@@ -50,6 +50,8 @@ pub(super) struct Elections {
     refused_at: Option<LogIndex>,
     /// The last term in which this node was a candidate.
     term: Term,
+    /// Whether that election needs votes of other nodes. Even a single voter can need them (Deviation D15).
+    needs_peers: bool,
     /// A term, and the leader that the application has named for it.
     named: Option<(Term, u64)>,
     deferred: Option<Deferred>,
@@ -73,6 +75,9 @@ struct Deferred {
 impl<T: Storage> Raft<T> {
     /// Advances the clock by one tick. Returns whether the node has new work for the application.
     pub fn tick(&mut self) -> bool {
+        self.now = self.now.wrapping_add(1);
+        self.slow_disks.tick();
+        self.replace_missing_report();
         self.adopt_settings();
         self.reject_late_changes();
         if self.skipped_change.is_some() && self.state == StateRole::Follower {
@@ -148,6 +153,8 @@ impl<T: Storage> Raft<T> {
             // Programs expect a single voter to accept proposals at once.
             self.claim();
         } else if waits || result.is_ok() {
+            // A single voter also accepts proposals if its uncommitted changes make it wait for other votes.
+            self.elections.has_claim |= result.is_ok() && self.is_only_voter();
             self.elections.deferred = waits.then(|| Deferred {
                 kind,
                 term: self.raft_log.node.current_term(),
@@ -244,8 +251,16 @@ impl<T: Storage> Raft<T> {
         let node = &self.raft_log.node;
         let is_new =
             std::mem::replace(&mut self.elections.term, node.current_term()) != node.current_term();
+        if is_new {
+            self.elections.needs_peers =
+                matches!(node.why_no_leader(), Some(NoLeader::AsksForVotes(_)));
+        }
         // The report about the vote would also cover all earlier writes.
-        if is_new && self.is_only_voter() && node.persisted_index() == node.last_log().index {
+        if is_new
+            && !self.elections.needs_peers
+            && self.is_only_voter()
+            && node.persisted_index() == node.last_log().index
+        {
             self.hold_output();
             self.held.has_vote = true;
             let number = self.held.ready.as_ref().map_or(0, |it| it.number);
@@ -300,8 +315,8 @@ impl<T: Storage> Raft<T> {
     fn show_election(&mut self) {
         let elections = &self.elections;
         self.leader_id = elections.named.map_or(self.leader_id, |it| it.1);
-        let leads_soon = (self.state == StateRole::Candidate || elections.refused_at.is_some())
-            && self.is_only_voter();
+        let has_won = self.state == StateRole::Candidate && !elections.needs_peers;
+        let leads_soon = (has_won || elections.refused_at.is_some()) && self.is_only_voter();
         if leads_soon {
             (self.state, self.leader_id) = (StateRole::Leader, self.id);
         }
