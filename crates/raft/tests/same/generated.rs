@@ -9,6 +9,7 @@
 //! The default seeds include these cases. Keep such seeds if you change the choices:
 //!
 //! * 242: large commands, and a checkpoint at `raft_log.applied`
+//! * 163: a crash that leaves two membership changes beyond the commit index
 //! * 63: a forced election
 //! * 35: a transfer to a node that has just failed
 //! * 24: an operator that acts on `recent_active`
@@ -20,8 +21,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::{env, panic, thread};
 
-use self::choices::{Choices, Weather};
-use self::world::{Crates, Failure, run};
+use self::choices::{Choices, Storing, Weather};
+use self::world::{Crates, Failure, OUTDATED_QUORUM, run};
 
 thread_local! {
     /// Whether this thread expects panics. To print them would take most of the time.
@@ -59,6 +60,24 @@ fn compare(seed: u64) -> Result<&'static str, String> {
 
 fn number(variable: &str, default: u64) -> u64 {
     env::var(variable).map_or(default, |it| it.parse().expect("it is a number"))
+}
+
+/// A crash between the entries and the hard state leaves a node two membership changes behind its log.
+#[test]
+fn generated_programs_find_outdated_quorums_only_in_raft_0_7() {
+    let is_found = |&seed: &u64| {
+        let choices = Choices::of(seed);
+        choices.weather == Weather::Stormy
+            && choices.storing == Storing::HardStateLast
+            && matches!(run(seed, choices, Crates::TheirsStrictly), Err(Failure::Other(text)) if text.contains(OUTDATED_QUORUM))
+    };
+    let seeds: Vec<u64> = (0..400).filter(is_found).take(2).collect();
+    println!("seeds {seeds:?}");
+    assert_eq!(seeds.len(), 2);
+    for seed in seeds {
+        let end = run(seed, Choices::of(seed), Crates::Ours);
+        assert!(end.is_ok(), "seed {seed}: {end:?}");
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@
 
 mod behaviour;
 mod cluster;
+mod durability;
 mod generated;
 mod ours;
 mod scenarios;

@@ -83,6 +83,15 @@ pub(crate) enum Sending {
     Drained,
 }
 
+/// How a program stores the snapshot, the entries and the hard state of a `Ready`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Storing {
+    Atomic,
+    HardStateLast,
+    HardStateFirst,
+    HardStateAfterSnapshot,
+}
+
 /// The fields of `Config`, except for `id` and `applied`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
@@ -173,6 +182,9 @@ pub(crate) struct Choices {
     pub(crate) trusts_applied: bool,
     pub(crate) sending: Sending,
     pub(crate) weather: Weather,
+    pub(crate) storing: Storing,
+    /// Whether the program stores `LightReady::commit_index`.
+    pub(crate) stores_light_commit: bool,
 }
 
 /// Removes one digit from a number, and returns the variant that it selects.
@@ -224,6 +236,8 @@ impl Choices {
                 Sending::Drained,
             ]),
             weather: [Weather::Calm, Weather::Lossy][dice.below(2)],
+            storing: Storing::Atomic,
+            stores_light_commit: true,
         };
         if choices.first == First::Proposed {
             choices.founders = 1;
@@ -242,6 +256,14 @@ impl Choices {
         if choices.weather == Weather::Calm && choices.founders == 1 && dice.chance(5) {
             choices.command_bytes = HUGE_BYTES;
         }
+        choices.storing = dice.pick([
+            Storing::Atomic,
+            Storing::HardStateLast,
+            Storing::HardStateLast,
+            Storing::HardStateFirst,
+            Storing::HardStateAfterSnapshot,
+        ]);
+        choices.stores_light_commit = dice.chance(60);
         choices
     }
 

@@ -1,5 +1,6 @@
 //! A generated program: how it starts a node, and its run loop.
 
+use std::collections::BTreeSet;
 use std::mem::take;
 
 #[allow(
@@ -7,12 +8,13 @@ use std::mem::take;
     reason = "prost needs it for nothing that is used here"
 )]
 use super::Codec as _;
+use super::IS_RAFT_0_7;
 use super::node::apply_change;
 use super::raft::prelude::*;
 use super::raft::{CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, Error, StateRole};
 use super::storage::{Disk, Log, Machine};
-use crate::generated::choices::{Choices, First, Sending};
-use crate::generated::world::{Election, Members, Process, Steering, View};
+use crate::generated::choices::{Choices, First, Sending, Storing};
+use crate::generated::world::{Crash, Election, Members, Process, Steering, View};
 use crate::{Change, Mail, Style};
 
 struct Program {
@@ -29,6 +31,21 @@ struct Program {
     unapplied: Vec<Entry>,
     /// The last `Ready` that the thread of the disk has, the messages that wait for it, and the log that a crash would leave.
     unpersisted: Option<(u64, Vec<Message>, Log)>,
+    crash: Option<Crash>,
+    /// The term and the sender of each granted vote.
+    votes: BTreeSet<(u64, u64)>,
+    has_outdated_quorum: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Part {
+    Snapshot,
+    Entries,
+    HardState,
+}
+
+fn is_change(entry: &Entry) -> bool {
+    entry.get_entry_type() != EntryType::EntryNormal
 }
 
 fn single(kind: ConfChangeType, id: u64) -> ConfChange {
@@ -91,6 +108,9 @@ pub(crate) fn start(
         reads: Vec::new(),
         unapplied: Vec::new(),
         unpersisted: None,
+        crash: None,
+        votes: BTreeSet::new(),
+        has_outdated_quorum: false,
     };
     program.apply_first_members();
     Box::new(program)
@@ -210,6 +230,78 @@ impl Program {
         }
     }
 
+    /// Stores only some parts of this `Ready` and restarts, if a crash is due. Returns whether it was.
+    fn crashes_in(&mut self, ready: &Ready) -> bool {
+        let mut parts = match self.choices.storing {
+            // raft 0.7 does not start with a commit index beyond its log.
+            Storing::HardStateFirst if !IS_RAFT_0_7 => {
+                vec![Part::HardState, Part::Snapshot, Part::Entries]
+            }
+            Storing::HardStateAfterSnapshot if !IS_RAFT_0_7 => {
+                vec![Part::Snapshot, Part::HardState, Part::Entries]
+            }
+            Storing::HardStateLast | Storing::HardStateFirst | Storing::HardStateAfterSnapshot => {
+                vec![Part::Snapshot, Part::Entries, Part::HardState]
+            }
+            Storing::Atomic => return false,
+        };
+        parts.retain(|part| match part {
+            Part::Snapshot => !ready.snapshot().is_empty(),
+            Part::Entries => !ready.entries().is_empty(),
+            Part::HardState => ready.hs().is_some(),
+        });
+        let changes = ready.entries().iter().filter(|it| is_change(it));
+        let is_due = |it: &mut Crash| parts.len() > 1 && changes.count() >= it.changes;
+        let Some(Crash { writes, .. }) = self.crash.take_if(is_due) else {
+            return false;
+        };
+        // The disk completes the earlier writes first.
+        self.unpersisted = None;
+        let disk = self.node.mut_store();
+        for part in &parts[..writes.min(parts.len() - 1)] {
+            match part {
+                Part::Snapshot => disk.restore(ready.snapshot()),
+                Part::Entries => disk.append(ready.entries()),
+                Part::HardState => disk.log.hard_state = ready.hs().unwrap().clone(),
+            }
+        }
+        self.restart();
+        true
+    }
+
+    /// Returns whether this new leader has two changes beyond its commit index, but no majority in the members between them.
+    /// The members after the second change can then have a leader of their own.
+    fn lacks_votes(&self) -> bool {
+        let (raft, disk) = (&self.node.raft, self.node.store());
+        let settled = raft.raft_log.committed.max(disk.machine.applied);
+        let mut changes = disk
+            .log
+            .entries
+            .iter()
+            .filter(|it| it.index > settled && is_change(it));
+        let (Some(first), Some(_)) = (changes.next(), changes.next()) else {
+            return false;
+        };
+        let Members {
+            mut voters,
+            outgoing,
+            ..
+        } = self.members();
+        if first.get_entry_type() != EntryType::EntryConfChange || !outgoing.is_empty() {
+            return false;
+        }
+        let mut change = ConfChange::default();
+        change.merge_from_bytes(&first.data).unwrap();
+        match change.get_change_type() {
+            ConfChangeType::AddNode => voters.insert(change.node_id),
+            ConfChangeType::AddLearnerNode | ConfChangeType::RemoveNode => {
+                voters.remove(&change.node_id)
+            }
+        };
+        let has_voted = |id: &&u64| **id == raft.id || self.votes.contains(&(raft.term, **id));
+        voters.iter().filter(has_voted).count() <= voters.len() / 2
+    }
+
     fn take_ready(&mut self) -> Ready {
         let raft = &self.node.raft;
         if self.choices.sending != Sending::Counted {
@@ -241,6 +333,9 @@ impl Program {
 
     fn process(&mut self, messages: &mut Vec<Message>) {
         let mut ready = self.take_ready();
+        if self.crashes_in(&ready) {
+            return;
+        }
         self.write(&ready, messages);
         let (committed, persisted) = (
             ready.take_committed_entries(),
@@ -265,7 +360,10 @@ impl Program {
             }
         };
         messages.extend(persisted.into_iter().chain(light.take_messages()));
-        if let Some(commit) = light.commit_index() {
+        if let Some(commit) = light
+            .commit_index()
+            .filter(|_| self.choices.stores_light_commit)
+        {
             self.node.mut_store().log.hard_state.commit = commit;
         }
         if self.choices.style == Style::ApplyLater {
@@ -410,7 +508,13 @@ impl Process for Program {
     fn step(&mut self, bytes: &[u8]) {
         let mut message = Message::default();
         message.merge_from_bytes(bytes).unwrap();
+        if message.get_msg_type() == MessageType::MsgRequestVoteResponse && !message.reject {
+            self.votes.insert((message.term, message.from));
+        }
+        let was_candidate = self.node.raft.state == StateRole::Candidate;
         let result = self.node.step(message);
+        self.has_outdated_quorum |=
+            was_candidate && self.node.raft.state == StateRole::Leader && self.lacks_votes();
         assert!(
             matches!(
                 result,
@@ -439,6 +543,10 @@ impl Process for Program {
         }
     }
 
+    fn plan_crash(&mut self, crash: Option<Crash>) {
+        self.crash = crash;
+    }
+
     fn restart(&mut self) {
         let mut disk = self.node.store().clone();
         if let Some((.., durable)) = self.unpersisted.take() {
@@ -446,8 +554,13 @@ impl Process for Program {
         }
         self.unapplied.clear();
         let hard_state = &mut disk.log.hard_state;
-        if hard_state.term > 0 {
+        // raft 0.7 does not start with a commit index below the applied entries.
+        if hard_state.term > 0 && (IS_RAFT_0_7 || self.choices.storing == Storing::Atomic) {
             hard_state.commit = hard_state.commit.max(disk.machine.applied);
+        } else if hard_state.term > 0 && self.choices.forgets_term {
+            hard_state.commit = hard_state
+                .commit
+                .max(disk.log.snapshot.get_metadata().index);
         }
         let mut saved = Machine::of(&disk.log.snapshot);
         if disk.log.snapshot.is_empty() {
@@ -520,6 +633,8 @@ impl Process for Program {
             applied: machine.applied,
             commands: &machine.commands,
             is_busy,
+            will_crash: self.crash.is_some(),
+            has_outdated_quorum: self.has_outdated_quorum,
         }
     }
 

@@ -1,10 +1,12 @@
 //! A cluster of generated programs, its network, and the operations of its users.
 
+mod crashes;
 mod steering;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+pub(crate) use self::crashes::Crash;
 pub(crate) use self::steering::{Election, Steering};
 use super::choices::{Changes, Choices, Dice, First, HUGE_BYTES, Joiner, Weather};
 use crate::{Change, Mail, ours, theirs};
@@ -16,6 +18,7 @@ const CALM_ROUNDS: usize = 120;
 const HEALING_ROUNDS: usize = 2000;
 /// The command that shows that the cluster still makes progress.
 const LAST: u8 = u8::MAX;
+pub(super) const OUTDATED_QUORUM: &str = "has won with an outdated quorum";
 
 /// What the world does with a program, whichever crate it uses.
 pub(crate) trait Process {
@@ -33,6 +36,7 @@ pub(crate) trait Process {
     fn report_snapshot(&mut self, to: u64, has_arrived: bool);
     fn compact(&mut self);
     fn restart(&mut self);
+    fn plan_crash(&mut self, crash: Option<Crash>);
     /// Runs the run loop once, and returns its messages.
     fn work(&mut self) -> Vec<Mail>;
     /// Returns the index and the term of each entry that was applied since the last call.
@@ -51,6 +55,9 @@ pub(crate) struct View<'a> {
     pub(crate) applied: u64,
     pub(crate) commands: &'a [u8],
     pub(crate) is_busy: bool,
+    pub(crate) will_crash: bool,
+    /// Whether the node has ever won an election only among members that may be two changes old.
+    pub(crate) has_outdated_quorum: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +78,8 @@ impl Members {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Crates {
     Theirs,
+    /// Like `Theirs`, but an outdated quorum ends the run even if it does no harm.
+    TheirsStrictly,
     Ours,
     Both,
 }
@@ -90,6 +99,7 @@ struct World {
     choices: Choices,
     /// The nodes that use raft 0.7.0, as bits.
     theirs: u64,
+    is_strict: bool,
     /// The node that was called last.
     called: Option<u64>,
     nodes: BTreeMap<u64, Box<dyn Process>>,
@@ -113,13 +123,14 @@ struct World {
 
 pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Failure> {
     let theirs = match crates {
-        Crates::Theirs => u64::MAX,
+        Crates::Theirs | Crates::TheirsStrictly => u64::MAX,
         Crates::Ours => 0,
         Crates::Both => 0x5555_5555 << (seed / 7 % 2),
     };
     let mut world = World {
         choices,
         theirs,
+        is_strict: matches!(crates, Crates::TheirsStrictly),
         called: None,
         nodes: BTreeMap::new(),
         mails: Vec::new(),
@@ -265,6 +276,9 @@ impl World {
                 // The leader still leads, so the cluster would seem to be at rest.
                 (0..if is_stormy { 0 } else { 8 }).for_each(|_| self.round());
             }
+            77..90 if variant < 70 && self.may_crash(id, leader) => {
+                self.crash(command, id, leader, variant)
+            }
             77..90 if id != leader || is_stormy => self.node(id).restart(),
             77..90
                 if members.voters.len() == 1
@@ -399,6 +413,9 @@ impl World {
 
     fn check_history(&mut self) -> Result<(), String> {
         for (id, node) in &mut self.nodes {
+            if node.view().has_outdated_quorum && (self.is_strict || self.theirs >> id & 1 == 0) {
+                return Err(format!("node {id} {OUTDATED_QUORUM}"));
+            }
             for (index, term) in node.take_applied() {
                 if *self.terms.entry(index).or_insert(term) != term {
                     return Err(format!(
@@ -429,6 +446,7 @@ impl World {
     /// Ends the faults, and waits until all members have applied a new command.
     fn heal(&mut self) -> Result<End, String> {
         (self.has_faults, self.isolated) = (false, 0);
+        self.nodes.values_mut().for_each(|it| it.plan_crash(None));
         // With priorities, a node of raft 0.7 can block all elections.
         (1..=self.nodes.len() as u64).for_each(|id| self.node(id).steer(Steering::DropPriority));
         let mut proposed_in = None;

@@ -30,7 +30,7 @@ pub(crate) enum Steering {
 }
 
 /// The number of rounds in which a message and its answer arrive, with any run loop. It is below all election timeouts.
-const ROUND_TRIP: usize = 9;
+pub(super) const ROUND_TRIP: usize = 9;
 
 impl World {
     /// Carries out the operation that these random numbers select. `id` is a member, and `kind` is below 25.
@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    fn pass(&mut self, rounds: usize) {
+    pub(super) fn pass(&mut self, rounds: usize) {
         (0..rounds).for_each(|_| self.round());
     }
 
