@@ -15,8 +15,8 @@ const INSTALL: &str = "\
 Lean is missing: the program `lake` is not on the PATH. Install Lean's version manager elan, which reads
 spec/lean-toolchain. Or install Lean from conda-forge:
 
-  micromamba create -y -p \"$PWD/target/lean\" -c conda-forge lean4=4.33
-  export PATH=\"$PATH:$PWD/target/lean/bin\"";
+  micromamba create -y -p \"$HOME/.cache/almadia/lean-4.33\" -c conda-forge lean4=4.33
+  export PATH=\"$PATH:$HOME/.cache/almadia/lean-4.33/bin\"";
 
 /// The runs to check.
 pub(crate) struct Sample {
