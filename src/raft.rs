@@ -570,9 +570,10 @@ impl<S: Storage> Raft<S> {
             self.core.vote_is_durable(),
             "a leader's own vote must be durable"
         );
+        let waited = self.core.election_elapsed;
+        self.core.patience.begin_to_lead(waited, &self.core.config);
         self.core.heard_from_leader();
         self.core.search = None;
-        self.core.patience.begin_wait();
         self.core.snapshot_wish = SnapshotWish::None;
         let votes = match &self.role {
             Role::Candidate(candidate) => candidate.tally().clone(),

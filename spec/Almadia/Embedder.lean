@@ -4,7 +4,7 @@ import Almadia.Node
 
 These are the only premises of the theorems. They are built into the definitions below, and into `Cluster.lean`.
 
-1. All nodes begin with the same membership, and with an empty log (`Group.initial`).
+1. All nodes begin with the same membership, and with an empty log (`Group.initial`). So do nodes that are added later.
 2. All nodes reject the same changes (`Group.rejects`).
 3. The membership of a node results from its applied entries, also at a start (`Node.membership`).
 4. Writes are atomic and ordered, and a durable write stays (`Node.completeWrite`, `Node.restart`).
@@ -12,7 +12,9 @@ These are the only premises of the theorems. They are built into the definitions
 6. The embedder reports a write, and sends the messages that wait for it, only when it is durable. So the rules
    can read `Node.disk`.
 7. An id belongs to one node with one disk, and is never reused (`Cluster.node`).
-8. The network neither invents nor changes messages, and has none of other groups (`Cluster.network`). -/
+8. The network neither invents nor changes messages, and has none of other groups (`Cluster.network`).
+9. All nodes follow `Rules.lean` from their first start: they run this core with `validate_conf_changes`, and use none of
+   the features that `docs/proof.md` lists as only tested. -/
 
 namespace Almadia
 

@@ -36,7 +36,9 @@ structure Stored where
   commitIndex : Nat := 0
   log : Log := []
   /-- The messages that may leave once this version is durable, with their terms: the `messages_after_persist`
-  of this write and of all earlier ones. A real disk does not contain them. -/
+  of this write and of all earlier ones. A real disk does not contain them, so adding one needs no write.
+  The own vote among those of the disk stands for `vote_is_durable()`, and a leader's own acknowledgement for
+  `durability.log()`. -/
   promises : List (Nat × Promise) := []
 
 /-- A pre-candidate counts as a follower. -/

@@ -5,7 +5,11 @@ import Almadia.Embedder
 Each action has one rule. A rule sees only the state of one node, and one received message. A node may take any
 action whose conditions hold, at any time. So timers, flow control, priorities and pre-votes need no rule.
 
-`{ node with role := .follower }` is a copy of `node` with another role. -/
+`{ node with role := .follower }` is a copy of `node` with another role. `⟨sender, term, body⟩` is a message.
+`(· ∈ votes)` is the function that tests whether its argument is among the votes.
+
+Some conditions compare the `changeCount` of two beginnings of one log. If the longer one has no more changes than the
+shorter one, there is no change between their ends. -/
 
 namespace Almadia
 
@@ -105,7 +109,8 @@ def sendAppend (previous count : Nat) : Rule where
   sends := some (node.term, .append (lastId (node.log.take previous)) ((node.log.drop previous).take count) node.commitIndex)
 
 /-- A node follows the leader of its term. It accepts the entries if it has the entry before them, or has
-committed beyond it. It commits at most up to the last received entry (Figure 2, Deviation D3). -/
+committed beyond it. It commits at most up to the last received entry (Figure 2, Deviation D3). The code also
+rejects entries that contradict committed ones. By Leader Completeness, no such message exists. -/
 def receiveAppend (leader : NodeId) (previous : LogId) (entries : Log) (leaderCommit : Nat) : Rule where
   receives := some ⟨leader, node.term, .append previous entries leaderCommit⟩
   requires := [(.isNotLeader, !node.isLeader)]

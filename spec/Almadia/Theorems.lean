@@ -28,17 +28,31 @@ theorem log_matching (run : Moments group earlier later) (id : LogId) :
     (earlier.node a).log.take id.index = (later.node b).log.take id.index :=
   run.logs
 
-/-- If a node has committed entries in a term, the leaders of this term and of all later ones have them. -/
+/-- Once a node has committed entries, each leader of its term or of a later one has them. For the leader that
+commits them first, this is the term of the commit. -/
 theorem leader_completeness (run : Moments group earlier later) :
     (later.node b).isLeader → (earlier.node a).term ≤ (later.node b).term →
     (earlier.node a).memory.committed <+: (later.node b).log :=
   run.leader_has
 
-/-- All state machines receive the same entry at the same position, also across restarts. -/
+/-- All state machines receive the same entry at the same position, also across restarts. Positions begin at 0,
+and `log[position]? = some x` means that the log has the entry `x` there. -/
 theorem state_machine_safety (run : Moments group earlier later) (position : Nat) (x y : Entry) :
     (earlier.node a).handedOut[position]? = some x → (later.node b).handedOut[position]? = some y →
     x = y :=
   run.machines
+
+/-- A state machine receives only committed entries. -/
+theorem applied_is_committed (run : Moments group earlier later) :
+    (earlier.node a).handedOut <+: (earlier.node a).memory.committed :=
+  run.handedOut
+
+/-- Committed entries stay on the disks of a quorum, of the membership after them or before their last change. -/
+theorem committed_stays_durable (run : Moments group earlier later) (entries : Log) :
+    entries <+: (earlier.node a).memory.committed → entries ≠ [] →
+    ∃ before, before <+: entries ∧ changeCount entries ≤ changeCount before + 1 ∧
+      ∃ quorum, (group.membershipAfter before).isQuorum quorum ∧ ∀ id, quorum id → entries <+: (later.node id).disk.log :=
+  run.durable
 
 /-- A log has at most one change beyond its commit index: in memory, in each write, and on the disk. -/
 theorem one_uncommitted_change (run : Moments group earlier later) :

@@ -10,17 +10,18 @@
 //! produce. As the leader, it then commits these changes one by one, each with the membership before it.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::Raft;
 use super::core::Core;
 use crate::error::{CampaignError, Halted};
-use crate::membership::{ConfState, Membership};
+use crate::membership::{ConfState, MemberChange, Membership};
 use crate::quorum::{Tally, VoteResult};
 use crate::storage::{Storage, StorageError};
 use crate::types::{LogIndex, NodeId};
 
-/// With more possible sets of voters, a node leaves the election to its peers.
+/// With more possible sets of voters, a node needs the vote of each possible voter.
 const MAX_MEMBERSHIPS: usize = 256;
 
 /// The uncommitted changes of a candidate or of a new leader, except for the last one.
@@ -45,6 +46,17 @@ impl<S: Storage> Core<S> {
         Ok(())
     }
 
+    /// Continues the search after a fetch. If a campaign has waited for it, the next tick repeats the campaign.
+    pub(super) fn resume_search(&mut self) -> Result<(), StorageError> {
+        let is_waiting = |core: &Self| core.search.as_ref().is_some_and(|it| !it.is_complete);
+        let has_waited = is_waiting(self);
+        self.continue_search()?;
+        if has_waited && !is_waiting(self) {
+            self.randomized_election_timeout = self.election_elapsed;
+        }
+        Ok(())
+    }
+
     /// Returns the backlog of a node that has applied all committed changes, if there is one.
     pub(super) fn find_backlog(&self) -> Result<Option<Box<Backlog>>, CampaignError> {
         if !self.may_have_backlog() {
@@ -62,19 +74,25 @@ impl<S: Storage> Core<S> {
         }
         let mut changes = Vec::new();
         let mut memberships = Vec::from([only_voters(&self.membership)]);
-        for (index, change) in found {
-            let results = memberships.iter().filter_map(|it| it.changed(&change).ok());
+        for (index, change) in &found {
+            let results = memberships.iter().filter_map(|it| it.changed(change).ok());
             for result in results.map(|it| only_voters(&it)).collect::<Vec<_>>() {
-                if !memberships.contains(&result) {
+                if memberships.len() <= MAX_MEMBERSHIPS && !memberships.contains(&result) {
                     memberships.push(result);
                 }
             }
-            if memberships.len() > MAX_MEMBERSHIPS {
-                return Err(CampaignError::UnappliedChange);
-            }
             if memberships.len() > 1 {
-                changes.push(index);
+                changes.push(*index);
             }
+        }
+        if memberships.len() > MAX_MEMBERSHIPS {
+            let added = found.iter().flat_map(|(_, change)| &change.changes);
+            let added = added
+                .filter(|it| matches!(it, MemberChange::AddVoter(_)))
+                .filter_map(|it| it.node());
+            let voters: BTreeSet<NodeId> = added.chain(self.membership.voters()).collect();
+            let alone = |voter| Membership::try_from(&ConfState::of_voters([voter]));
+            memberships = voters.into_iter().flat_map(alone).collect();
         }
         Ok((!changes.is_empty()).then(|| {
             Box::new(Backlog {

@@ -196,7 +196,7 @@ impl<S: Storage> Raft<S> {
                 }
             }
             Purpose::Scan if self.leader().is_none() && self.core.halted.is_none() => {
-                if let Err(error) = self.core.continue_search() {
+                if let Err(error) = self.core.resume_search() {
                     self.core.halt(error);
                 }
             }

@@ -14,9 +14,9 @@ use crate::types::Term;
 const TIMEOUTS: u8 = 4;
 
 /// This number of split votes in a row shows that requests need longer than the random part of the timeout.
-const SPLITS: u8 = 4;
+const SPLITS: u8 = 6;
 
-/// The most that one slow write proves, in election timeouts. A disk can hang once, and be fast afterwards.
+/// The most that slow writes of the own vote prove, in election timeouts.
 const MAX_OF_WRITE: u32 = 8;
 
 /// The longest estimate, in election timeouts.
@@ -30,6 +30,8 @@ pub(crate) struct Patience {
     /// For how long the own vote has been on its way to the disk. On a leader: for how long no quorum has
     /// answered.
     waited_ticks: u32,
+    /// The length of the wait before this one.
+    previous_ticks: u32,
     /// The number of timeouts for which the estimate still applies.
     timeouts_left: u8,
     /// The term of the last timeout. Answers up to this term are late. Zero after the first of them, so that
@@ -47,9 +49,18 @@ impl Patience {
         self.timeouts_left > 0
     }
 
-    /// Notes that the node begins to write a vote, or to lead.
+    /// Notes that the node begins to write a vote.
     pub(super) const fn begin_wait(&mut self) {
+        self.previous_ticks = self.waited_ticks;
         self.waited_ticks = 0;
+    }
+
+    /// Notes that a quorum has voted within these ticks. Prompt votes disprove the evidence.
+    pub(super) fn begin_to_lead(&mut self, ticks: u32, config: &Config) {
+        self.waited_ticks = 0;
+        if ticks <= config.election_timeout_ticks / 2 {
+            *self = Self::default();
+        }
     }
 
     /// Notes that the own vote is still not durable after these further ticks.
@@ -57,7 +68,11 @@ impl Patience {
         let timeout = config.election_timeout_ticks;
         self.waited_ticks = self.waited_ticks.saturating_add(ticks);
         if self.is_write_slow(config) {
-            let proved = self.waited_ticks.min(timeout.saturating_mul(MAX_OF_WRITE));
+            // A disk can hang once, and be fast afterwards.
+            let limit = self
+                .previous_ticks
+                .clamp(timeout, timeout.saturating_mul(MAX_OF_WRITE));
+            let proved = self.waited_ticks.min(limit);
             self.write_ticks = self.write_ticks.max(proved);
             self.timeouts_left = TIMEOUTS;
         }
@@ -96,6 +111,11 @@ impl Patience {
     }
 
     fn double(&mut self, config: &Config) {
+        // The first time is only a suspicion: the end of a partition releases late messages too.
+        if self.write_ticks == 0 {
+            self.write_ticks = 1;
+            return;
+        }
         let timeout = config.election_timeout_ticks;
         let doubled = self.write_ticks.saturating_mul(2);
         self.write_ticks = doubled.clamp(timeout, timeout.saturating_mul(MAX));

@@ -65,6 +65,21 @@ fn overlapping_changes_do_not_count_as_committed() {
 }
 
 #[test]
+fn with_very_many_possible_memberships_all_voters_must_agree() {
+    let all: Vec<u64> = (1..=13).collect();
+    let mut group = Group::with(&all[..3], &all[3..], |n| {
+        Config::builder(id(n)).validate_conf_changes(false)
+    });
+    for &n in &all[3..] {
+        group.change(1, add(&[n]));
+    }
+    group.crash(1);
+    assert!(group.elect(1, &all[..11]).is_empty());
+    group.elect(1, &all[..12]);
+    assert_eq!(group.node(1).role(), RoleKind::Leader);
+}
+
+#[test]
 fn a_founder_applies_its_first_change_and_does_not_lead_without_the_others() {
     let mut group = Group::new(&[1], &[2, 3]);
     for n in [2, 3] {
@@ -132,7 +147,8 @@ fn the_search_for_changes_continues_after_each_fetch() {
                 false => node.tick_many(20).unwrap(),
             }
         }
-        assert_eq!(node.campaign(), Ok(()));
+        node.tick().unwrap();
+        assert_eq!(node.role(), RoleKind::Candidate);
         assert_eq!(node.commit_index(), LogIndex::ZERO);
     }
 }

@@ -118,7 +118,7 @@ fn a_voter_does_not_campaign_while_it_stores_its_vote() {
         (RoleKind::Follower, Term(1))
     );
     persist(&mut node, &ready);
-    assert!((90..260).contains(&node.ticks_until_action()));
+    assert!((20..50).contains(&node.ticks_until_action()));
 
     // After the first commit, a failover takes the usual time.
     tell(&mut node, 1, 1, append((0, 0), &[1], 0));
@@ -141,6 +141,11 @@ fn silence_extends_no_timeout_and_late_votes_do_so_only_for_a_while() {
     for term in 1..50 {
         tell(&mut node, 2, term, granted());
     }
+    assert!(
+        next_election(&mut node) < 20,
+        "one burst can be the end of a partition"
+    );
+    tell(&mut node, 2, 50, granted());
     assert!((0..4).all(|_| (20..50).contains(&next_election(&mut node))));
     assert!((0..50).all(|_| next_election(&mut node) < 20));
 }

@@ -316,6 +316,11 @@ fn test(root: &Path, target: &Path, release: &Release, part: Part) -> Outcome<()
         }
         println!("  without {}: {}", exception.scope, exception.reason);
     }
+    for (_, module, name, reason) in exceptions::OF_ALL.iter().filter(|it| it.0 == part) {
+        // In early releases, each module is a program of its own.
+        command.args(["--skip", name, "--skip", &format!("{module}::{name}")]);
+        println!("  without {module}::{name}: {reason}");
+    }
     let output = keeping_examples(target, || {
         step::run(&format!("testing {package}"), &mut command)
     })?

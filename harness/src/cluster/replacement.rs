@@ -76,7 +76,12 @@ impl<E: Embedder> Cluster<E> {
         let mut earliest = self.checker.last_applied();
         for host in self.hosts.iter().filter(|host| !host.is_lost) {
             // Before a node campaigns, it applies all entries that it knows to be committed.
-            let committed = host.disk.durable.hard_state().committed();
+            let committed = host
+                .disk
+                .durable
+                .hard_state()
+                .committed()
+                .max(host.disk.lost_commit);
             let known = committed.max(host.disk.machine.applied_index());
             let own = self.checker.configuration_at(known);
             let own = own.unwrap_or_else(|| host.disk.machine.conf_state());

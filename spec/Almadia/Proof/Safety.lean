@@ -43,6 +43,20 @@ theorem Run.invariant (run : Run group earlier later) (holds : Invariant group h
     have preserves := (holds.context id).action action ⟨fun m is => holds.network m (by simpa [is] using received), conditions⟩
     exact (holds.after preserves).imp fun _ => .imp_left first.trans
 
+theorem Committed.durable {t P} (holds : Invariant group h later) (d : Committed group h t P) :
+    ∀ R, R <+: P → R ≠ [] → ∃ A, A <+: R ∧ changeCount R ≤ changeCount A + 1 ∧ Quorum group A fun v => R <+: (later.node v).disk.log := by
+  induction d with
+  | nil => simp
+  | weaken _ _ p ih => exact fun R r => ih R (r.trans p)
+  | @commit t A P before few led last acks ih =>
+    intro R r some
+    have d := Committed.commit before few led last acks
+    rcases holds.sound.agree (d.shorter r) before with short | long
+    · exact ih R short some
+    refine ⟨A, long, Nat.le_trans (changeCount_mono r) few, acks.imp fun v ⟨k, within, ack⟩ => r.trans ?_⟩
+    rw [Promised, holds.disk] at ack
+    exact (((holds.node v).disk.acknowledged ack).2 P led within).resolve_right fun ⟨_, x, y, lacks⟩ => holds.sound.complete _ d x y lacks
+
 namespace Moments
 
 variable (moments : Moments group earlier later)
@@ -78,6 +92,16 @@ theorem machines {index : Nat} {x y} (first : (earlier.node a).handedOut[index]?
   obtain ⟨_, _, e, p, q⟩ := moments.contexts a b
   have agree := q.sound.agree ((p.node.memory.committed.shorter p.node.handedOut).mono e) (q.node.memory.committed.shorter q.node.handedOut)
   rcases agree with ⟨_, longer⟩ | ⟨_, longer⟩ <;> grind
+
+theorem handedOut : (earlier.node a).handedOut <+: (earlier.node a).memory.committed :=
+  have ⟨_, _, _, known, _⟩ := moments.contexts a a
+  known.node.handedOut
+
+theorem durable {R} (r : R <+: (earlier.node a).memory.committed) (some : R ≠ []) :
+    ∃ A, A <+: R ∧ changeCount R ≤ changeCount A + 1 ∧ Quorum group A fun v => R <+: (later.node v).disk.log :=
+  have ⟨_, _, first⟩ := moments.1.invariant .initial
+  have ⟨_, e, second⟩ := moments.2.invariant first
+  ((first.node a).memory.committed.mono e).durable second R r some
 
 theorem changes {version} (member : version ∈ (later.node a).versions) : changeCount version.log ≤ changeCount version.committed + 1 :=
   have ⟨_, _, _, _, known⟩ := moments.contexts a a

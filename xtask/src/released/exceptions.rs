@@ -43,6 +43,28 @@ const VOTERS_ARE_ACTIVE: &str = "expects that a voter that has just elected the 
 const PRE_VOTES_ALONE: &str = "expects that voters protect their leader with pre-votes alone; a group could then be \
      unable to commit entries, although a majority of its voters can reach each other";
 
+const EARLY_REQUEST: &str =
+    "expects a vote request before its term is durable; this could elect two leaders in one term";
+const EARLY_CHANGE: &str = "expects a membership change before its commit is durable; a crash could then leave the group without a leader";
+
+/// The tests that require a defect of all releases: the package, the file or folder, the test and the reason.
+#[rustfmt::skip]
+pub(super) const OF_ALL: &[(Part, &str, &str, &str)] = &[
+    (Part::Core, "durability", "votes::b02_request_vote_leaves_at_once_and_the_own_vote_counts_later", EARLY_REQUEST),
+    (Part::Core, "durability", "votes::b02_request_vote_waits_for_the_log_that_it_names", EARLY_REQUEST),
+    (Part::Core, "bad_calls", "unlucky::a_leader_that_removed_itself_while_the_disk_works", EARLY_CHANGE),
+    (Part::Core, "bad_calls", "unlucky::a_leader_that_removed_itself_with_an_acknowledgement_before_the_advance", EARLY_CHANGE),
+    (Part::Core, "scenarios", "transfer::b63_e36_the_joint_configuration_is_left_after_a_failed_transfer", EARLY_CHANGE),
+    (Part::Core, "scenarios", "transfer::b65_e37_a_removed_leader_hands_over_when_the_change_is_applied", EARLY_CHANGE),
+    (Part::Core, "scenarios", "transfer::e44_b59_a_smaller_quorum_commits_at_once_and_without_the_removed_leader", EARLY_CHANGE),
+    (Part::Core, "witness", "minority::a_leader_may_leave_before_a_witness_is_known", EARLY_CHANGE),
+    (Part::Harness, "scenarios", "e1_nobody_leads_before_its_own_vote_is_durable", EARLY_REQUEST),
+    (Part::Harness, "transcripts", "the_transcripts_are_what_happens", EARLY_REQUEST),
+    (Part::Harness, "rolling_upgrade", "a_raised_term_keeps_old_votes_from_electing_the_successor", EARLY_REQUEST),
+    (Part::Harness, "model", "small_explorations_run_to_their_ends", EARLY_REQUEST),
+    (Part::Harness, "lockstep", "every_difference_to_raft_rs_is_a_decision", "expects that timeouts never grow, and that a node takes a commit index without its term"),
+];
+
 /// Log messages are for people, and can change.
 const LOG_TEXT: &str = "waits for the text of a log message";
 
