@@ -168,11 +168,6 @@ impl Cluster {
         kinds.collect()
     }
 
-    fn highest_term(&self) -> u64 {
-        let terms = self.running().map(|(_, process, _)| process.term());
-        terms.max().unwrap_or(0)
-    }
-
     /// All that are up follow one leader, and have applied all of its log.
     fn is_caught_up(&self) -> bool {
         let Some(leader) = self.leader() else {
@@ -265,11 +260,6 @@ impl Cluster {
             self.process(leader).compact();
         }
         self.write();
-        // On the way back: the term is raised above all that it can have asked for.
-        if kind == Kind::RaftRs {
-            let highest = self.highest_term();
-            raft_rs::raise_term(&self.machine(id).disk, highest);
-        }
         // 3. The other starts on the same disk.
         self.start(id, kind);
         // 5. It has caught up before the next.
@@ -376,72 +366,56 @@ fn the_model_notices_disks_that_have_lost_their_ends() {
     cluster.check();
 }
 
-/// A node of almadia crashes while its new term is on the way to the disk, and a vote for that is on
-/// the way to it. Whether its successor of raft-rs leads by that vote, its own not being durable.
-fn leads_by_an_old_vote(raises_term: bool) -> bool {
+/// A candidate of almadia sends what `send` returns, and crashes. Its successor of raft-rs campaigns, and
+/// receives the answers to the old requests. Returns their number, and whether the successor leads.
+fn old_votes(send: fn(&mut dyn Process, &Disk) -> Vec<Frame>) -> (usize, bool) {
     let mut cluster = Cluster::new(3, Kind::Almadia, BARE);
     cluster.write();
     cluster.wait_until_healthy();
-    let leader = cluster.leader().expect("it is healthy");
-    let id = leader % 3 + 1;
+    let id = cluster.leader().expect("it is healthy") % 3 + 1;
+    let disk = cluster.machine(id).disk.clone();
     cluster.process(id).campaign();
-    let asked = cluster.process(id).send_before_writing();
-    cluster.machine(id).disk.crash();
-    cluster.machine(id).process = None;
+    let asked = send(cluster.process(id), &disk);
+    disk.crash();
+    let mut votes = Vec::new();
     for (to, bytes) in asked {
         cluster.process(to).receive(&bytes);
+        votes.extend(cluster.process(to).work());
     }
-    let voters: Vec<u64> = cluster.ids().filter(|&it| it != id).collect();
-    let votes = voters.iter().flat_map(|&it| cluster.process(it).work());
-    let mut votes: Vec<Vec<u8>> = Vec::from_iter(votes)
-        .into_iter()
-        .filter_map(|(to, bytes)| (to == id).then_some(bytes))
-        .collect();
-    // Once more it is almadia, and stops in good order: the vote is on the way still.
-    cluster.start(id, Kind::Almadia);
-    let _ = cluster.process(id).work();
-    cluster.machine(id).disk.sync();
-    if raises_term {
-        let highest = cluster.highest_term();
-        raft_rs::raise_term(&cluster.machine(id).disk, highest);
-    }
+    votes.retain(|(to, _)| *to == id);
     cluster.start(id, Kind::RaftRs);
     cluster.process(id).campaign();
-    for vote in votes.drain(..) {
-        cluster.process(id).receive(&vote);
+    for (_, vote) in &votes {
+        cluster.process(id).receive(vote);
     }
-    let stored = raft_rs::stored_term(&cluster.machine(id).disk);
-    let process = cluster.process(id);
-    process.leads() && stored < process.term()
+    (votes.len(), cluster.process(id).leads())
+}
+
+/// Deviation D1: either no request has left, or the successor campaigns in a later term.
+#[test]
+fn no_old_vote_elects_the_successor() {
+    assert_eq!(old_votes(|node, _| node.send_before_writing()), (0, false));
+    assert_eq!(old_votes(|node, _| node.work()), (2, false));
 }
 
 #[test]
-fn a_raised_term_keeps_old_votes_from_electing_the_successor() {
-    assert!(leads_by_an_old_vote(false), "there is nothing to keep off");
-    assert!(!leads_by_an_old_vote(true));
+fn old_votes_would_elect_the_successor_if_their_term_were_lost() {
+    let outcome = old_votes(|node, disk| {
+        let before = disk.read().clone();
+        let asked = node.work();
+        *disk.write() = before;
+        disk.sync();
+        asked
+    });
+    assert_eq!(outcome, (2, true));
 }
 
-/// A learner goes back to raft-rs in a cluster without pre-votes and quorum checks. Whether it hears
-/// from the leader again, if its own `check_quorum` is this.
-fn a_learner_comes_back(check_quorum: bool) -> bool {
+#[test]
+fn a_learner_goes_back_without_pre_votes_and_quorum_checks() {
     const LEARNER: u64 = 4;
     let mut cluster = Cluster::of_voters(3, LEARNER, Kind::Almadia, BARE);
     cluster.write();
     let leader = cluster.leader().expect("one leads");
     assert!(cluster.process(leader).change(LEARNER, true));
-    cluster.wait_until_healthy();
-    cluster.stop(LEARNER, Stop::InGoodOrder);
-    let highest = cluster.highest_term();
-    raft_rs::raise_term(&cluster.machine(LEARNER).disk, highest);
-    cluster.settings.check_quorum = check_quorum;
-    cluster.start(LEARNER, Kind::RaftRs);
-    cluster.write();
-    (0..100).for_each(|_| cluster.tick());
-    cluster.is_caught_up()
-}
-
-#[test]
-fn a_learner_needs_its_quorum_check_to_tell_of_its_term() {
-    assert!(a_learner_comes_back(true));
-    assert!(!a_learner_comes_back(false));
+    cluster.replace(LEARNER, Kind::RaftRs, Stop::InGoodOrder);
 }

@@ -91,19 +91,6 @@ pub(crate) fn format(disk: &Disk, voters: u64) {
     disk.sync();
 }
 
-/// Raises the stored term above all that a node of almadia can have asked for there.
-pub(crate) fn raise_term(disk: &Disk, highest: u64) {
-    let mut hard_state: HardState = read(&disk.read().hard_state);
-    hard_state.term = highest.max(hard_state.term) + 1_000_000;
-    hard_state.vote = 0;
-    disk.write().hard_state = bytes_of(&hard_state);
-    disk.sync();
-}
-
-pub(crate) fn stored_term(disk: &Disk) -> u64 {
-    read::<HardState>(&disk.read().hard_state).term
-}
-
 struct Old {
     node: RawNode<Store>,
     disk: Disk,
