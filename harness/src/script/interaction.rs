@@ -8,7 +8,7 @@
 //!
 //! Almadia and etcd/raft do not send the same messages at the same times. The following adaptations make
 //! the outputs comparable. Some adaptations only change the output. All others use only the public API of a
-//! node, so an embedder could do the same.
+//! node.
 //!
 //! * **When a node sends.** An almadia node creates messages when the caller requests a
 //!   [`Ready`](almadia::Ready). A node of etcd/raft creates its messages immediately, and the caller
@@ -28,6 +28,14 @@
 //! * **Nodes without storage threads.** In etcd/raft, such a node applies committed entries even before
 //!   they are written. Almadia nodes do the same here, because a setting allows it
 //!   ([`Config::max_apply_unpersisted_entries`](almadia::Config)).
+//! * **Entries that wait for a write.** Almadia returns a membership change only after an fsync of its commit
+//!   index, and an entry of an earlier term only after that of the term (Deviations D12 and D13). For a node
+//!   without storage threads, this module reports the write first, and shows these entries in the `Ready` that
+//!   has committed them. `MustSync` omits an fsync of only the commit index if it releases a change. With
+//!   storage threads, the output shows the fsync, its report and the later `Ready`.
+//! * **Vote requests** wait for the candidate's disk in almadia (Deviation D1), but not in etcd/raft. This
+//!   module sends them immediately. That is safe only because no node of a script crashes, so an embedder must
+//!   not do it. The output still marks a request that the node itself releases too early.
 //! * **Proposals.** In etcd/raft, followers forward proposals to the leader, and a leader replaces a
 //!   rejected membership change by an empty entry. Almadia leaves both to the embedder, so this module does
 //!   both.

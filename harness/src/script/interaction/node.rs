@@ -143,15 +143,15 @@ impl Node {
     /// Processes the collected output, and appends the node's messages to `sent`. Returns the text that
     /// the script shows.
     pub(super) fn process_ready(&mut self, sent: &mut Vec<Mail>) -> (String, Result<(), String>) {
-        let output = std::mem::take(&mut self.output);
+        let mut output = std::mem::take(&mut self.output);
         let before = std::mem::replace(&mut self.seen, now(&self.raft));
         if self.is_async {
             return (self.order_work(output, &before, sent), Ok(()));
         }
         let mail = output.messages();
         let shown: Vec<String> = mail.iter().map(Mail::describe).collect();
+        let result = self.write_and_apply(&mut output);
         let text = output.describe(&before, &self.seen, &shown);
-        let result = self.write_and_apply(&output);
         sent.extend(mail);
         (text, result.and_then(|()| self.advance(&output)))
     }

@@ -4,8 +4,8 @@
 //! created, and the text of that `Ready`. Must not depend on how the output is processed.
 
 use almadia::{
-    Entry, HardState, LogIndex, MemStorage, Message, NodeId, ReadState, Ready, RoleKind, Snapshot,
-    Term,
+    Body, Entry, HardState, LogIndex, MemStorage, Message, NodeId, Payload, ReadState, Ready,
+    RoleKind, Snapshot, Term,
 };
 
 use super::describe;
@@ -26,6 +26,8 @@ pub(super) struct Output {
     pub(super) hard_state: Option<HardState>,
     /// Whether a node of etcd/raft would request an fsync for these writes.
     must_sync: bool,
+    /// Whether the node requests an fsync of only its commit index, which no membership change explains yet.
+    syncs_commit: bool,
     /// The texts of messages that the node wants to send immediately, although they depend on data that
     /// is not durable yet. This would be a bug in almadia, so the script shows these messages.
     too_early: Vec<String>,
@@ -56,7 +58,12 @@ impl Output {
         durable: &MemStorage,
     ) {
         let number = ready.number;
-        self.must_sync |= asks_for_sync(&ready, self.hard_state.unwrap_or(durable.hard_state()));
+        let has_voted = has_voted(&ready, self.hard_state.unwrap_or(durable.hard_state()));
+        if has_voted || ready.snapshot.is_some() || !ready.entries.is_empty() {
+            self.must_sync |= asks_for_sync(&ready, has_voted);
+        } else {
+            self.syncs_commit |= ready.must_sync;
+        }
         self.hard_state = ready.hard_state.or(self.hard_state);
         let messages = ready.messages.iter();
         let too_early = messages.filter(|it| !is_covered(durable, durable.hard_state(), it));
@@ -94,8 +101,30 @@ impl Output {
                 self.at_once.push(message);
             }
         }
-        let after_persist = ready.messages_after_persist.into_iter();
-        self.after_persist.extend(after_persist.map(Mail::Message));
+        for message in ready.messages_after_persist {
+            if matches!(message.body, Body::RequestVote(_)) {
+                self.at_once.push(message);
+            } else {
+                self.after_persist.push(Mail::Message(message));
+            }
+        }
+    }
+
+    pub(super) const fn needs_sync(&self) -> bool {
+        self.must_sync || self.syncs_commit
+    }
+
+    /// Takes the entries up to `commit_index` from the `next` output. They have waited for this write.
+    pub(super) fn take_released(&mut self, next: &mut Self, commit_index: LogIndex) {
+        let count = next
+            .committed
+            .partition_point(|entry| entry.index() <= commit_index);
+        for entry in next.committed.drain(..count) {
+            self.syncs_commit &= !matches!(entry.payload, Payload::Change(_));
+            self.applies_to = Some(entry.index());
+            self.committed.push(entry);
+        }
+        next.applies_to = next.applies_to.filter(|&index| index > commit_index);
     }
 
     /// Returns all messages to other nodes. Messages that would wait for the disk in etcd/raft come
@@ -149,12 +178,15 @@ impl Output {
         if lines.is_empty() {
             return "<empty Ready>".to_owned();
         }
-        format!("Ready MustSync={}:\n{}\n", self.must_sync, lines.join("\n"))
+        format!(
+            "Ready MustSync={}:\n{}\n",
+            self.needs_sync(),
+            lines.join("\n")
+        )
     }
 }
 
-/// Returns whether a node of etcd/raft would request an fsync for this `Ready`. `before` is the
-/// previous hard state.
+/// Returns whether a node of etcd/raft would request an fsync for this `Ready`.
 ///
 /// Usually, the result is `ready.must_sync`. There is one exception: a `Ready` with a snapshot, but
 /// without entries and without a new term or vote. For such a `Ready`, almadia must request an fsync,
@@ -163,13 +195,17 @@ impl Output {
 /// * If `ready.must_sync` is `true`, almadia is correct. The result is `false`, as in etcd/raft.
 /// * If `ready.must_sync` is `false`, almadia has a bug. The result is `true`, so that the script
 ///   fails.
-fn asks_for_sync(ready: &Ready, before: HardState) -> bool {
-    let vote = |hard_state: &HardState| (hard_state.current_term, hard_state.voted_for);
-    let has_voted = ready
-        .hard_state
-        .is_some_and(|after| vote(&after) != vote(&before));
+fn asks_for_sync(ready: &Ready, has_voted: bool) -> bool {
     let is_snapshot_alone = ready.snapshot.is_some() && ready.entries.is_empty() && !has_voted;
     ready.must_sync != is_snapshot_alone
+}
+
+/// Returns whether this `Ready` has another term or vote than the hard state `before`.
+fn has_voted(ready: &Ready, before: HardState) -> bool {
+    let vote = |hard_state: &HardState| (hard_state.current_term, hard_state.voted_for);
+    ready
+        .hard_state
+        .is_some_and(|after| vote(&after) != vote(&before))
 }
 
 fn section(lines: &mut Vec<String>, title: &str, content: &[String]) {

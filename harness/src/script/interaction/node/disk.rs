@@ -17,9 +17,22 @@ use crate::script::interaction::output::{Output, Seen};
 impl Node {
     /// Writes the node's output to the disk, and applies the committed entries. Used if the node has no
     /// separate storage threads.
-    pub(super) fn write_and_apply(&mut self, output: &Output) -> Result<(), String> {
+    pub(super) fn write_and_apply(&mut self, output: &mut Output) -> Result<(), String> {
         self.write(output.hard_state, &output.entries, output.snapshot.as_ref())?;
+        if self.withholds_entries(output) {
+            let commit_index = self.raft.commit_index();
+            for number in std::mem::take(&mut output.numbers) {
+                self.persisted(number)?;
+            }
+            output.take_released(&mut self.output, commit_index);
+        }
         self.apply(&output.committed)
+    }
+
+    /// Returns whether committed entries may wait for the write of this output (Deviations D12 and D13).
+    fn withholds_entries(&self, output: &Output) -> bool {
+        let returned = output.applies_to.unwrap_or(self.raft.last_applied());
+        output.needs_sync() && returned < self.raft.commit_index()
     }
 
     /// Reports to the node that its output is written and applied. Reports each `Ready` separately,
@@ -175,7 +188,7 @@ impl Node {
             return None;
         }
         let last = self.unreported;
-        if last.is_some() || output.snapshot.is_some() {
+        if last.is_some() || output.snapshot.is_some() || self.withholds_entries(output) {
             responses.push(Mail::Appended(Appended {
                 node: self.id(),
                 term: self.raft.current_term(),
