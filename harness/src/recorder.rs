@@ -77,6 +77,7 @@
 mod call;
 mod coding;
 mod drive;
+mod earlier;
 mod format;
 mod outcome;
 mod replay;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use almadia::{MemStorage, RoleKind, Term};
-use almadia_harness::recorder::{End, Recording, RecordingError, Replay, ReplayError};
+use almadia_harness::recorder::{Divergence, End, Recording, RecordingError, Replay, ReplayError};
 
 use super::{NOTHING_DONE, unwritten};
 
@@ -172,7 +172,7 @@ fn report(arguments: &Arguments, out: &mut impl Write) -> Result<bool, Problem> 
     }
     let is_whole = show_node(arguments, &replay, last_step, out)?;
     if let Some(divergence) = divergence {
-        writeln!(out, "divergence at {divergence}")?;
+        report_divergence(arguments, &mut replay, &divergence, out)?;
         return Ok(false);
     }
     if summary.steps == 0 {
@@ -183,6 +183,36 @@ fn report(arguments: &Arguments, out: &mut impl Write) -> Result<bool, Problem> 
     }
     writeln!(out, "{} steps replayed, no divergence", summary.steps)?;
     Ok(is_fine && is_whole)
+}
+
+/// Prints a divergence. If changed rules can be its cause, `--dump` continues with the recorded results.
+fn report_divergence(
+    arguments: &Arguments,
+    replay: &mut Replay<MemStorage>,
+    divergence: &Divergence,
+    out: &mut impl Write,
+) -> Result<(), Problem> {
+    writeln!(out, "divergence at {divergence}")?;
+    if !replay.has_earlier_rules() {
+        return Ok(());
+    }
+    writeln!(
+        out,
+        "the rules of the node have changed since this recording; replay it with the release that has \
+         written it; --dump prints the remaining steps as they were recorded"
+    )?;
+    if arguments.dump {
+        while let Some((step, text)) = replay.read_step()? {
+            if arguments.until.is_some_and(|until| step > until) {
+                return Ok(());
+            }
+            writeln!(out, "{step} {text}")?;
+        }
+        if let Some(end) = replay.end() {
+            writeln!(out, "end: {end}")?;
+        }
+    }
+    Ok(())
 }
 
 /// Prints the status of the node if `--until` is set. Returns whether the replay reached the step that

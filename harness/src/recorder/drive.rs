@@ -12,6 +12,7 @@ use almadia::{
 };
 
 use super::coding::coded_struct;
+use super::earlier::EarlierTally;
 use super::outcome::{hash_entries, hash_messages, hash_snapshot};
 use super::tape::Tape;
 use super::witness::{Answer, Question, Reply, Script, Witness};
@@ -42,7 +43,7 @@ coded_struct!(Tally {
 
 /// One callback with its arguments.
 #[derive(Debug)]
-enum Duty<'a> {
+pub(super) enum Duty<'a> {
     Send(&'a [Message]),
     Persist(&'a LogWrite<'a>),
     Restore(&'a Snapshot),
@@ -94,7 +95,7 @@ impl Tally {
         digest: Digest::EMPTY,
     };
 
-    fn add(&mut self, duty: &Duty<'_>) {
+    pub(super) fn add(&mut self, duty: &Duty<'_>) {
         self.duties += 1;
         self.digest = Digest::fold(self.digest, duty);
         match duty {
@@ -224,6 +225,8 @@ pub(super) fn disk<S>(witness: &mut Witness<S>) -> &mut S {
 pub(super) struct Replayed<'a> {
     script: Script,
     tally: Tally,
+    /// The summary to compare instead, if the recorded node followed earlier rules.
+    earlier: Option<EarlierTally>,
     /// The entries that the node has written, or `None` if the recording does not refer to such
     /// entries. The callback `persist` adds new entries, because later results in the recording can
     /// refer to them.
@@ -237,10 +240,12 @@ impl<'a> Replayed<'a> {
         script: Script,
         known: Option<&'a mut BTreeMap<LogId, Entry>>,
         is_told: bool,
+        has_earlier_rules: bool,
     ) -> Self {
         Self {
             script,
             tally: Tally::EMPTY,
+            earlier: has_earlier_rules.then_some(EarlierTally::EMPTY),
             known,
             text: is_told.then(String::new),
         }
@@ -248,6 +253,9 @@ impl<'a> Replayed<'a> {
 
     fn perform(&mut self, duty: &Duty<'_>) -> Result<(), StorageError> {
         self.tally.add(duty);
+        if let Some(earlier) = &mut self.earlier {
+            earlier.add(duty);
+        }
         if let Some(text) = &mut self.text {
             *text += &format!("{duty:?}, ");
         }
@@ -260,7 +268,7 @@ impl<'a> Replayed<'a> {
     /// includes descriptions.
     pub(super) fn end(self) -> Option<String> {
         if self.tally != Tally::EMPTY {
-            let question = Question::Duties(self.tally);
+            let question = Question::Duties(self.earlier.map_or(self.tally, EarlierTally::end));
             // The script stores any difference.
             let _ = self.script.answer(question, |_| Some(()));
         }

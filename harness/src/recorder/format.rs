@@ -34,7 +34,8 @@ const MAGIC: [u8; 8] = *b"almadiaR";
 /// | 3 | the call `drive` |
 /// | 4 | the setting `membership_from_log`, and the call `step_down` |
 /// | 5 | the settings `campaign_delay_ticks` and `lead_until_replaced`, and the calls from `campaign_as` on |
-pub(super) const VERSION: u32 = 5;
+/// | 6 | other rules and fields of the node: see `earlier.rs` |
+pub(super) const VERSION: u32 = 6;
 
 /// Returns the header of a recording.
 pub(super) fn header() -> [u8; 12] {
@@ -251,7 +252,7 @@ pub(super) struct Step {
 
 /// A recording that can be read step by step.
 pub struct Recording {
-    version: u32,
+    pub(super) version: u32,
     blocks: Blocks,
     block: Vec<u8>,
     /// The number of bytes in the block that were already read.

@@ -187,7 +187,7 @@ impl Output for Result<Option<Box<Ready>>, Halted> {
     }
 }
 
-fn outline(ready: &Ready) -> ReadyOutline {
+pub(super) fn outline(ready: &Ready) -> ReadyOutline {
     let length = |runs: &[almadia::Entries]| runs.iter().map(|run| run.len()).sum();
     ReadyOutline {
         number: ready.number,

@@ -14,6 +14,7 @@ use thiserror::Error;
 use super::call::{Advance, Visitor};
 use super::coding::Malformed;
 use super::drive;
+use super::earlier::{self, EarlierRules};
 use super::format::{Action, End, Recording, RecordingError, Step};
 use super::outcome::{Outcome, Output};
 use super::witness::{Answer, Asked, KnownEntries, Question, Reply, Script, Witness};
@@ -26,6 +27,8 @@ pub struct Replay<S = MemStorage> {
     release: Option<String>,
     node: Option<RawNode<Witness<S>>>,
     script: Script,
+    /// The translation, if the recorded node followed earlier rules.
+    earlier: Option<EarlierRules>,
     /// The `Ready`s that later calls of `advance` need.
     readies: BTreeMap<u64, Box<Ready>>,
     /// All entries that the node has returned to be persisted. Recorded results of the storage can refer
@@ -178,6 +181,7 @@ impl<S: Storage + Clone> Replay<S> {
             release: None,
             node,
             script,
+            earlier: None,
             readies: BTreeMap::new(),
             known: None,
             agreed: None,
@@ -212,6 +216,29 @@ impl<S: Storage + Clone> Replay<S> {
     #[must_use]
     pub const fn end(&self) -> Option<End> {
         self.recording.end()
+    }
+
+    /// Returns whether the rules of the node have changed since the recording. For the command `replay`.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_earlier_rules(&self) -> bool {
+        self.recording.version <= earlier::LAST_VERSION
+    }
+
+    /// Returns the number and the text of the next step, without replaying it. For the command `replay`.
+    ///
+    /// # Errors
+    ///
+    /// If the step cannot be read.
+    #[doc(hidden)]
+    pub fn read_step(&mut self) -> Result<Option<(u64, String)>, RecordingError> {
+        Ok(self.recording.next_step()?.map(|step| {
+            let text = match step.outcome {
+                Some(outcome) => format!("{} => {outcome}", step.action),
+                None => format!("{} has no recorded result", step.action),
+            };
+            (step.number, text)
+        }))
     }
 
     /// Replays the next step. Returns `None` if there are no more steps.
@@ -329,6 +356,7 @@ impl<S: Storage + Clone> Replay<S> {
         match action {
             Action::Start(start) => {
                 self.readies.clear();
+                self.earlier = self.has_earlier_rules().then(EarlierRules::default);
                 self.known = start.names_entries.then(BTreeMap::new);
                 self.agreed = None;
                 self.release = Some(start.release);
@@ -355,9 +383,13 @@ impl<S: Storage + Clone> Replay<S> {
                     known: self.known.as_mut(),
                     expected,
                     is_told: self.is_told,
+                    has_earlier_rules: self.earlier.is_some(),
                     script: &self.script,
                 };
-                Ok(input.call(node, eye))
+                Ok(match &mut self.earlier {
+                    Some(earlier) => earlier.call(input, expected, node, eye),
+                    None => input.call(node, eye),
+                })
             }
         }
     }
@@ -427,6 +459,7 @@ struct Eye<'a> {
     known: Option<&'a mut BTreeMap<LogId, Entry>>,
     expected: Option<&'a Outcome>,
     is_told: bool,
+    has_earlier_rules: bool,
     script: &'a Script,
 }
 
@@ -495,7 +528,12 @@ impl<S: Storage + Clone> Visitor<Witness<S>> for Eye<'_> {
     }
 
     fn drive(self, node: &mut RawNode<Witness<S>>) -> Came {
-        let mut duties = drive::Replayed::new(self.script.clone(), self.known, self.is_told);
+        let mut duties = drive::Replayed::new(
+            self.script.clone(),
+            self.known,
+            self.is_told,
+            self.has_earlier_rules,
+        );
         let result = node.drive(&mut duties);
         let text = duties.end();
         Came {

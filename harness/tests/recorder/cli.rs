@@ -160,3 +160,30 @@ fn what_is_no_recording_is_told() {
     assert!(!is_fine);
     assert!(text.contains("this is no recording"), "{text}");
 }
+
+#[test]
+fn an_old_recording_stays_readable_after_a_divergence() {
+    let mut recording = include_bytes!("format-5.recording").to_vec();
+    let steps = super::replay(recording.clone())
+        .expect("a known format")
+        .steps;
+    assert!(super::tamper(&mut recording, b"data", b"date") > 0);
+    let (is_fine, text) = run("earlier", &recording, &["--dump"]);
+    assert!(!is_fine, "{text}");
+    assert!(
+        text.contains("the rules of the node have changed"),
+        "{text}"
+    );
+    assert!(text.contains("the release that has written it"), "{text}");
+    for step in steps.iter().map(|it| it.step) {
+        let lines = [
+            format!("\n{step} "),
+            format!("\ndivergence at step {step}:"),
+        ];
+        assert!(
+            lines.iter().any(|line| text.contains(line)),
+            "{step}: {text}"
+        );
+    }
+    assert!(text.ends_with("end: the node has ended\n"), "{text}");
+}

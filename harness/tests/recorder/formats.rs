@@ -51,3 +51,19 @@ fn a_recording_of_format_4_is_replayed() {
 fn a_recording_of_format_5_is_replayed() {
     check_recording(5);
 }
+
+/// Commit 39292e2f has written it. The node wins an election and applies a membership change with `drive`.
+#[test]
+fn the_earlier_rules_are_translated_only_for_earlier_formats() {
+    let mut recording = include_bytes!("format-5-driven.recording").to_vec();
+    let outcome = replay(recording.clone()).expect("a known format");
+    assert_eq!(outcome.divergence, None);
+    assert_eq!(outcome.end, Some(End::Closed));
+    let node = outcome.node.expect("it has started");
+    assert!(node.membership().contains(super::id(4)));
+
+    // The recording contains no hashes of the node, which would differ first.
+    recording[8..12].copy_from_slice(&6_u32.to_le_bytes());
+    let outcome = replay(recording).expect("a known format");
+    assert_eq!(outcome.divergence.expect("the rules differ").call, "Drive");
+}
