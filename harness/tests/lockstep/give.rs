@@ -76,7 +76,7 @@ impl Pair {
                 return self.give_message(before, message, refused, ours);
             }
             (_, Err(refused)) => return self.refused(before, input, &refused),
-            (Input::Tick, Ok(())) => self.tick_theirs(),
+            (Input::Tick, Ok(())) => self.tick_theirs(before),
             (Input::Propose(data), Ok(())) => {
                 let _ = self.theirs.node.propose(Vec::new(), data.to_vec());
             }
@@ -183,7 +183,11 @@ impl Pair {
         matches!(error, TransferError::NotAVoter(to) if !before.membership.is_voter(*to))
     }
 
-    fn tick_theirs(&mut self) {
+    fn tick_theirs(&mut self, before: &Before) {
+        if self.waits_longer(before) {
+            self.theirs.node.raft.election_elapsed += 1;
+            return;
+        }
         self.theirs.node.tick();
         let timeout = self.theirs.node.raft.randomized_election_timeout();
         let raft = &mut self.theirs.node.raft;
@@ -228,6 +232,7 @@ impl Pair {
             return self.refused_message(before, message, &error);
         }
         let has_stepped_down = self.learn_commit(message);
+        self.note_evidence(message);
         self.answer_of_later_term(before, message);
         if self.is_kept_away(before, message) {
             return Ok(());
@@ -266,6 +271,7 @@ impl Pair {
             | Body::InstallSnapshot(_)
             | Body::Propose(_) => self.step_theirs(message),
         }?;
+        self.note_leader(before, message);
         if !has_stepped_down {
             self.keep_election_clock(before, message);
         }

@@ -23,6 +23,7 @@ mod reads;
 mod rules;
 mod theirs;
 mod votes;
+mod waits;
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -4,7 +4,7 @@
 //! all that follows; what they did and what they are now is compared. What a rule does *before*
 //! raft-rs gets the input stands in `give.rs` and `votes.rs`, *after* it in `follow.rs`; the
 //! comparison of messages is in `messages.rs`, of reads in `reads.rs`, of the leaders' views of
-//! their peers in `peers.rs`.
+//! their peers in `peers.rs`. `waits.rs` predicts the effects of failed elections.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,6 +21,7 @@ use crate::lockstep::peers::View;
 use crate::lockstep::reads::Reads;
 use crate::lockstep::rules::{Counts, Rule};
 use crate::lockstep::theirs::{self, Theirs};
+use crate::lockstep::waits::Waits;
 
 /// What happens to a node.
 #[derive(Clone, Debug)]
@@ -90,6 +91,7 @@ pub(crate) struct Pair {
     /// What the leader knows about what it has told, and the driver has to know too.
     pub(crate) views: BTreeMap<NodeId, View>,
     pub(crate) reads: Reads,
+    pub(crate) waits: Waits,
     /// Whether a quorum had answered this leader at the last check, whether or not it is in force.
     pub(crate) has_quorum: bool,
     /// Ticks since a leader was heard.
@@ -150,6 +152,7 @@ impl Pair {
             settings,
             views: BTreeMap::new(),
             reads: Reads::default(),
+            waits: Waits::default(),
             has_quorum: true,
             quiet_ticks: 0,
             transfer_ticks: 0,
@@ -192,6 +195,7 @@ impl Pair {
         self.hand_over(&ours)?;
         let mut theirs = self.drain_theirs(&before, &ours);
         self.follow_up(&before, input, &ours, &mut theirs)?;
+        self.follow_campaign(&before, &mut theirs.messages);
         if self.theirs.node.store().useless_snapshots.take() > 0 {
             self.rules.apply(Rule::UselessSnapshot);
         }
@@ -232,11 +236,15 @@ impl Pair {
         if raft.state != StateRole::Leader || before.role != RoleKind::Leader {
             self.has_quorum = true;
         } else if matches!(input, Input::Tick) && raft.election_elapsed == 0 {
-            self.has_quorum = before.membership.has_quorum(|voter| {
-                let progress = before.peers.get(&voter);
-                voter == self.id() || progress.is_some_and(|it| it.recent_active)
-            });
+            self.has_quorum = self.had_active_quorum(before);
         }
+    }
+
+    pub(crate) fn had_active_quorum(&self, before: &Before) -> bool {
+        before.membership.has_quorum(|voter| {
+            let progress = before.peers.get(&voter);
+            voter == self.id() || progress.is_some_and(|it| it.recent_active)
+        })
     }
 
     /// A leader is heard in what it alone sends, and by becoming one.
@@ -288,6 +296,7 @@ impl Pair {
         self.theirs = Theirs::start(&theirs, Disk::of(disk));
         self.views.clear();
         self.reads = Reads::default();
+        self.waits = Waits::default();
         self.quiet_ticks = 0;
         self.transfer_ticks = 0;
         self.transfer = None;
@@ -382,7 +391,7 @@ impl Pair {
             same(
                 "ticks to the next election",
                 &self.ticks_left(),
-                &theirs_ticks_left(raft),
+                &self.expected_ticks_left(),
             )?;
         }
         Ok(())
@@ -419,13 +428,6 @@ fn added_again(applied: &[Entry]) -> Vec<NodeId> {
         }
     }
     found
-}
-
-pub(crate) fn theirs_ticks_left(raft: &raft::Raft<Disk>) -> u64 {
-    let left = raft
-        .randomized_election_timeout()
-        .saturating_sub(raft.election_elapsed);
-    u64::try_from(left.max(1)).expect("a small number")
 }
 
 pub(crate) fn same<T: PartialEq + std::fmt::Debug>(

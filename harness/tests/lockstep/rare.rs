@@ -16,7 +16,7 @@ use crate::lockstep::rules::Rule;
 type Case = fn() -> Result<Pair, Stop>;
 
 /// Each rule with its case.
-const CASES: [(Rule, Case); 10] = [
+const CASES: [(Rule, Case); 13] = [
     (
         Rule::LeaderCampaigns,
         the_leader_that_was_heard_asks_for_a_vote,
@@ -33,6 +33,14 @@ const CASES: [(Rule, Case); 10] = [
     (Rule::ReadMarks, a_read_is_asked_for_twice),
     (Rule::AddedAgain, a_member_is_removed_and_added_again),
     (Rule::EntriesInParts, a_peer_needs_more_than_one_long_run),
+    (Rule::CommitOfLaterTerm, || {
+        a_pre_vote_of_a_later_term_commits(1)
+    }),
+    (Rule::TermOfCommit, || a_pre_vote_of_a_later_term_commits(2)),
+    (
+        Rule::LongerQuorumCheck,
+        a_leader_is_elected_after_split_votes,
+    ),
 ];
 
 /// Runs all of them.
@@ -102,6 +110,16 @@ fn accepted(id: u64, index: u64) -> Input {
     from(id, 2, Body::AppendEntriesResponse(response))
 }
 
+/// The request of a candidate whose whole log is committed.
+fn request(last_log: LogId) -> RequestVote {
+    RequestVote {
+        last_log,
+        commit: last_log,
+        priority: 0,
+        leadership_transfer: false,
+    }
+}
+
 fn heartbeat() -> Input {
     let heartbeat = Heartbeat {
         leader_commit: LogIndex::ZERO,
@@ -129,13 +147,7 @@ fn lead_from(mut pair: Pair) -> Result<Pair, Stop> {
 fn the_leader_that_was_heard_asks_for_a_vote() -> Result<Pair, Stop> {
     let mut pair = start_with(ConfState::of_voters([1, 2, 3].map(node)), true, true);
     pair.input(&heartbeat())?;
-    let request = RequestVote {
-        last_log: LogId::ZERO,
-        commit: LogId::ZERO,
-        priority: 0,
-        leadership_transfer: false,
-    };
-    pair.input(&from(2, 2, Body::RequestVote(request)))?;
+    pair.input(&from(2, 2, Body::RequestVote(request(LogId::ZERO))))?;
     Ok(pair)
 }
 
@@ -242,5 +254,48 @@ fn a_member_is_removed_and_added_again() -> Result<Pair, Stop> {
     ];
     pair.input(&Input::Change(MembershipChange::of(changes)))?;
     pair.input(&accepted(2, 2))?;
+    Ok(pair)
+}
+
+/// Entry 1 is a command, and entry 2 a membership change. The request is refused for its short log.
+fn a_pre_vote_of_a_later_term_commits(index: u64) -> Result<Pair, Stop> {
+    let mut pair = three_voters(true);
+    let change = MembershipChange::of([MemberChange::AddLearner(node(4))]);
+    let data = Payload::Data(Bytes::new());
+    let payloads = [data.clone(), Payload::Change(change.into()), data];
+    let entry = |(index, payload)| Entry {
+        id: LogId::new(1, index),
+        payload,
+        context: Bytes::new(),
+    };
+    let append = AppendEntries {
+        prev_log: LogId::ZERO,
+        leader_commit: LogIndex::ZERO,
+        entries: (1..).zip(payloads).map(entry).collect(),
+    };
+    pair.input(&from(2, 1, Body::AppendEntries(append)))?;
+    pair.input(&Input::Tick)?;
+    pair.input(&from(3, 4, Body::PreVote(request(LogId::new(1, index)))))?;
+    Ok(pair)
+}
+
+fn a_leader_is_elected_after_split_votes() -> Result<Pair, Stop> {
+    let mut pair = start_with(ConfState::of_voters([1, 2, 3].map(node)), false, true);
+    for term in 2..=6 {
+        for _ in 0..ELECTION_TIMEOUT {
+            pair.input(&Input::Tick)?;
+        }
+        pair.input(&from(3, term, Body::RequestVote(request(LogId::ZERO))))?;
+    }
+    pair.input(&from(
+        2,
+        6,
+        Body::RequestVoteResponse(VoteResponse::Granted),
+    ))?;
+    for _ in 0..4 * ELECTION_TIMEOUT {
+        assert!(pair.is_leader());
+        pair.input(&Input::Tick)?;
+    }
+    assert!(!pair.is_leader());
     Ok(pair)
 }

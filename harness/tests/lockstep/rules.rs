@@ -119,6 +119,16 @@ rules! {
         "a request is ignored if the peer has acknowledged more, or a snapshot is on its way",
     EntriesInParts = "L49":
         "a storage may return entries in parts, which leave in as many messages",
+    CommitOfLaterTerm = "L50":
+        "a pre-vote request from a later term commits nothing, unless it commits a change",
+    TermOfCommit = "L51":
+        "a node enters the term of the sender before it uses the commit index",
+    CommitInquiry = "L52":
+        "after two failed elections, a node with an uncommitted change asks all members",
+    LongerTimeout = "L53":
+        "late answers and split votes extend the election timeout",
+    LongerQuorumCheck = "L54":
+        "after late answers or split votes, a leader waits longer for its quorum",
 }
 
 /// How often each rule applied.

@@ -121,6 +121,17 @@ impl Theirs {
         }
     }
 
+    /// Returns whether there is a membership change after the commit index, up to `index`.
+    pub(crate) fn would_commit_change(&self, index: LogIndex) -> bool {
+        let log = &self.node.raft.raft_log;
+        let context = raft::GetEntriesContext::empty(false);
+        let entries = log.slice(log.committed + 1, index.0 + 1, None, context);
+        let entries = entries.expect("they are in the log");
+        entries
+            .iter()
+            .any(|entry| entry.get_entry_type() != EntryType::EntryNormal)
+    }
+
     /// The membership that is in force.
     pub(crate) fn conf_state(&self) -> ConfState {
         in_order(&from_raft_rs(&self.node.raft.prs().conf().to_conf_state()))

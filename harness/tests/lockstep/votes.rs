@@ -21,32 +21,51 @@ impl Pair {
         else {
             return false;
         };
-        let raft = &mut self.theirs.node.raft;
+        let raft = &self.theirs.node.raft;
         let is_for_us = raft.state != StateRole::Leader
             && commit.index.0 > raft.raft_log.committed
             && raft.prs().get(message.from.get()).is_some();
-        let (first, term) = (raft.raft_log.committed + 1, raft.term);
-        if !is_for_us || !raft.raft_log.maybe_commit(commit.index.0, commit.term.0) {
+        if !is_for_us || !raft.raft_log.match_term(commit.index.0, commit.term.0) {
+            return false;
+        }
+        let commits_change = self.theirs.would_commit_change(commit.index);
+        if !self.enter_term_of_sender(message, commits_change) {
             return false;
         }
         self.rules.apply(Rule::CommitLearnt);
-        if raft.state == StateRole::Follower {
-            return false;
-        }
+        let raft = &mut self.theirs.node.raft;
+        raft.raft_log.commit_to(commit.index.0);
         // As `maybe_commit_by_vote` does.
-        let context = raft::GetEntriesContext::empty(false);
-        let entries = raft
-            .raft_log
-            .slice(first, commit.index.0 + 1, None, context)
-            .expect("they are in the log");
-        let is_change = |entry: &raft::eraftpb::Entry| {
-            entry.get_entry_type() != raft::eraftpb::EntryType::EntryNormal
-        };
-        let steps_down = entries.iter().any(is_change);
+        let steps_down = commits_change && raft.state != StateRole::Follower;
         if steps_down {
-            raft.become_follower(term, raft::INVALID_ID);
+            raft.become_follower(raft.term, raft::INVALID_ID);
         }
         steps_down
+    }
+
+    /// Returns false if the node must stay in an earlier term than the sender (Deviation D13).
+    fn enter_term_of_sender(&mut self, message: &Message, commits_change: bool) -> bool {
+        let raft = &mut self.theirs.node.raft;
+        let (term, elapsed) = (term_of_sender(message), raft.election_elapsed);
+        if term <= raft.term {
+            return true;
+        }
+        let protects_leader = raft.check_quorum
+            && ![raft::INVALID_ID, message.from.get()].contains(&raft.leader_id)
+            && elapsed < raft.election_timeout();
+        let may_be_ignored = matches!(message.body,
+            Body::RequestVote(request) | Body::PreVote(request) if !request.leadership_transfer);
+        if protects_leader && may_be_ignored {
+            return false;
+        }
+        if matches!(message.body, Body::PreVote(_)) && !commits_change {
+            self.rules.apply(Rule::CommitOfLaterTerm);
+            return false;
+        }
+        self.rules.apply(Rule::TermOfCommit);
+        raft.become_follower(term, raft::INVALID_ID);
+        raft.election_elapsed = elapsed;
+        true
     }
 
     /// RequestVote or PreVote, which raft-rs is brought to judge as almadia does.
@@ -76,7 +95,14 @@ impl Pair {
             request
         };
         let body = if matches!(message.body, Body::PreVote(_)) {
-            Body::PreVote(request)
+            // raft-rs would use the commit index of a later term when it refuses (L50).
+            let is_later = term_of_sender(message) > self.theirs.node.raft.term;
+            let commit = if is_later {
+                LogId::ZERO
+            } else {
+                request.commit
+            };
+            Body::PreVote(RequestVote { commit, ..request })
         } else {
             Body::RequestVote(request)
         };
@@ -117,7 +143,7 @@ impl Pair {
             .saturating_mul(3);
         // A vote ends the leader's term, and then this node may stand itself.
         let has_live_leader = matches!(message.body, Body::PreVote(_))
-            && before.leader.is_some()
+            && self.theirs.leader().is_some()
             && before.election_elapsed < raft.election_timeout();
         let may_pass = request.last_log > last
             || request.leadership_transfer
@@ -142,6 +168,11 @@ impl Pair {
             raft.election_elapsed = before.election_elapsed;
         }
     }
+}
+
+/// A pre-vote request contains the term after that of its sender.
+fn term_of_sender(message: &Message) -> u64 {
+    message.term.0 - u64::from(matches!(message.body, Body::PreVote(_)))
 }
 
 fn is_granted(request: &Message, ours: &Output) -> bool {
