@@ -359,7 +359,7 @@ impl ConfigBuilder {
         /// Enables or disables the check of proposed membership changes (Raft 6). Default: true.
         ///
         /// Disable the check only in tools that repair a group. Only the setting on the leader has an
-        /// effect.
+        /// effect. If changes overlap, an election needs a quorum in each membership between them.
         validate_conf_changes: bool,
         /// Sets the priority of this node in elections. Default: 0.
         ///
@@ -425,7 +425,8 @@ impl ConfigBuilder {
         applied: LogId,
         /// Sets the seed of all random choices. Default: 0.
         ///
-        /// Nodes can have the same value, because each node combines the seed with its id.
+        /// Nodes can have the same value, because each node combines the seed with its id. Do not pass the id
+        /// itself: then all nodes get the same election timeouts.
         seed: u64,
         /// Sets whether this node is a witness, which stores no data. Default: false.
         ///

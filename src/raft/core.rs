@@ -85,7 +85,8 @@ pub(crate) struct Core<S> {
     pub(crate) election_elapsed: u32,
     /// The value of `election_elapsed` at which the next election is due.
     pub(crate) randomized_election_timeout: u32,
-    /// Elections that timed out since this node heard from a leader. Each one changes the next timeout.
+    /// Elections that timed out since this node heard from a leader, and inquiries about the commit index. Each
+    /// one changes the next timeout.
     pub(crate) failed_rounds: u32,
     pub(super) patience: Patience,
     /// After a message from a leader, this node refuses its vote to candidates of lower priority for some

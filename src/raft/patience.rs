@@ -90,6 +90,10 @@ impl Patience {
             true => self.splits.saturating_add(1),
             false => 0,
         };
+        // Each series begins without an estimate, so that a long partition does not add them up.
+        if self.splits == SPLITS && !self.has_evidence() {
+            self.write_ticks = 0;
+        }
         if self.splits >= SPLITS {
             self.double(config);
         }

@@ -142,12 +142,14 @@ impl<S: Storage> Core<S> {
     /// The question is a pre-vote request that names only the committed part of the log. Each member that
     /// has the change refuses it, and a refusal contains the commit index.
     fn inquire_about_commit(&mut self) -> Result<(), StorageError> {
-        if self.failed_rounds < ROUNDS_BEFORE_INQUIRY
+        if self.failed_rounds % (ROUNDS_BEFORE_INQUIRY + 1) < ROUNDS_BEFORE_INQUIRY
             || self.current_term >= Term::MAX
             || self.log.find_unapplied_change(|_| true)?.is_none()
         {
             return Ok(());
         }
+        // The refusals can overtake granted pre-votes. So the inquiry counts as a round, and the next one has none.
+        self.failed_rounds = self.failed_rounds.saturating_add(1);
         let mut request = self.vote_request(false)?;
         request.last_log = request.commit;
         let (members, term) = (self.membership.members(), self.current_term.next());

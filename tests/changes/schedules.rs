@@ -185,6 +185,21 @@ fn the_last_data_voter_learns_of_the_removal_from_a_witness() {
     group.assert_elects_a_leader(&[2, 4]);
 }
 
+#[test]
+fn refusals_of_the_inquiry_do_not_prevent_an_election() {
+    let mut group = Group::new(&[1, 2, 3], &[4]);
+    group.change(1, add(&[4]));
+    group.deliver(|it, _| it.to != id(1));
+    group.isolate(&[3, 2, 2]);
+    let elected = (0..3).any(|_| {
+        group.time_out(2);
+        group.sent.reverse();
+        group.deliver(|it, _| among(it, &[2, 3]));
+        group.node(2).role() == RoleKind::Leader
+    });
+    assert!(elected);
+}
+
 // --- A correct leader is reported as damaged ---
 
 #[test]

@@ -16,7 +16,8 @@ use crate::lockstep::rules::Rule;
 type Case = fn() -> Result<Pair, Stop>;
 
 /// Each rule with its case.
-const CASES: [(Rule, Case); 13] = [
+const CASES: [(Rule, Case); 14] = [
+    (Rule::LongerTimeout, a_leader_is_elected_after_split_votes),
     (
         Rule::LeaderCampaigns,
         the_leader_that_was_heard_asks_for_a_vote,
@@ -281,15 +282,18 @@ fn a_pre_vote_of_a_later_term_commits(index: u64) -> Result<Pair, Stop> {
 
 fn a_leader_is_elected_after_split_votes() -> Result<Pair, Stop> {
     let mut pair = start_with(ConfState::of_voters([1, 2, 3].map(node)), false, true);
-    for term in 2..=6 {
+    for term in 2..=9 {
         for _ in 0..ELECTION_TIMEOUT {
             pair.input(&Input::Tick)?;
         }
         pair.input(&from(3, term, Body::RequestVote(request(LogId::ZERO))))?;
     }
+    for _ in 0..ELECTION_TIMEOUT {
+        pair.input(&Input::Tick)?;
+    }
     pair.input(&from(
         2,
-        6,
+        9,
         Body::RequestVoteResponse(VoteResponse::Granted),
     ))?;
     for _ in 0..4 * ELECTION_TIMEOUT {

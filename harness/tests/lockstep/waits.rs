@@ -14,7 +14,7 @@ use crate::lockstep::rules::Rule;
 /// The number of timeouts for which evidence counts.
 const TIMEOUTS: u32 = 4;
 /// The number of split votes in a row that are evidence.
-const SPLITS: u32 = 4;
+const SPLITS: u32 = 6;
 /// The longest estimate, in election timeouts.
 const MAX_ESTIMATE: usize = 128;
 const ELECTIONS_BEFORE_INQUIRY: u32 = 2;
@@ -32,6 +32,8 @@ pub(crate) struct Waits {
 struct Evidence {
     /// The duration of a write, in election timeouts.
     estimate: usize,
+    /// Whether there was a first sign, which has no effect yet.
+    is_suspected: bool,
     timeouts_left: u32,
     /// The next answer up to this term is late.
     late_term: Option<u64>,
@@ -49,6 +51,9 @@ impl Evidence {
     }
 
     fn double(&mut self) {
+        if !std::mem::replace(&mut self.is_suspected, true) {
+            return;
+        }
         self.estimate = (2 * self.estimate).clamp(1, MAX_ESTIMATE);
         self.timeouts_left = TIMEOUTS;
     }
@@ -61,6 +66,9 @@ impl Evidence {
         } else {
             0
         };
+        if self.splits == SPLITS && self.timeouts_left == 0 {
+            (self.estimate, self.is_suspected) = (0, false);
+        }
         if self.splits >= SPLITS {
             self.double();
         }
@@ -134,7 +142,7 @@ impl Pair {
         }
         let is_recent = term == raft.term || term + 1 == raft.term;
         if matches!(message.body, Body::RequestVote(_)) && is_recent && raft.vote == raft.id {
-            evidence.has_rival = evidence.late_term.is_some() || evidence.estimate > 0;
+            evidence.has_rival = evidence.late_term.is_some() || evidence.is_suspected;
         }
     }
 
@@ -167,6 +175,11 @@ impl Pair {
         if raft.state == StateRole::Leader && before.role != RoleKind::Leader {
             self.waits.failed_elections = 0;
             self.waits.failed_checks = 0;
+            if before.role != RoleKind::Candidate
+                || before.election_elapsed <= raft.election_timeout() / 2
+            {
+                self.waits.evidence = Evidence::default();
+            }
         }
         let request = theirs.iter().find_map(|message| {
             let (Body::RequestVote(request) | Body::PreVote(request)) = message.body else {
@@ -175,12 +188,13 @@ impl Pair {
             Some(request)
         });
         let Some(request) = request else { return };
-        if self.waits.failed_elections < ELECTIONS_BEFORE_INQUIRY
+        if self.waits.failed_elections % (ELECTIONS_BEFORE_INQUIRY + 1) < ELECTIONS_BEFORE_INQUIRY
             || !self.theirs.would_commit_change(request.last_log.index)
         {
             return;
         }
         self.rules.apply(Rule::CommitInquiry);
+        self.waits.failed_elections += 1;
         let from = self.id();
         let members = before.membership.members().into_iter();
         theirs.extend(members.filter(|&to| to != from).map(|to| Message {
