@@ -55,6 +55,13 @@ impl Patience {
         self.waited_ticks = 0;
     }
 
+    /// Notes a vote for another node. It counts like a timeout. Otherwise a candidate that cannot win, and has
+    /// shorter timeouts, could restart the clock of this node for ever.
+    pub(super) const fn grant_vote(&mut self) {
+        self.timeouts_left = self.timeouts_left.saturating_sub(1);
+        self.begin_wait();
+    }
+
     /// Notes that a quorum has voted within these ticks. Prompt votes disprove the evidence.
     pub(super) fn begin_to_lead(&mut self, ticks: u32, config: &Config) {
         self.waited_ticks = 0;

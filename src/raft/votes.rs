@@ -24,11 +24,12 @@ impl<S: Storage> Core<S> {
         let free = self.voted_for == Some(from) || (self.voted_for.is_none() && leader.is_none());
         let granted = free && self.would_elect(request, leader);
         if granted {
-            self.voted_for = Some(from);
+            if self.voted_for.replace(from).is_none() {
+                self.patience.grant_vote();
+            }
             // Only a leader needs the result of this call. A leader has voted for itself, so it never
             // grants a vote here.
             self.restart_clock();
-            self.patience.begin_wait();
         }
         let answer = self.vote_response(granted)?;
         let term = self.current_term;

@@ -126,6 +126,19 @@ fn a_voter_does_not_campaign_while_it_stores_its_vote() {
     assert!(ticks_until_campaign(&mut node) < 20);
 }
 
+#[test]
+fn a_candidate_that_cannot_win_does_not_keep_a_voter_patient() {
+    let mut node = follower(2, 3, &[]);
+    node.step(message(1, 2, 1, request_vote((0, 0)))).unwrap();
+    node.tick_many(30).unwrap();
+    for term in 2..=5 {
+        settle(&mut node);
+        assert!(node.ticks_until_action() >= 20);
+        tell(&mut node, 1, term, request_vote((0, 0)));
+    }
+    assert!(node.ticks_until_action() < 20);
+}
+
 /// Lets the current election time out. Returns its length.
 fn next_election(node: &mut Node) -> u32 {
     let length = node.ticks_until_action();

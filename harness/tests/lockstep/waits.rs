@@ -26,6 +26,8 @@ pub(crate) struct Waits {
     failed_elections: u32,
     /// The quorum checks in a row that this leader has failed.
     failed_checks: usize,
+    /// The term and the vote before the current message.
+    vote: (u64, u64),
 }
 
 #[derive(Default)]
@@ -132,6 +134,7 @@ impl Pair {
     /// Looks for a late answer or a split vote, before raft-rs gets the message.
     pub(crate) fn note_evidence(&mut self, message: &Message) {
         let (raft, evidence) = (&self.theirs.node.raft, &mut self.waits.evidence);
+        self.waits.vote = (raft.term, raft.vote);
         let term = message.term.0;
         let needed_write = matches!(message.body, Body::RequestVoteResponse(_))
             || matches!(message.body,
@@ -146,8 +149,12 @@ impl Pair {
         }
     }
 
-    /// Notes whether a message that raft-rs has processed came from its leader.
+    /// Notes whether a message that raft-rs has processed has won its vote, or came from its leader.
     pub(crate) fn note_leader(&mut self, before: &Before, message: &Message) {
+        let (raft, evidence) = (&self.theirs.node.raft, &mut self.waits.evidence);
+        if raft.vote == message.from.get() && (raft.term, raft.vote) != self.waits.vote {
+            evidence.timeouts_left = evidence.timeouts_left.saturating_sub(1);
+        }
         let is_later = message.term.0 > before.term;
         let follows = is_later || before.role == RoleKind::Follower;
         let is_of_leader = matches!(
