@@ -22,10 +22,10 @@ pub(crate) use self::cuts::CutDetector;
 use self::local::{Inspected, Scope};
 use self::stopping::{Roll, RollCalls, Standing};
 pub(crate) use self::voters::VoterKeeper;
-use crate::api::error::WriteError;
-use crate::api::status::Verification;
+use crate::error::WriteError;
+use crate::log::GroupId;
 use crate::placement::machine::encode;
-use crate::storage::log::GroupId;
+use crate::status::Verification;
 use crate::transport::{Frame, Transport};
 
 /// Identifies a roll call of a host: the number of its start, and its own number.

@@ -49,7 +49,7 @@ pub mod engine {
 
     /// The replicated state of a group.
     pub mod replica {
-        pub use crate::api::error::replica::ReplicaError;
+        pub use crate::error::replica::ReplicaError;
         pub use crate::machine::replica::{Applied, Replica, first_voters};
     }
 

@@ -2,10 +2,10 @@
 //! API**, and can change in any release.
 
 pub use crate::api::effects::Errands;
-pub use crate::api::settings::{Divergence, Limits, Settings, WallClock};
 pub use crate::backup::archive::{Archive, Source};
 pub use crate::cluster::inquiry::{Conversation, Network};
 pub use crate::cluster::start::find_cluster;
+pub use crate::files::AnyFiles;
 pub use crate::jobs::Queue;
 pub use crate::machine::opening::Backup;
 pub use crate::machine::replica::Replica;
@@ -21,7 +21,7 @@ pub use crate::placement::request::PlacedReplica;
 pub use crate::recovery::offline::{RecoveredGroup, recover};
 pub use crate::runtime::mailbox::Mailbox;
 pub use crate::service::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
-pub use crate::storage::files::AnyFiles;
+pub use crate::settings::{Divergence, Limits, Settings, WallClock};
 pub use crate::transport::net::{ConnectionId, NetEffect, NetEvent};
 
 /// The decisions of a bootstrap.

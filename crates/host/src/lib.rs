@@ -9,10 +9,13 @@ mod checkup;
 mod clock;
 mod cluster;
 mod compat;
+mod error;
+mod files;
 mod group;
 #[doc(hidden)]
 pub mod host_engine;
 mod jobs;
+pub mod log;
 mod machine;
 mod membership;
 mod node;
@@ -20,24 +23,18 @@ mod placement;
 mod recovery;
 mod runtime;
 mod service;
+mod settings;
 mod small;
+pub mod snapshots;
+mod status;
 mod storage;
 #[cfg(test)]
 mod testing;
 mod transport;
+mod tuning;
 
 #[doc(no_inline)]
 pub use almadia::LogIndex;
-pub use api::error::backup::BackupError;
-pub use api::error::recovery::RecoveryError;
-pub use api::error::replica::ReplicaError;
-pub use api::error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
-pub use api::notice::{LostValue, Notice};
-pub use api::problem::{Obstacle, Operation, Problem};
-pub use api::settings::Divergence;
-pub use api::status::{
-    PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification,
-};
 pub use api::{
     BackupFile, ClusterBackup, ClusterRestore, Config, DirectorySummary, EffectRunner, FirstMember,
     Host, HostBuilder, LocalReplica, Placed, Placement, Replicated, ServiceHandle, StoredGroup,
@@ -51,10 +48,17 @@ pub use checkup::local::{GroupVerification, HostVerification, NotReady, UnreadyG
 pub use checkup::stopping::{GroupAtRisk, StopCheck};
 #[expect(deprecated, reason = "it is released")]
 pub use compat::engine;
+pub use error::backup::BackupError;
+pub use error::recovery::RecoveryError;
+pub use error::replica::ReplicaError;
+pub use error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
 pub use placement::report::{GroupReport, HostReport, MoveReport, PlacementReport};
 pub use placement::{GroupInfo, MoveReason, Placeable, PlacementError, Policy};
 pub use recovery::offline::RecoveredGroup;
 pub use recovery::plan::{GroupRecovery, RecoveryOutcome, RecoveryPlan};
 pub use service::{Context, EffectId, Effects, Served, Service, Work};
-pub use storage::{log, snapshots};
+pub use settings::Divergence;
+pub use status::notice::{LostValue, Notice};
+pub use status::problem::{Obstacle, Operation, Problem};
+pub use status::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification};

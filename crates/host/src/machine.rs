@@ -15,6 +15,7 @@ mod group_file;
 mod group_list;
 mod history;
 mod items;
+mod lock;
 mod losses;
 pub(crate) mod opening;
 mod output;

@@ -7,7 +7,7 @@
 //! * `round` collects the output of the parts. `linger` and `polling` decide when the next round begins.
 //! * `placement` connects the parts for placed groups, `checkup` the judgements about hosts, and `recovery` the agent of
 //!   recoveries. `status` collects the problems of all parts.
-//! * `launch` creates an engine. `tuning` contains the timeouts and the limits of all parts.
+//! * `launch` creates an engine.
 //!
 //! The way of a write:
 //!
@@ -29,7 +29,6 @@ mod results;
 mod round;
 mod status;
 mod ticks;
-pub(crate) mod tuning;
 
 use std::collections::VecDeque;
 use std::mem;
@@ -42,20 +41,20 @@ use self::event::{Call, Done, Effect, Event, Job, Outcome, Process, Request};
 use self::linger::Linger;
 use self::placement::PlacementParts;
 use self::polling::Polling;
-use self::tuning::{LINGER_GAP, MAX_TRANSPORT_TICK};
-use crate::api::error::OpenError;
-use crate::api::settings::Settings;
-use crate::api::status::State;
-use crate::api::status::published::{HostStatus, Published};
 use crate::checkup::Checkup;
 use crate::clock::Clock;
 use crate::cluster::{Bootstrap, HandOver, MemberChanges, Neighbors, Reporter};
+use crate::error::OpenError;
 use crate::group::{Compaction, Groups, LifeCycle, Scrubber};
 use crate::machine::AnyReplica;
 use crate::membership::{ClusterId, Plan};
 use crate::recovery::Agent;
+use crate::settings::Settings;
+use crate::status::State;
+use crate::status::published::{HostStatus, Published};
 use crate::storage::{HostDirectory, LogJob, Random, Storage};
 use crate::transport::Transport;
+use crate::tuning::{LINGER_GAP, MAX_TRANSPORT_TICK};
 
 /// The state of one host. It makes all decisions of the host, and does no I/O.
 pub struct Engine {

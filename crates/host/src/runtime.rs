@@ -1,12 +1,9 @@
 //! The runtime: threads, sockets, TLS, DNS and the clock. It carries out the effects of the engine, and decides nothing.
 //!
 //! One thread at a time runs the engine and all connections, so a message does not pass through another thread. `workers` runs the jobs,
-//! `network` serves the connections, and `tls` encrypts them. `directory` and `lock` also belong to the runtime. They are separate
-//! modules, because the log and the engine use them.
+//! `network` serves the connections, and `tls` encrypts them.
 
-pub(crate) mod directory;
 mod driver;
-pub(crate) mod lock;
 pub(crate) mod mailbox;
 mod network;
 mod pool;
@@ -23,14 +20,14 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Runtime};
 
-use self::directory::Lock;
 use self::driver::Driver;
 use self::mailbox::Mailbox;
 use self::network::Network;
 use self::standby::Standby;
 use self::tls::Tls;
 use self::workers::{APPLY_THREAD, SAVE_THREAD, STACK_BYTES, Workers};
-use crate::api::error::OpenError;
+use crate::error::OpenError;
+use crate::files::directory::Lock;
 use crate::node::Engine;
 use crate::node::event::Process;
 use crate::node::launch::Environment;

@@ -1,6 +1,7 @@
 //! The directory of a host: what is written to the log, when the log is cleaned, and how much room it has for further writes.
 //!
-//! * `log` and `snapshots` define the formats of the files. They access the disk through `files`.
+//! The modules `log` and `snapshots` of the crate define the formats of the files.
+//!
 //! * `group` and `host` define the values that a group and the host itself store in the log. `reach` compares logs.
 //! * `fetches` contains the entries that a job has read for a Raft node.
 //! * `writer` contains the jobs. [`Storage`] decides when they run, and reports what has become durable.
@@ -10,14 +11,11 @@
 //! entries that cleaning copies. With large states, the limit can grow, and compaction begins at three quarters of it.
 
 mod fetches;
-pub(crate) mod files;
 pub(crate) mod group;
 mod hold;
 mod host;
-pub mod log;
 pub(crate) mod pieces;
 pub(crate) mod reach;
-pub mod snapshots;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -28,7 +26,6 @@ use std::time::Duration;
 use almadia::{LogId, LogIndex};
 use metrics::{counter, histogram};
 
-use self::files::AnyFiles;
 pub(crate) use self::group::{
     GroupStorage, PLACED, has_state, is_placed, is_temporary, is_to_recover, read_diverged,
     read_first_voters, read_on_disk, read_version, snapshot_id, write_blank, write_diverged,
@@ -40,17 +37,18 @@ use self::host::Others;
 pub(crate) use self::host::{
     About, HostDirectory, Random, read_about, read_acted, write_acted, write_fence, write_outdated,
 };
-use self::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, Need};
 pub(crate) use self::reach::{Reach, entries_from, later_entries, reaches, take_over};
-use self::snapshots::Snapshots;
 pub(crate) use self::writer::{LogJob, LogReport, Writer};
 use self::writer::{LogOutcome, LogState};
-use crate::api::problem::Problem;
-use crate::api::settings::Settings;
+use crate::files::AnyFiles;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, Need};
 use crate::membership::CATALOG;
 use crate::membership::{FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
-use crate::node::tuning::{
+use crate::settings::Settings;
+use crate::snapshots::Snapshots;
+use crate::status::problem::Problem;
+use crate::tuning::{
     CLEAN_TICKS, DAMAGED_COPY_TICKS, ELECTION_TICKS, HANGING_TICKS, INLINE_WRITE_BYTES,
     INLINE_WRITE_TIME, LOG_CHECK_TICKS, WRITE_RETRY_TICKS,
 };
@@ -148,7 +146,7 @@ pub(crate) struct Storage {
     worked_at: u64,
     /// The tick at which the last batch has become durable.
     written_at: u64,
-    /// See [`Limits::kept_bytes`](crate::api::settings::Limits::kept_bytes).
+    /// See [`Limits::kept_bytes`](crate::settings::Limits::kept_bytes).
     kept_bytes: u64,
     is_cleaning: bool,
     is_checking: bool,

@@ -9,15 +9,15 @@ use std::time::Instant;
 use tempfile::TempDir;
 use tokio::sync::oneshot::{self, Receiver};
 
-use crate::api::settings::Settings;
-use crate::api::status::published::Published;
 use crate::cluster::start;
+use crate::files::AnyFiles;
 use crate::group::{Groups, LifeCycle, LifeEvent, OpenRequest, Opened};
 use crate::jobs::{TypedJob, Worker};
 use crate::log::{Directory, GroupId};
 use crate::machine::{Beginning, SharedReplica};
 use crate::membership::Liveness;
-use crate::storage::files::AnyFiles;
+use crate::settings::Settings;
+use crate::status::published::Published;
 use crate::storage::{Consequence, HostDirectory, Random, Storage, Written};
 use crate::transport::Transport;
 use crate::{Command, OpenError, Placeable, StateMachine};

@@ -43,17 +43,17 @@ use self::lane::{Kind, Lane};
 use self::receiving::{Appended, Receiving};
 use self::sending::{Offer, Piece, Sending};
 use self::wire::Purpose;
-use crate::api::problem::Problem;
-use crate::api::settings::Settings;
-use crate::api::status::SnapshotTransfer;
 use crate::jobs::TypedJob;
+use crate::log::GroupId;
 use crate::membership::{
     ClusterId, FIRST_GROUP, Features, Fence, Greeting, Identity, Member, Members, ReplicaId,
     ReplicaKey, Start, Starts, known_host,
 };
-use crate::node::tuning::{PROBLEM_TIME, RELOAD_INTERVAL, TRANSFER_BACKOFF};
+use crate::settings::Settings;
+use crate::status::SnapshotTransfer;
+use crate::status::problem::Problem;
 use crate::storage::HostDirectory;
-use crate::storage::log::GroupId;
+use crate::tuning::{PROBLEM_TIME, RELOAD_INTERVAL, TRANSFER_BACKOFF};
 
 pub(crate) use self::asking::NoReply;
 pub(crate) use self::net::{ConnectionId, Link, NetEffect, NetEvent};

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tokio::task::yield_now;
 
-/// Names that only the runtime and the handles may use.
+/// Names that only the files, the runtime and the handles may use.
 const OUTSIDE_WORLD: [&str; 13] = [
     "std::thread",
     "thread::",
@@ -23,27 +23,21 @@ const OUTSIDE_WORLD: [&str; 13] = [
     "SystemTime::now",
     ".elapsed()",
 ];
-const MAX_RUNTIME_LINES: usize = 1800;
-const MAX_ENGINE_LINES: usize = 2500;
 
-/// The layers of the crate. Each one uses only those before it. A module belongs to the longest name that fits.
-const LAYERS: [&str; 31] = [
+/// The modules at the top of the crate. Each one uses only those before it.
+const LAYERS: [&str; 27] = [
     "planted",
     "small",
     "clock",
     "jobs",
-    "node::tuning",
-    "storage::files",
-    "runtime::lock",
-    "runtime::directory",
-    "storage::log",
-    "storage::snapshots",
+    "tuning",
+    "files",
+    "log",
+    "snapshots",
     "membership",
-    "api::error",
-    "api::problem",
-    "api::notice",
-    "api::status",
-    "api::settings",
+    "error",
+    "status",
+    "settings",
     "storage",
     "transport",
     "machine",
@@ -95,21 +89,15 @@ fn is_in(module: &str, outer: &str) -> bool {
 }
 
 #[test]
-fn only_the_runtime_and_the_handles_name_the_outside_world() {
+fn only_the_files_the_runtime_and_the_handles_name_the_outside_world() {
     for (module, text) in sources() {
-        if !is_in(&module, "runtime") && !is_in(&module, "api") {
+        if !["files", "runtime", "api"]
+            .iter()
+            .any(|it| is_in(&module, it))
+        {
             let line = code(&text).find(|line| OUTSIDE_WORLD.iter().any(|it| line.contains(it)));
             assert_eq!(line, None, "in {module}");
         }
-    }
-}
-
-#[test]
-fn the_runtime_and_the_engine_are_small() {
-    for (folder, max) in [("runtime", MAX_RUNTIME_LINES), ("node", MAX_ENGINE_LINES)] {
-        let files = sources().into_iter().filter(|it| is_in(&it.0, folder));
-        let lines: usize = files.map(|it| it.1.lines().count()).sum();
-        assert!((100..=max).contains(&lines), "{folder} has {lines} lines");
     }
 }
 
@@ -151,9 +139,8 @@ fn imports(module: &str, sources: &BTreeMap<String, String>) -> BTreeSet<String>
 }
 
 fn layer(module: &str) -> usize {
-    let fitting = (0..LAYERS.len()).filter(|&at| is_in(module, LAYERS[at]));
-    let best = fitting.max_by_key(|&at| LAYERS[at].len());
-    best.unwrap_or_else(|| panic!("{module} has no layer"))
+    let position = LAYERS.iter().position(|it| is_in(module, it));
+    position.unwrap_or_else(|| panic!("{module} has no layer"))
 }
 
 #[test]

@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
-use super::error::OpenError;
 use crate::backup::format::MAGIC;
+use crate::error::OpenError;
+use crate::files::directory::sync_name;
 use crate::machine::Backup;
-use crate::runtime::directory::sync_name;
-use crate::storage::snapshots::{Checked, write_checked};
+use crate::snapshots::{Checked, write_checked};
 
 /// The maximum length of a chain of symbolic links.
 const MAX_LINKS: usize = 40;

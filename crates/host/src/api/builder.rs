@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::Host;
-use super::error::OpenError;
 use super::replicated::Replicated;
-use super::settings::{Divergence, Settings, WallClock};
+use crate::error::OpenError;
+use crate::files::AnyFiles;
+use crate::files::directory::{Directory, Lock};
 use crate::machine::Machine;
 use crate::node::launch::{self, Started};
 use crate::placement::{GroupInfo, Kinds, Placeable};
-use crate::runtime::directory::{Directory, Lock};
 use crate::runtime::tls::{self, Tls};
 use crate::runtime::{self, Blocking};
-use crate::storage::files::AnyFiles;
+use crate::settings::{Divergence, Settings, WallClock};
 
 /// The shortest and the longest election timeout that a host accepts.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);

@@ -7,19 +7,19 @@ use std::pin::pin;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{Receiver, Sender};
 
-use super::error::WriteError;
 use super::replicated::Replicated;
-use super::status::Verification;
 use super::timeout::within;
 use super::waiting::race;
 use crate::checkup::CheckupRequest;
 use crate::checkup::local::{GroupVerification, HostVerification, Inspected, NotReady, Scope};
 use crate::checkup::stopping::StopCheck;
+use crate::error::WriteError;
+use crate::log::GroupId;
 use crate::machine::Machine;
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::node::event::Request;
-use crate::node::tuning::{ELECTION_TICKS, MAX_INSPECTED, MAX_VERIFYING, VERIFY_PATIENCE};
-use crate::storage::log::GroupId;
+use crate::status::Verification;
+use crate::tuning::{ELECTION_TICKS, MAX_INSPECTED, MAX_VERIFYING, VERIFY_PATIENCE};
 
 type Verified = Receiver<Result<Verification, WriteError>>;
 

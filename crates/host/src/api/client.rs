@@ -9,13 +9,13 @@ use tokio::sync::oneshot::{self, Sender};
 use super::Host;
 use super::timeout::within;
 use super::waiting::race;
+use crate::log::GroupId;
 use crate::machine::Backup;
 use crate::node::event::Request;
-use crate::node::tuning::ELECTION_TICKS;
 use crate::placement::{
     Description, Order, Orderer, Outlook, PlacementError, PlacementReport, PlacementRequest, Record,
 };
-use crate::storage::log::GroupId;
+use crate::tuning::ELECTION_TICKS;
 
 pub(super) type Outcome<T> = Result<T, PlacementError>;
 

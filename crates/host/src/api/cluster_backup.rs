@@ -9,21 +9,21 @@ use std::time::SystemTime;
 
 use super::backup;
 use super::client::Client;
-use super::error::OpenError;
-use super::error::backup::BackupError;
-use super::notice::LostValue;
 use super::replicated::Replicated;
 use super::timeout::within;
 use super::waiting::race;
 use crate::backup::archive::{Archive, Source};
 use crate::backup::format::BackupSummary;
 use crate::backup::saving::{BackupProgress, Lister, Listing, save};
+use crate::error::OpenError;
+use crate::error::backup::BackupError;
 use crate::machine::{Backup, Machine, Replica, guarded, while_opening};
 use crate::membership::{CATALOG, FIRST_GROUP};
-use crate::node::tuning::ELECTION_TICKS;
 use crate::recovery::Hosts;
 use crate::runtime::block_on;
 use crate::service::{Served, Service};
+use crate::status::notice::LostValue;
+use crate::tuning::ELECTION_TICKS;
 
 pub(super) type OnProgress<'a> = Box<dyn FnMut(BackupProgress) + Send + 'a>;
 

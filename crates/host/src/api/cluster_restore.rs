@@ -8,18 +8,18 @@ use std::task::Poll;
 
 use super::builder::HostBuilder;
 use super::cluster_backup::{BackupFile, OnProgress};
-use super::error::backup::BackupError;
 use super::replicated::Replicated;
-use super::status::Status;
 use super::waiting::race;
 use crate::backup::archive::Archive;
 use crate::backup::saving::BackupProgress;
+use crate::error::backup::BackupError;
 use crate::machine::Machine;
 use crate::node::event::Request;
 use crate::node::launch;
-use crate::node::tuning::{RESTORED_BYTES, RESTORED_GROUPS};
 use crate::placement::{Description, Order, PlacementError, Policy, Record};
 use crate::runtime::block_on;
+use crate::status::Status;
+use crate::tuning::{RESTORED_BYTES, RESTORED_GROUPS};
 
 /// The start of a new cluster from a backup, before it has begun. See [`HostBuilder::cluster_restore`].
 #[must_use = "nothing is restored before `open`"]

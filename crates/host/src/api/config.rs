@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::Host;
 use super::builder::HostBuilder;
-use super::settings::Divergence;
+use crate::settings::Divergence;
 
 /// The settings of a host, for any format of serde. [`Host::from_config`] uses them.
 ///

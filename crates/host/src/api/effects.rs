@@ -14,18 +14,18 @@ use futures_util::{FutureExt, StreamExt};
 use metrics::counter;
 
 use super::client::Client;
-use super::error::CallError;
 use super::placement::Placement;
 use super::replicated::Replicated;
 use super::waiting::race;
 use super::writing::WritePath;
+use crate::error::CallError;
+use crate::log::GroupId;
 use crate::machine::{Machine, SharedReplica, guarded};
 use crate::membership::FIRST_GROUP;
 use crate::node::event::Request;
 use crate::placement::{Inbox, PlacementError, PlacementRequest, Source};
 use crate::service::effects::schedule::{Limits, MAX_WINDOW, Schedule};
 use crate::service::{EffectId, Effects, Served, Work, decode_reply, encode_call};
-use crate::storage::log::GroupId;
 
 /// Carries out the [effects](Effects) of the groups that this host leads. Run one on each host that can have a replica.
 ///

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::builder::HostBuilder;
-use super::error::OpenError;
 use super::replicated::Replicated;
 use crate::cluster::find_cluster;
+use crate::error::OpenError;
 use crate::machine::Machine;
 use crate::membership::{ClusterId, Member, Plan, ReplicaId};
 use crate::node::launch;

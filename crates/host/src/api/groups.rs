@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot::Receiver;
 
-use super::error::{OpenError, WriteError};
 use super::replicated::Replicated;
 use super::{Host, backup};
+use crate::error::{OpenError, WriteError};
 use crate::group::{OpenRequest, Opened};
+use crate::log::GroupId;
 use crate::machine::{Backup, Beginning, Machine, SharedReplica};
 use crate::membership::CATALOG;
 use crate::node::event::Request;
 use crate::runtime::block_on;
-use crate::storage::log::GroupId;
 
 /// Waits for a group that is being opened. If the caller gives up after the group has opened, closes the group again.
 struct Awaited<'a>(&'a Host, Receiver<Result<Opened, OpenError>>);

@@ -5,12 +5,12 @@ use std::{fmt, fs, io};
 
 use serde::Serialize;
 
-use super::error::OpenError;
+use crate::error::OpenError;
+use crate::files::{AnyFiles, File, Files};
+use crate::log::{GroupLog, Log, Options};
 use crate::membership::CATALOG;
 use crate::placement::read_mark;
-use crate::storage::files::{AnyFiles, File, Files};
-use crate::storage::log::{GroupLog, Log, Options};
-use crate::storage::snapshots::Snapshots;
+use crate::snapshots::Snapshots;
 use crate::storage::{read_about, read_diverged, read_version, snapshot_id};
 
 /// What the directory of a host contains. [`inspect_directory`] returns it, and `Display` writes it for people.

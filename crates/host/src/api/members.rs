@@ -1,7 +1,7 @@
 //! The calls that change the members and the leaders, that hold an upgrade, and that stop a host.
 
-use super::error::WriteError;
 use super::replicated::Replicated;
+use crate::error::WriteError;
 use crate::machine::Machine;
 use crate::membership::{NamesChange, RoleChange};
 use crate::node::event::Request;

@@ -13,11 +13,11 @@ use metrics::{counter, histogram};
 
 use super::backup;
 use super::client::{Client, Outcome};
-use super::error::{CallError, WriteError};
 use super::service::check_key_span;
-use super::status::Verification;
 use super::stopwatch::Stopwatch;
 use super::writing::WritePath;
+use crate::error::{CallError, WriteError};
+use crate::log::GroupId;
 use crate::machine::Machine;
 use crate::node::event::Request;
 use crate::placement::report::GroupReport;
@@ -27,7 +27,7 @@ use crate::placement::{
 };
 use crate::runtime::block_on;
 use crate::service::{Served, Service, decode_reply, encode_call};
-use crate::storage::log::GroupId;
+use crate::status::Verification;
 
 /// The handle of a placed group. It works on every host, with or without a replica, and follows the group when it moves.
 ///

@@ -13,17 +13,17 @@ use super::backup;
 use super::client::{Client, Outcome};
 use super::placed::Placed;
 use super::replicated::Replicated;
-use super::status::Status;
-use super::status::published::{GroupStatus, Published};
 use super::timeout::within;
 use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, host_of};
-use crate::node::tuning::RISE_TICKS;
 use crate::placement::{
     Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
     PlacementRequest, Policy,
 };
 use crate::recovery::recover_group;
+use crate::status::Status;
+use crate::status::published::{GroupStatus, Published};
+use crate::tuning::RISE_TICKS;
 
 /// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
 ///

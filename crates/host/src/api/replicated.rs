@@ -15,12 +15,12 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::sync::oneshot::Sender;
 
-use super::error::{ReadError, WriteError};
-use super::status::published::{GroupStatus, Leader};
-use super::status::{State, Status, Verification};
 use super::stopwatch::Stopwatch;
 use super::writing::WritePath;
 use super::{Host, backup};
+use crate::error::{ReadError, WriteError};
+use crate::status::published::{GroupStatus, Leader};
+use crate::status::{State, Status, Verification};
 
 use super::MAX_CREATIONS;
 use crate::machine::{AnyReplica, Delivery, Machine, QUEUE_BYTES, SharedReplica};

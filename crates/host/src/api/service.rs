@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::Host;
 use super::builder::HostBuilder;
-use super::error::{CallError, OpenError, WriteError};
 use super::replicated::Replicated;
+use crate::error::{CallError, OpenError, WriteError};
 use crate::machine::Machine;
 use crate::runtime::block_on;
 use crate::service::{Key, Served, Service, decode_reply, encode_call};

@@ -5,11 +5,11 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use super::error::ReadError;
 use super::replicated::Replicated;
-use super::status::{State, Status};
 use super::timeout::within;
+use crate::error::ReadError;
 use crate::machine::Machine;
+use crate::status::{State, Status};
 
 /// Returns the result of the future that ends first.
 pub(super) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {

@@ -6,9 +6,9 @@ use std::mem;
 use bytes::Bytes;
 
 use super::client::Outcome;
-use super::error::ReadError;
 use super::placed::Placed;
 use super::replicated::Replicated;
+use crate::error::ReadError;
 use crate::machine::{Machine, guarded};
 use crate::placement::kinds::answer_of;
 use crate::placement::{Placeable, PlacementError, Question, decode_answer, encode_limited};

@@ -14,12 +14,12 @@ use tokio::sync::oneshot::Receiver;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Host;
-use super::error::{MAX_WRITE_BYTES, WriteError};
 use super::stopwatch::Stopwatch;
 use super::timeout::within;
+use crate::error::{MAX_WRITE_BYTES, WriteError};
+use crate::log::GroupId;
 use crate::machine::{Caller, Delivery, Machine, Output, QUEUE_BYTES, WRITE_BYTES};
 use crate::node::event::{Destination, Request};
-use crate::storage::log::GroupId;
 
 type Written = Result<Delivery, WriteError>;
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::format::{BackupSummary, Item, Parts, read_item, scan};
-use crate::api::error::OpenError;
-use crate::api::error::backup::BackupError;
+use crate::error::OpenError;
+use crate::error::backup::BackupError;
 use crate::machine::{Backup, ReplicaBackup};
 use crate::storage::pieces::Joined;
 

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::api::error::backup::BackupError;
+use crate::error::backup::BackupError;
 use crate::placement::Policy;
 use crate::service::format::decode_own;
 use crate::transport::MAX_FRAME_BYTES;

@@ -10,16 +10,16 @@ use almadia::{ConfState, Entry, HardState, LogId, NodeId, Payload, Snapshot};
 use bytes::Bytes;
 
 use super::archive::Archive;
-use crate::api::error::OpenError;
-use crate::api::error::backup::BackupError;
-use crate::api::settings::Settings;
 use crate::cluster::{Network, start};
+use crate::error::OpenError;
+use crate::error::backup::BackupError;
+use crate::files::AnyFiles;
+use crate::log::{Batch, GroupId};
 use crate::machine::state::State;
 use crate::machine::{LogCommand, Machine, Owner, ReplicaBackup, reset_in, while_opening};
 use crate::membership::{FIRST_GROUP, Members, Plan, Reset};
-use crate::storage::files::AnyFiles;
+use crate::settings::Settings;
 use crate::storage::group::write;
-use crate::storage::log::{Batch, GroupId};
 use crate::storage::{HostDirectory, write_first_voters};
 
 /// Begins a new cluster with a backup. Opens the directory if an earlier call with this backup has not restored the placed groups yet.

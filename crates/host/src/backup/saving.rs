@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use super::cut::{Source, sources};
 use super::format::{BackupSummary, GroupBackup, Item, Position, Writer};
-use crate::api::error::backup::BackupError;
-use crate::node::tuning::{
-    BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_PATIENCE_TICKS, BACKUP_RETRY_TICKS, BACKUP_TICKS,
-    MAX_COPIES, MAX_CUTS,
-};
+use crate::error::backup::BackupError;
 use crate::placement::Description;
 use crate::recovery::{
     Copied, Failure, Hosts, Pausing, Positions, Question, Reply, Request, Wanted, is_last_piece,
+};
+use crate::tuning::{
+    BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_PATIENCE_TICKS, BACKUP_RETRY_TICKS, BACKUP_TICKS,
+    MAX_COPIES, MAX_CUTS,
 };
 
 /// How far a backup or a restore has come.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Message, Outbox};
 use crate::membership::{Cuts, Liveness};
-use crate::node::tuning::{CUT_TICKS, ELECTION_TICKS, PROBE_TICKS};
+use crate::tuning::{CUT_TICKS, ELECTION_TICKS, PROBE_TICKS};
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Probe {

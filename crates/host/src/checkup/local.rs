@@ -8,16 +8,16 @@ use std::fmt;
 use serde::Serialize;
 use tokio::sync::oneshot::{self, Receiver};
 
-use crate::api::error::ReadError;
-use crate::api::problem::Label;
-use crate::api::status::{State, Verification};
+use crate::error::ReadError;
 use crate::group::{Groups, LifeCycle, RunningGroup};
+use crate::log::GroupId;
 use crate::machine::Delivery;
 use crate::membership::{CATALOG, FIRST_GROUP};
-use crate::node::tuning::MAX_NAMED;
 use crate::placement::{CatalogCopy, Reconciler, Record};
+use crate::status::problem::Label;
+use crate::status::{State, Verification};
 use crate::storage::Storage;
-use crate::storage::log::GroupId;
+use crate::tuning::MAX_NAMED;
 
 /// The error of [`ready_all`](crate::Replicated::ready_all).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

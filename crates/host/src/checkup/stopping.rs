@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::Sender;
 
 use super::{Message, Outbox, Ticket};
-use crate::api::error::WriteError;
-use crate::api::problem::Label;
+use crate::error::WriteError;
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::reply;
 use crate::membership::{Cuts, Liveness, host_of};
-use crate::node::tuning::{MAX_NAMED, SURVEY_TICKS};
 use crate::placement::Catalog;
+use crate::status::problem::Label;
 use crate::transport::in_parts;
+use crate::tuning::{MAX_NAMED, SURVEY_TICKS};
 
 /// The result of [`can_stop`](crate::Replicated::can_stop). `Display` writes it for people.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

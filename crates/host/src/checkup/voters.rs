@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use almadia::NodeId;
 
 use super::{Message, Outbox};
-use crate::api::problem::Problem;
 use crate::group::Groups;
 use crate::membership::{ClusterChange, Exchange, FIRST_GROUP, Liveness};
-use crate::node::tuning::{ELECTION_TICKS, VOTERS_CALM_TICKS};
+use crate::status::problem::Problem;
+use crate::tuning::{ELECTION_TICKS, VOTERS_CALM_TICKS};
 
 /// A member that has joined, and stays.
 #[derive(Clone, Debug)]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use almadia::NodeId;
 
 use crate::group::{Groups, RunningGroup};
+use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, Features, Member, ReplicaId};
-use crate::storage::log::GroupId;
 use crate::storage::{Storage, read_first_voters};
 use crate::transport::{Frame, Transport};
 

@@ -5,8 +5,8 @@
 pub(crate) mod agreement;
 
 use self::agreement::{Formation, Next, Waiting};
-use crate::api::problem::Problem;
 use crate::membership::{ClusterId, Greeting};
+use crate::status::problem::Problem;
 use crate::storage::{Storage, Written};
 use crate::transport::Transport;
 

@@ -6,7 +6,7 @@ use tokio::sync::oneshot::Sender;
 
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::reply;
-use crate::node::tuning::HAND_OVER_TICKS;
+use crate::tuning::HAND_OVER_TICKS;
 
 #[derive(Default)]
 pub(crate) struct HandOver {

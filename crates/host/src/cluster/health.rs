@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use almadia::NodeId;
 
-use crate::api::problem::Problem;
-use crate::api::settings::Settings;
-use crate::api::status::published::Contact;
 use crate::group::Groups;
 use crate::membership::{ALIVE_TICKS, FIRST_GROUP, Identity, Liveness};
-use crate::node::tuning::{
-    ELECTION_TICKS, GREET_TICKS, LIFE_TICKS, PLACEMENT_LIFE_TICKS, REACHABLE_TICKS, STRANGER_TICKS,
-};
+use crate::settings::Settings;
+use crate::status::problem::Problem;
+use crate::status::published::Contact;
 use crate::storage::Storage;
 use crate::transport::{Frame, Life, Transport};
+use crate::tuning::{
+    ELECTION_TICKS, GREET_TICKS, LIFE_TICKS, PLACEMENT_LIFE_TICKS, REACHABLE_TICKS, STRANGER_TICKS,
+};
 
 pub(crate) struct Neighbors {
     settings: Arc<Settings>,

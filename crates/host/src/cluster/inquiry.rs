@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::api::error::OpenError;
 use crate::clock::Clock;
+use crate::error::OpenError;
 use crate::membership::Greeting;
-use crate::node::tuning::MAX_TRANSPORT_TICK;
 use crate::transport::{NetEffect, NetEvent, Survey};
+use crate::tuning::MAX_TRANSPORT_TICK;
 
 /// An exchange with other hosts. It needs only the network and the time.
 pub trait Conversation: Send {

@@ -15,17 +15,17 @@ use bytes::Bytes;
 
 use self::completion::MemberCall;
 use self::naming::Naming;
-use crate::api::error::WriteError;
+use crate::error::WriteError;
+use crate::files::AnyFiles;
 use crate::group::{Group, Groups, LifeCycle, Proposals};
 use crate::jobs::reply;
+use crate::log::GroupId;
 use crate::machine::{Output, Waiter};
 use crate::membership::{
     ClusterChange, FIRST_GROUP, Features, Members, NamesChange, RoleChange, Wanted,
 };
-use crate::node::tuning::{FEW_RESULTS, MAX_OWN_REQUESTS};
-use crate::storage::files::AnyFiles;
-use crate::storage::log::GroupId;
 use crate::transport::Transport;
+use crate::tuning::{FEW_RESULTS, MAX_OWN_REQUESTS};
 
 /// What a change of the members has to know about placed groups.
 pub(crate) trait PlacedGroups {

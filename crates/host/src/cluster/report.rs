@@ -6,10 +6,10 @@ use std::sync::Arc;
 use metrics::gauge;
 
 use super::health::Neighbors;
-use crate::api::problem::Problem;
-use crate::api::status::State;
-use crate::api::status::published::{HostStatus, Published};
 use crate::group::Groups;
+use crate::status::State;
+use crate::status::problem::Problem;
+use crate::status::published::{HostStatus, Published};
 use crate::storage::Storage;
 use crate::transport::Transport;
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 use almadia::{Entry, NodeId, Payload};
 
 use super::inquiry::{Network, ask};
-use crate::api::error::OpenError;
-use crate::api::settings::Settings;
+use crate::error::OpenError;
+use crate::files::AnyFiles;
+use crate::log::{Batch, GroupLog};
 use crate::machine::{Backup, Machine, Owner, Replica, begin_with_state, replace_log};
 use crate::membership::{ClusterId, FIRST_GROUP, Greeting, Identity, Member, Plan, ReplicaId};
-use crate::storage::files::AnyFiles;
-use crate::storage::log::{Batch, GroupLog};
+use crate::settings::Settings;
 use crate::storage::{HostDirectory, entries_from};
 
 /// Opens the directory. A host without a list of other hosts forms a cluster with only itself.

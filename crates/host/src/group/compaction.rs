@@ -32,15 +32,15 @@ use self::room::Room;
 use self::saves::Saves;
 use self::trials::Trials;
 use super::groups::{GroupOutput, Groups};
-use crate::api::problem::Problem;
-use crate::api::settings::Settings;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::log::{GroupId, Need};
 use crate::machine::{Purpose, SaveReport, Trial};
 use crate::membership::ReplicaKey;
-use crate::node::tuning::{SNAPSHOT_CHECK_TICKS, STUCK_TICKS};
-use crate::storage::log::{GroupId, Need};
+use crate::settings::Settings;
+use crate::status::problem::Problem;
 use crate::storage::{Replacement, Storage, Written};
 use crate::transport::Transport;
+use crate::tuning::{SNAPSHOT_CHECK_TICKS, STUCK_TICKS};
 
 /// The result of a job.
 pub(crate) enum CompactionDone {

@@ -33,17 +33,17 @@ use self::fetching::Fetching;
 use self::timetable::Timetable;
 use super::raft::Group;
 use super::running::{Activity, Line, RunningGroup};
-use crate::api::settings::Settings;
+use crate::files::AnyFiles;
 use crate::jobs::Jobs;
+use crate::log::GroupId;
 use crate::machine::{Items, MachineReport, Summary};
 use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, Features, ReplicaKey, Wanted};
-use crate::node::tuning::MOMENT;
 use crate::service::{CheckResult, Clocks};
+use crate::settings::Settings;
 use crate::small::IdMap;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::GroupId;
 use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
 use crate::transport::Transport;
+use crate::tuning::MOMENT;
 
 pub(crate) use self::messages::GroupOutput;
 

@@ -30,18 +30,18 @@ use self::removal::{Removals, RemoveData};
 use super::groups::Groups;
 use super::opener::OpenResult;
 use super::running::RunningGroup;
-use crate::api::error::OUTDATED;
-use crate::api::problem::Problem;
-use crate::api::settings::Settings;
-use crate::api::status::State;
-use crate::api::status::published::{GroupStatus, Published};
+use crate::error::OUTDATED;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::log::GroupId;
 use crate::machine::{AnyReplica, Applier, GroupNews, Summary, Waiter};
 use crate::membership::{FIRST_GROUP, RESERVED, ReplicaKey};
-use crate::node::tuning::{HAND_OVER_TICKS, LOADING_TICKS};
-use crate::storage::log::GroupId;
+use crate::settings::Settings;
+use crate::status::State;
+use crate::status::problem::Problem;
+use crate::status::published::{GroupStatus, Published};
 use crate::storage::{Storage, Written};
 use crate::transport::Transport;
+use crate::tuning::{HAND_OVER_TICKS, LOADING_TICKS};
 
 /// Something that other parts have to learn.
 pub(crate) enum LifeEvent {

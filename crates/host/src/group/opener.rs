@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 
 use super::raft::Group;
 use super::running::RunningGroup;
-use crate::api::error::OpenError;
-use crate::api::settings::Settings;
-use crate::api::status::published::GroupStatus;
+use crate::error::OpenError;
 use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, Summary};
 use crate::membership::{Directed, FIRST_GROUP, ReplicaKey};
-use crate::node::tuning::{BARREN_TERMS, ELECTION_TICKS};
 use crate::service::{Checks, KindVersion};
+use crate::settings::Settings;
+use crate::status::published::GroupStatus;
 use crate::storage::read_hold;
+use crate::tuning::{BARREN_TERMS, ELECTION_TICKS};
 
 pub(crate) type OpenResult = Result<(Box<RunningGroup>, Summary), OpenError>;
 

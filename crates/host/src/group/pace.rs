@@ -6,7 +6,7 @@
 //!
 //! This code does not access the Raft nodes.
 
-use crate::node::tuning::{IDLE_AFTER_TICKS, IDLE_SLOWNESS};
+use crate::tuning::{IDLE_AFTER_TICKS, IDLE_SLOWNESS};
 
 /// The clock speed of one group.
 #[derive(Clone, Copy, Debug)]

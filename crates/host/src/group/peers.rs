@@ -9,7 +9,7 @@ use almadia::{ConfState, LogIndex, NodeId};
 use litemap::LiteMap;
 
 use crate::membership::{Member, ReplicaId};
-use crate::node::tuning::{CANDIDATE_TICKS, CAUGHT_UP_TICKS};
+use crate::tuning::{CANDIDATE_TICKS, CAUGHT_UP_TICKS};
 
 #[derive(Debug, Default)]
 pub(crate) struct Peers {

@@ -9,11 +9,11 @@ use std::collections::VecDeque;
 use almadia::{HardState, LogIndex, Message, NodeId, Ready};
 use bytes::Bytes;
 
+use crate::log::{Batch, GroupId};
 use crate::machine::Task;
-use crate::node::tuning::HANGING_TICKS;
 use crate::small::{append, grow_queue};
 use crate::storage::group::write;
-use crate::storage::log::{Batch, GroupId};
+use crate::tuning::HANGING_TICKS;
 
 const MAX_UNWRITTEN: usize = 1024;
 

@@ -33,11 +33,11 @@ use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
 use super::writes::Writes;
+use crate::log::{Batch, Directory, Files};
 use crate::machine::{Applied, Origin, is_write, reset_in};
 use crate::membership::{Liveness, Member, Members, Roles};
-use crate::node::tuning::REQUESTED_TICKS;
 use crate::storage::GroupStorage;
-use crate::storage::log::{Batch, Directory, Files};
+use crate::tuning::REQUESTED_TICKS;
 
 /// A Raft group on one host.
 #[derive(Debug)]

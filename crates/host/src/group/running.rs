@@ -16,20 +16,20 @@ use parking_lot::Mutex;
 use self::retention::Retention;
 use self::services::{Duty, Verifying};
 use super::raft::Group;
-use crate::api::error::{ReadError, WriteError};
-use crate::api::problem::{Operation, Problem};
-use crate::api::status::State;
-use crate::api::status::published::GroupStatus;
+use crate::error::{ReadError, WriteError};
+use crate::files::AnyFiles;
 use crate::jobs::reply;
+use crate::log::GroupId;
 use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer};
 use crate::membership::{CATALOG, Cuts, ReplicaKey};
-use crate::node::tuning::{
+use crate::service::Checks;
+use crate::status::State;
+use crate::status::problem::{Operation, Problem};
+use crate::status::published::GroupStatus;
+use crate::tuning::{
     APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, HELD_TICKS, LOADING_TICKS, MAX_SAVE_FAILURES,
     REFUSAL_TICKS,
 };
-use crate::service::Checks;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::GroupId;
 
 pub(crate) use self::activity::{Activity, Line, Rest, SPARE_TICKS};
 pub(crate) use self::services::Pause;

@@ -22,16 +22,16 @@ use metrics::counter;
 use self::walk::{Stop, Subject, Walk};
 use super::groups::Groups;
 use super::running::RunningGroup;
-use crate::api::problem::Problem;
-use crate::api::settings::Settings;
 use crate::jobs::{Jobs, TypedJob};
 use crate::machine::GroupFile;
 use crate::membership::ReplicaKey;
-use crate::node::tuning::{
+use crate::settings::Settings;
+use crate::status::problem::Problem;
+use crate::storage::{Storage, is_placed, snapshot_id};
+use crate::tuning::{
     ELECTION_TICKS, LOADING_TICKS, MAX_GROUP_PROBLEMS, MAX_SCRUB_BYTES, SCRUB_PASS_STEPS,
     SCRUB_REVIEW_TICKS,
 };
-use crate::storage::{Storage, is_placed, snapshot_id};
 
 /// The result of a job.
 pub(crate) struct Scrubbed(Box<Walk>, walk::Report);

@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use crate::machine::Inspection;
-use crate::node::tuning::HANGING_TICKS;
+use crate::tuning::HANGING_TICKS;
 
 pub(super) struct Watchdog {
     pub(super) inspection: Arc<Inspection>,

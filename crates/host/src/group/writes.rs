@@ -9,8 +9,8 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::machine::{MAX_UNFINISHED, Origin, RequestId, is_write, written_data};
-use crate::node::tuning::{ELECTION_TICKS, FIRST_PATIENCE, MAX_PATIENCE};
 use crate::small::grow_queue;
+use crate::tuning::{ELECTION_TICKS, FIRST_PATIENCE, MAX_PATIENCE};
 
 /// Writes that have no result yet.
 #[derive(Debug)]

@@ -20,13 +20,13 @@ use super::service::Steps;
 use super::shared::{AnyReplica, Summary, guarded};
 use super::streaming::Pace;
 use super::{Flaw, Inspection, Leave};
-use crate::api::error::replica::ReplicaError;
-use crate::api::problem::Operation;
+use crate::error::replica::ReplicaError;
+use crate::files::AnyFiles;
 use crate::membership::ReplicaKey;
-use crate::node::tuning::{INLINE_APPLY_TIME, MAX_DOUBTS, SLICE_TIME};
 use crate::small::prefetch;
-use crate::storage::files::AnyFiles;
-use crate::storage::snapshots::Snapshots;
+use crate::snapshots::Snapshots;
+use crate::status::problem::Operation;
+use crate::tuning::{INLINE_APPLY_TIME, MAX_DOUBTS, SLICE_TIME};
 
 /// The result of a job of a state machine.
 pub(crate) enum MachineReport {

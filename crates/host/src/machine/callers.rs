@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::replica::Applied;
 use super::results::{MAX_UNFINISHED, Origin};
-use crate::api::error::{ReadError, WriteError};
+use crate::error::{ReadError, WriteError};
 use crate::jobs::reply;
 use crate::small::grow_queue;
 

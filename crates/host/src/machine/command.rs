@@ -5,8 +5,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::results::{Origin, RequestId};
+use crate::log::GroupId;
 use crate::membership::{ClusterChange, Directive, NamesChange, Reset, is_route};
-use crate::storage::log::GroupId;
 
 /// The kind of a command that the state machine applies.
 const WRITE: u8 = 1;

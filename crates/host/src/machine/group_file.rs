@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::storage::files::{AnyFiles, File, Files};
-use crate::storage::snapshots::INCOMPLETE;
+use crate::files::{AnyFiles, File, Files};
+use crate::snapshots::INCOMPLETE;
 
 const NAME: &str = "groups";
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use almadia::NodeId;
 
 use super::group_file::{self, Fate, GroupFile, Mark};
-use crate::storage::files::Files;
+use crate::files::Files;
 
 /// The changes in the list of groups. After a snapshot, it repeats the earlier ones.
 #[derive(Default, PartialEq)]

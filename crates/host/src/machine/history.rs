@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 use super::losses::{Losses, Record};
 use super::replica::{Replica, ReplicaBackup};
 use super::{Inspection, Machine};
-use crate::api::error::replica::ReplicaError;
+use crate::error::replica::ReplicaError;
+use crate::files::AnyFiles;
+use crate::log::GroupLog;
+use crate::snapshots::{Snapshots, is_permanent};
 use crate::storage::GroupStorage;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::GroupLog;
 use crate::storage::pieces::Joined;
-use crate::storage::snapshots::{Snapshots, is_permanent};
 
 const ENTRIES_BYTES: u64 = 4 << 20;
 

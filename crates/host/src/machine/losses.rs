@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::api::notice::LostValue;
+use crate::status::notice::LostValue;
 
 /// Further fields count, but are not listed.
 const MAX_VALUES: usize = 256;

@@ -16,13 +16,13 @@ use super::replica::Replica;
 use super::results::Origin;
 use super::state::Owner;
 use super::{Machine, Rules};
-use crate::api::error::OpenError;
-use crate::api::error::replica::ReplicaError;
-use crate::api::settings::Divergence;
+use crate::error::OpenError;
+use crate::error::replica::ReplicaError;
+use crate::files::AnyFiles;
+use crate::log::{Batch, GroupLog};
 use crate::membership::{FIRST_GROUP, Members};
-use crate::storage::files::AnyFiles;
-use crate::storage::log::{Batch, GroupLog};
-use crate::storage::snapshots::Snapshots;
+use crate::settings::Divergence;
+use crate::snapshots::Snapshots;
 use crate::storage::{
     GroupStorage, Writer, is_to_recover, read_diverged, read_version, write_durable,
     write_to_recover,
@@ -85,7 +85,7 @@ pub(crate) struct Opening {
     pub(crate) group_file: Arc<GroupFile>,
     pub(crate) is_disk_full: bool,
     pub(crate) divergence: Option<Divergence>,
-    /// See [`Settings::build`](crate::api::settings::Settings::build).
+    /// See [`Settings::build`](crate::settings::Settings::build).
     pub(crate) build: u64,
 }
 

@@ -4,12 +4,12 @@ use almadia::{ConfState, HardState, LogId, Membership, Payload, StorageError};
 
 use super::Machine;
 use super::replica::Replica;
-use crate::api::error::replica::ReplicaError;
+use crate::error::replica::ReplicaError;
+use crate::log::{Batch, Files, GroupLog};
 use crate::membership::Members;
+use crate::snapshots::Snapshots;
 use crate::storage::entries_from;
 use crate::storage::group::write;
-use crate::storage::log::{Batch, Files, GroupLog};
-use crate::storage::snapshots::Snapshots;
 
 /// Returns the members that the group would have if all entries in its log were applied. Does not change the state machine.
 ///

@@ -23,11 +23,11 @@ use super::items::Items;
 use super::results::{Admission, Origin, RequestId};
 use super::state::{Owner, State};
 use super::{Command, Inspection, Machine, Output, Stamp};
-use crate::api::error::replica::{ReplicaError, is_unknown};
+use crate::error::replica::{ReplicaError, is_unknown};
+use crate::log::{Files, GroupId};
 use crate::membership::{Members, SplitStage};
+use crate::snapshots::{Snapshots, is_permanent};
 use crate::storage::GroupStorage;
-use crate::storage::log::{Files, GroupId};
-use crate::storage::snapshots::{Snapshots, is_permanent};
 
 pub(crate) use self::backup::ReplicaBackup;
 

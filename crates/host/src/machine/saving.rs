@@ -13,9 +13,9 @@ use super::losses::{Lacks, Leave, Record};
 use super::shared::StateCopy;
 use super::streaming::{Pace, ToFile};
 use super::{Flaw, Inspection};
-use crate::storage::files::AnyFiles;
-use crate::storage::log::GroupId;
-use crate::storage::snapshots::{PIECE_BYTES, Partial, Snapshots, WithChecksum, Writing};
+use crate::files::AnyFiles;
+use crate::log::GroupId;
+use crate::snapshots::{PIECE_BYTES, Partial, Snapshots, WithChecksum, Writing};
 
 const FIRST_PIECE_BYTES: u64 = 16 << 10;
 

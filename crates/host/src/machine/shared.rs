@@ -22,14 +22,14 @@ use super::replica::{Applied, Replica, Task};
 use super::results::Origin;
 use super::service::Steps;
 use super::{Agenda, Inspection, Machine, Rules};
-use crate::api::error::OpenError;
-use crate::api::error::replica::ReplicaError;
+use crate::error::OpenError;
+use crate::error::replica::ReplicaError;
+use crate::files::AnyFiles;
+use crate::log::GroupId;
+use crate::machine::lock::StateLock;
 use crate::membership::{Directed, Members, Roles, Split, is_route};
-use crate::runtime::lock::StateLock;
+use crate::snapshots::{Snapshots, is_permanent};
 use crate::storage::GroupStorage;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::GroupId;
-use crate::storage::snapshots::{Snapshots, is_permanent};
 
 /// A copy of a state: its position, and a reader for its content.
 pub(crate) type StateCopy = (Snapshot, Box<dyn Read + Send>);

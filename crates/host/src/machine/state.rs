@@ -18,12 +18,12 @@ use serde::{Deserialize, Serialize};
 use super::group_file::{Fate, Mark};
 use super::group_list::{GroupList, NO_IDS};
 use super::results::Requests;
-use crate::api::error::replica::ReplicaError;
+use crate::error::replica::ReplicaError;
+use crate::log::GroupId;
 use crate::membership::{
     CATALOG, Census, ClusterChange, Directed, Member, Members, NamesChange, RESERVED, ReplicaId,
     Reset, Roles, Split, host_of, is_route,
 };
-use crate::storage::log::GroupId;
 
 /// The bytes at the beginning of each snapshot. They identify the format, and are followed by its version.
 const MAGIC: [u8; 8] = *b"almadia\0";

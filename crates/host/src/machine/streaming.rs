@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::service::{Inspection, Spool, Stream};
-use crate::node::tuning::{MAX_SAVE_PAUSE_TICKS, SAVE_PAUSE_FACTOR};
-use crate::storage::files::AnyFiles;
-use crate::storage::snapshots::Partial;
+use crate::files::AnyFiles;
+use crate::snapshots::Partial;
+use crate::tuning::{MAX_SAVE_PAUSE_TICKS, SAVE_PAUSE_FACTOR};
 
 /// What a job that writes a snapshot can learn and do.
 pub(crate) struct Pace<'a> {

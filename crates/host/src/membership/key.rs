@@ -1,6 +1,6 @@
 //! The names under which the parts of the engine refer to groups.
 
-use crate::storage::log::GroupId;
+use crate::log::GroupId;
 
 /// The id of the first group. Every cluster has this group, and its voters are the members of the cluster.
 pub(crate) const FIRST_GROUP: GroupId = GroupId(1);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::NodeId;
 
 use super::placed::{host_of, known_host};
-use crate::node::tuning::{ELECTION_TICKS, GO_BETWEEN_TICKS, SILENCE_TICKS};
+use crate::tuning::{ELECTION_TICKS, GO_BETWEEN_TICKS, SILENCE_TICKS};
 
 /// The number of ticks between two keepalive messages of a host with several groups.
 pub const ALIVE_TICKS: u32 = 2;

@@ -8,7 +8,7 @@ use std::ops::Range;
 use almadia::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::storage::log::GroupId;
+use crate::log::GroupId;
 
 pub(crate) const CATALOG: GroupId = GroupId(1 << 52);
 /// The ids of the catalog, and of the groups that it creates.

@@ -4,7 +4,7 @@ use tokio::sync::oneshot::Sender;
 
 use super::Engine;
 use super::event::{Destination, Request};
-use crate::api::error::WriteError;
+use crate::error::WriteError;
 use crate::jobs::reply;
 use crate::membership::{FIRST_GROUP, Features};
 use crate::storage::{About, Written};

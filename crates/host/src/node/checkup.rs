@@ -4,13 +4,13 @@ use almadia::NodeId;
 
 use super::Engine;
 use super::event::Request;
-use super::tuning::PROBE_TICKS;
-use crate::api::error::WriteError;
 use crate::checkup::local::Inspector;
 use crate::checkup::{self, CheckupRequest, Message, Outbox, joining, stopping};
+use crate::error::WriteError;
 use crate::jobs::reply;
 use crate::membership::{Features, Member, ReplicaId};
 use crate::placement::machine::decode;
+use crate::tuning::PROBE_TICKS;
 
 impl Engine {
     pub(super) fn check_up(&mut self, request: CheckupRequest) {

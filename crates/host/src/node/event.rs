@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
-use crate::api::error::WriteError;
-use crate::api::status::Verification;
 use crate::checkup::CheckupRequest;
+use crate::error::WriteError;
 use crate::group::{CompactionDone, GroupDone, LifeDone, OpenRequest, Scrubbed};
 use crate::jobs::{Queue, TypedJob, Worker};
+use crate::log::GroupId;
 use crate::machine::{Caller, Reader, Waiter};
 use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
 use crate::placement::{Answered, CoordinatorDone, PlacementRequest, SurveyDone};
 use crate::recovery::{AgentDone, RecoveryCall};
-use crate::storage::log::GroupId;
+use crate::status::Verification;
 use crate::storage::{About, LogReport};
 use crate::transport::{NetEffect, NetEvent, TransportResult};
 

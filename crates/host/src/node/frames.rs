@@ -3,8 +3,8 @@
 use almadia::NodeId;
 
 use super::Engine;
-use crate::api::status::State;
 use crate::cluster::admission;
+use crate::status::State;
 use crate::storage::{Written, write_fence, write_outdated};
 use crate::transport::{Frame, Report, Sign};
 

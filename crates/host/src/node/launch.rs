@@ -5,16 +5,16 @@ use std::time::Instant;
 
 use super::Engine;
 use super::event::{Effect, Event, Process};
-use crate::api::error::OpenError;
-use crate::api::error::backup::BackupError;
-use crate::api::settings::Settings;
 use crate::backup::archive::Archive;
 use crate::backup::restore::prepare;
 use crate::cluster::{Conversation, Network, has_changes, start};
+use crate::error::OpenError;
+use crate::error::backup::BackupError;
+use crate::files::AnyFiles;
 use crate::machine::{Backup, Machine, SharedReplica};
 use crate::membership::{FIRST_GROUP, Plan, ReplicaId};
+use crate::settings::Settings;
 use crate::storage::HostDirectory;
-use crate::storage::files::AnyFiles;
 
 /// An engine that has not run yet, and the replica of its first group.
 pub type Started<M> = (Engine, Arc<SharedReplica<M>>);

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::tuning::{LINGER_PAUSE, LINGER_WINDOW};
+use crate::tuning::{LINGER_PAUSE, LINGER_WINDOW};
 
 #[derive(Default)]
 pub(super) struct Linger {

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use almadia::NodeId;
 
 use super::Engine;
-use crate::api::status::published::Published;
 use crate::cluster::OwnRequest;
 use crate::jobs::reply;
+use crate::log::GroupId;
 use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
 use crate::placement::{
     Announcer, CatalogCopy, Coordinator, Kinds, Local, Outbox, PlacedReplica, PlacementError,
     PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, surveys,
 };
+use crate::status::published::Published;
 use crate::storage::Storage;
-use crate::storage::log::GroupId;
 
 pub(super) struct PlacementParts {
     pub(super) catalog: CatalogCopy,

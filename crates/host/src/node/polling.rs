@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::tuning::{
+use crate::tuning::{
     BRIEF_WAIT, MAX_CREDIT, MAX_POLLING_BREAK, NEEDED_CREDIT, POLLING_LATE, POLLING_PROBATION,
 };
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use super::Engine;
 use super::event::Outcome;
-use crate::api::status::State;
 use crate::cluster::OwnRequest;
 use crate::group::{GroupDone, LifeEvent};
 use crate::jobs::reply;
+use crate::log::GroupId;
 use crate::machine::{MachineReport, Summary};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
 use crate::placement::send_results;
-use crate::storage::log::GroupId;
+use crate::status::State;
 use crate::storage::{Consequence, LogReport, Written};
 use crate::transport::{Frame, Sign};
 

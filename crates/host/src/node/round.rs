@@ -4,7 +4,7 @@ use super::Engine;
 use super::event::{Effect, Job, Outcome};
 use crate::group::RunningGroup;
 use crate::jobs::Jobs;
-use crate::storage::log::GroupId;
+use crate::log::GroupId;
 
 impl Engine {
     pub(super) fn round(&mut self) {

@@ -1,12 +1,12 @@
 //! The status of the whole host, from the problems and the work of all parts.
 
 use super::Engine;
-use super::tuning::MAX_GROUP_PROBLEMS;
-use crate::api::problem::{HostKey, Problem};
-use crate::api::status::published::HostStatus;
 use crate::group::RunningGroup;
+use crate::log::GroupId;
 use crate::membership::host_of;
-use crate::storage::log::GroupId;
+use crate::status::problem::{HostKey, Problem};
+use crate::status::published::HostStatus;
+use crate::tuning::MAX_GROUP_PROBLEMS;
 
 impl Engine {
     pub(super) fn publish_hosts(&self) {

@@ -4,14 +4,14 @@ use std::time::Instant;
 
 use super::Engine;
 use super::event::Request;
-use super::tuning::DETAILS_TICKS;
-use crate::api::status::State;
 use crate::cluster::Bootstrap;
 use crate::group::RunningGroup;
 use crate::jobs::reply;
+use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::recovery::Agent;
-use crate::storage::log::GroupId;
+use crate::status::State;
+use crate::tuning::DETAILS_TICKS;
 
 impl Engine {
     /// Lets the time pass. The lease of another host begins when that host sends a message, so this comes before each event. It

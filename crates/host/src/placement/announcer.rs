@@ -8,8 +8,8 @@ use std::sync::{Arc, Weak};
 use super::inbox::{Inbox, Source};
 use super::reconciler::{Mark, Reconciler};
 use crate::group::{Groups, RunningGroup};
+use crate::log::GroupId;
 use crate::membership::CATALOG;
-use crate::storage::log::GroupId;
 
 /// The inbox of each runner, with the kind of its groups.
 #[derive(Default)]

@@ -14,16 +14,16 @@ use super::planner::plan;
 use super::reconciler::Reconciler;
 use super::record::Record;
 use super::view::ClusterView;
-use crate::api::problem::Problem;
-use crate::api::settings::Settings;
 use crate::group::Groups;
 use crate::jobs::{Jobs, TypedJob};
+use crate::log::GroupId;
 use crate::membership::{
     CATALOG, ClusterChange, FIRST_GROUP, Liveness, ReplicaId, Starts, host_of,
 };
-use crate::node::tuning::{CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS};
+use crate::settings::Settings;
+use crate::status::problem::Problem;
 use crate::storage::Storage;
-use crate::storage::log::GroupId;
+use crate::tuning::{CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS};
 
 /// The result of a job.
 pub(crate) enum CoordinatorDone {

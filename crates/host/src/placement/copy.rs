@@ -20,17 +20,17 @@ use super::orders::Order;
 use super::record::{Description, Record, hosts_of};
 use super::request::{Orderer, Outlook, Watcher};
 use super::view::ClusterView;
-use crate::api::error::OpenError;
-use crate::api::problem::Problem;
-use crate::api::status::published::Published;
 use crate::cluster::PlacedGroups;
+use crate::error::OpenError;
 use crate::group::{Groups, LifeCycle, OpenRequest, Opened, Proposals, RunningGroup};
 use crate::jobs::reply;
+use crate::log::GroupId;
 use crate::machine::{Beginning, SharedReplica};
 use crate::membership::{CATALOG, Members, NamesChange};
-use crate::node::tuning::ELECTION_TICKS;
-use crate::storage::log::GroupId;
+use crate::status::problem::Problem;
+use crate::status::published::Published;
 use crate::storage::{Storage, Written, read_acted, write_acted};
+use crate::tuning::ELECTION_TICKS;
 
 /// The part of the engine that sends a command. It decides again only when all its commands have their results.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

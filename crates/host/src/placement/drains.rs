@@ -5,7 +5,7 @@ use super::view::ClusterView;
 use crate::cluster::PlacedGroups;
 use crate::group::{Groups, RunningGroup};
 use crate::membership::{ClusterChange, FIRST_GROUP, Wanted, host_of};
-use crate::node::tuning::{ELECTION_TICKS, NEEDED_PERIODS};
+use crate::tuning::{ELECTION_TICKS, NEEDED_PERIODS};
 
 #[derive(Default)]
 pub(super) struct Drains {

@@ -2,8 +2,8 @@
 
 use thiserror::Error;
 
-use crate::api::error::ReadError;
-use crate::api::error::recovery::RecoveryError;
+use crate::error::ReadError;
+use crate::error::recovery::RecoveryError;
 
 /// The maximum size of the name of a group, in bytes.
 pub(super) const MAX_NAME_BYTES: usize = 255;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::catalog::Catalog;
 use super::record::Record;
 use crate::membership::{Cuts, host_of};
-use crate::node::tuning::{ELECTION_TICKS, MAX_RESTARTS, MAX_SETBACKS, STEADY_TICKS};
+use crate::tuning::{ELECTION_TICKS, MAX_RESTARTS, MAX_SETBACKS, STEADY_TICKS};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Health {

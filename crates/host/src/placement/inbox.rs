@@ -7,8 +7,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::api::status::published::GroupStatus;
 use crate::machine::AnyReplica;
+use crate::status::published::GroupStatus;
 
 /// A replica on this host whose state may have pending effects.
 #[derive(Clone)]

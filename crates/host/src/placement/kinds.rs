@@ -8,7 +8,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 
 use super::{GroupInfo, Placeable, PlacementError, Remove};
-use crate::api::error::MAX_WRITE_BYTES;
+use crate::error::MAX_WRITE_BYTES;
 use crate::machine::{AnyReplica, Create, Machine, SharedReplica, guarded};
 use crate::service::{format, reading};
 

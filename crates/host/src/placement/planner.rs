@@ -15,7 +15,7 @@ use super::choice::Choice;
 use super::record::{Record, hosts_of};
 use super::view::ClusterView;
 use crate::membership::host_of;
-use crate::node::tuning::LEADERS_PER_MOVE;
+use crate::tuning::LEADERS_PER_MOVE;
 
 struct Planner {
     view: ClusterView,

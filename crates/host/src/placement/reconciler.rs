@@ -36,15 +36,15 @@ use super::kinds::{Kind, Kinds};
 use super::machine::{decode, encode};
 use super::record::Record;
 use super::{GroupInfo, PlacementError};
-use crate::api::problem::Problem;
+use crate::files::AnyFiles;
 use crate::group::{Groups, LifeCycle, LifeDone, RunningGroup};
+use crate::log::{Batch, GroupId, GroupLog};
 use crate::machine::Backup;
 use crate::membership::{CATALOG, ClusterChange, RESERVED};
-use crate::node::tuning::{ELECTION_TICKS, MAX_REOPEN_TICKS};
 use crate::small::IdMap;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::{Batch, GroupId, GroupLog};
+use crate::status::problem::Problem;
 use crate::storage::{PLACED, Storage, Written, read_on_disk, write_to_recover};
+use crate::tuning::{ELECTION_TICKS, MAX_REOPEN_TICKS};
 
 /// The parts that the reconciler directs.
 pub(crate) struct Local<'a> {

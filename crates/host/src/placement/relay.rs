@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::machine::encode;
 use super::view::Sighting;
-use crate::storage::log::GroupId;
+use crate::log::GroupId;
 use crate::transport::Frame;
 
 pub(super) const CHECKS_PIECES: u8 = 2;

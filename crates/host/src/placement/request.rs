@@ -14,9 +14,9 @@ use super::relay::Question;
 use super::report::PlacementReport;
 use super::view::{ClusterView, Findings};
 use super::{GroupInfo, PlacementError};
-use crate::api::status::published::GroupStatus;
+use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Reader};
-use crate::storage::log::GroupId;
+use crate::status::published::GroupStatus;
 
 /// Receives the id of the group that an order has created or changed. `None` if the order has to be given again.
 pub(crate) type Orderer = Sender<Result<Option<u64>, PlacementError>>;

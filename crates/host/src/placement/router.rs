@@ -12,15 +12,15 @@ use super::copy::CatalogCopy;
 use super::record::Record;
 use super::relay::{Outbox, Question, Relay};
 use super::request::Asker;
-use crate::api::error::WriteError;
-use crate::api::problem::Problem;
+use crate::error::WriteError;
 use crate::group::{Groups, Writes};
+use crate::log::GroupId;
 use crate::machine::{Caller, Origin};
 use crate::membership::{ROUTE, host_of, replica_id};
-use crate::node::tuning::{CALL_WAITING_TICKS, MAX_INSPECTED, ROUTE_IDLE_TICKS};
 use crate::small::IdMap;
-use crate::storage::log::GroupId;
+use crate::status::problem::Problem;
 use crate::transport::Transport;
+use crate::tuning::{CALL_WAITING_TICKS, MAX_INSPECTED, ROUTE_IDLE_TICKS};
 
 pub(crate) struct Router {
     origin: Origin,

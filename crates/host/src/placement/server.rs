@@ -25,15 +25,15 @@ use super::kinds::Kind;
 use super::reconciler::Reconciler;
 use super::relay::{CHECKS_PIECES, Outbox, Question, Relay, Ticket};
 
-use crate::api::error::{MAX_WRITE_BYTES, ReadError};
+use crate::error::{MAX_WRITE_BYTES, ReadError};
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::log::GroupId;
 use crate::machine::{Applied, Delivery};
 use crate::membership::{host_of, is_route};
-use crate::node::tuning::{ELECTION_TICKS, GUEST_TICKS};
 use crate::small::{IdMap, grow_map};
-use crate::storage::log::GroupId;
 use crate::transport::in_parts;
+use crate::tuning::{ELECTION_TICKS, GUEST_TICKS};
 
 /// A larger result does not fit into a frame, and counts as lost.
 const MAX_RESULT_BYTES: usize = 3 * MAX_WRITE_BYTES;

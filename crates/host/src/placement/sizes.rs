@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::kinds::Kind;
 use crate::jobs::TypedJob;
 use crate::machine::AnyReplica;
-use crate::node::tuning::{MAX_HANGING_CALLS, MEASURE_TICKS};
+use crate::tuning::{MAX_HANGING_CALLS, MEASURE_TICKS};
 
 /// The number of a job, and the size of each group.
 pub(crate) type Measured = (u64, BTreeMap<u64, u64>);

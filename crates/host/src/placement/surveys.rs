@@ -14,16 +14,16 @@ use super::report::PlacementReport;
 use super::request::{LocalParts, PlacedReplica};
 use super::sizes::{Measured, Sizes};
 use super::view::{Findings, Sighting};
-use crate::api::status::State;
-use crate::api::status::published::GroupStatus;
+use crate::files::AnyFiles;
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob, reply};
+use crate::log::{GroupId, GroupLog};
 use crate::membership::{CATALOG, Liveness};
-use crate::node::tuning::SURVEY_TICKS;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::{GroupId, GroupLog};
+use crate::status::State;
+use crate::status::published::GroupStatus;
 use crate::storage::{Reach, Storage};
 use crate::transport::Transport;
+use crate::tuning::SURVEY_TICKS;
 
 struct Survey {
     awaited: BTreeSet<u64>,

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{Catalog, Loads, Profile};
 use super::health::Health;
 use super::record::Record;
-use crate::api::settings::zone_key;
 use crate::group::RunningGroup;
 use crate::membership::host_of;
+use crate::settings::zone_key;
 use crate::storage::Reach;
 
 #[derive(Clone, Default)]

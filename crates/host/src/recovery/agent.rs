@@ -23,16 +23,16 @@ use super::inventory::Disk;
 use super::protocol::{
     Failure, Outcome, Question, Reply, Request, Step, Wanted, decode_outcome, encode, failed,
 };
-use crate::api::status::State;
 use crate::group::{Compaction, Groups, LifeCycle};
 use crate::jobs::{Jobs, TypedJob, reply};
+use crate::log::{Batch, GroupId};
 use crate::membership::{CATALOG, FIRST_GROUP, Liveness};
-use crate::node::tuning::REQUEST_TICKS;
 use crate::placement::{CatalogCopy, Reconciler};
 use crate::service::format::decode_own;
-use crate::storage::log::{Batch, GroupId};
+use crate::status::State;
 use crate::storage::{Random, Storage};
 use crate::transport::{Link, NoReply, Transport};
+use crate::tuning::REQUEST_TICKS;
 
 /// A call of the procedure that runs on this host.
 pub(crate) enum RecoveryCall {

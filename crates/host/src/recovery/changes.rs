@@ -5,10 +5,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::inventory::Disk;
 use super::protocol::{Action, Failure, Step, decode_entries, failed};
+use crate::files::AnyFiles;
+use crate::log::{Batch, GroupId, GroupLog};
 use crate::machine::ReplicaBackup;
 use crate::membership::{CATALOG, era_of};
-use crate::storage::files::AnyFiles;
-use crate::storage::log::{Batch, GroupId, GroupLog};
 use crate::storage::{
     Hold, entries_from, take_over, write_acted, write_blank, write_diverged, write_hold,
 };

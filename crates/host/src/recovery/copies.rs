@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 use super::inventory::{Disk, last_snapshot};
 use super::protocol::{Copied, Failure, Outcome, Reply, Wanted, failed};
+use crate::files::AnyFiles;
+use crate::log::{GroupId, GroupLog};
 use crate::machine::{AnyReplica, Replica, ReplicaBackup, StateMachine, replay};
 use crate::membership::CATALOG;
 use crate::placement::machine::CatalogMachine;
 use crate::storage::entries_from;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::{GroupId, GroupLog};
 
 /// The size of the pieces of states and files.
 pub(super) const PIECE_BYTES: u64 = 4 << 20;

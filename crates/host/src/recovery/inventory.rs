@@ -7,12 +7,12 @@ use almadia::{ConfState, LogIndex, Membership, NodeId, Payload, Snapshot, Storag
 use bytes::Bytes;
 
 use super::protocol::{Failure, Inventory, Lineup, Stored, failed};
+use crate::files::AnyFiles;
+use crate::log::{GroupId, GroupLog};
 use crate::machine::{child_in, first_voters, reset_in};
 use crate::membership::{FIRST_GROUP, Member, Members, era_of};
 use crate::placement::read_mark;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::{GroupId, GroupLog};
-use crate::storage::snapshots::Snapshots;
+use crate::snapshots::Snapshots;
 use crate::storage::{
     GroupStorage, Reach, entries_from, is_temporary, is_to_recover, read_acted, read_diverged,
     read_first_voters, read_hold, read_on_disk,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::decision::{Case, Fate};
 use super::protocol::Hosts;
 use super::survey::Survey;
-use crate::api::error::recovery::RecoveryError;
+use crate::error::recovery::RecoveryError;
 use crate::membership::{CATALOG, FIRST_GROUP};
 
 /// What a recovery does with each group. [`Replicated::plan_recovery`](crate::Replicated::plan_recovery) returns it.

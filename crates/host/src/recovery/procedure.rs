@@ -8,14 +8,14 @@ use super::decision::{Case, Choice, Fate, case_of, cases, decide, is_forgotten};
 use super::plan::RecoveryPlan;
 use super::protocol::{Action, Hosts, Reply, Request, Step, decode_entries};
 use super::survey::{Lost, Result, Survey};
-use crate::api::error::recovery::RecoveryError;
+use crate::error::recovery::RecoveryError;
 use crate::machine::LogCommand;
 use crate::membership::{
     CATALOG, Census, FIRST_GROUP, Fence, RESERVED, ReplicaId, Reset, Target, next_era,
 };
-use crate::node::tuning::ELECTION_TICKS;
 use crate::placement::machine::{encode, restore_catalog};
 use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Orphan, Policy};
+use crate::tuning::ELECTION_TICKS;
 
 /// The number of groups in one command for the catalog.
 const AMENDED_GROUPS: usize = 1000;

@@ -6,7 +6,7 @@ use super::decision::Fate;
 use super::procedure::Recovery;
 use super::protocol::{Failure, Hosts, Stored};
 use super::survey::Survey;
-use crate::api::error::recovery::RecoveryError;
+use crate::error::recovery::RecoveryError;
 use crate::membership::host_of;
 use crate::placement::{Catalog, PlacementError};
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::decision::{Inventories, case_of};
 use super::protocol::{Failure, Hosts, Outcome, Question, Reply, Request};
-use crate::api::error::recovery::RecoveryError;
-use crate::api::settings::Settings;
+use crate::error::recovery::RecoveryError;
 use crate::membership::{FIRST_GROUP, Member, host_of};
-use crate::node::tuning::ELECTION_TICKS;
+use crate::settings::Settings;
+use crate::tuning::ELECTION_TICKS;
 
 pub(super) type Result<T> = std::result::Result<T, RecoveryError>;
 

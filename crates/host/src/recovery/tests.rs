@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use super::decision::{Fate, Inventories, cases, decide};
 use super::procedure::plan;
 use super::protocol::{Failure, Hosts, Inventory, Lineup, Outcome, Question, Reply, Stored};
-use crate::api::error::recovery::RecoveryError;
+use crate::error::recovery::RecoveryError;
 use crate::membership::{FIRST_GROUP, Member, next_era};
 use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Policy};
 use crate::runtime::block_on;

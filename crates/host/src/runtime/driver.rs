@@ -14,7 +14,7 @@ use tokio::time::{Sleep, sleep_until};
 use super::network::Network;
 use super::pool::Pool;
 use crate::node::event::{Effect, Event, Job, Process};
-use crate::node::tuning::RELIEF_PERIOD;
+use crate::tuning::RELIEF_PERIOD;
 
 /// The maximum number of events that the engine receives before it is polled again.
 const MAX_EVENTS: usize = 4096;

@@ -27,7 +27,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use self::own::OwnCertificate;
 use self::socket::Quiet;
-use crate::api::error::TlsError;
+use crate::error::TlsError;
 
 /// A connection to another host, with or without encryption.
 pub(super) type Stream = Box<dyn Socket>;

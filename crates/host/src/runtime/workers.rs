@@ -11,7 +11,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::pool::Pool;
 use crate::jobs::Queue;
 use crate::node::event::{Event, Job, JobContext};
-use crate::node::tuning::{MAX_APPLIERS, MAX_HANGING_CALLS};
+use crate::tuning::{MAX_APPLIERS, MAX_HANGING_CALLS};
 
 pub(super) const APPLY_THREAD: &str = "almadia-apply";
 pub(super) const SAVE_THREAD: &str = "almadia-save";

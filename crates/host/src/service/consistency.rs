@@ -30,14 +30,14 @@ use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
 pub(crate) use self::versions::{KindVersion, Progress};
 use super::format::decode_own;
 use super::value::Value;
-use crate::api::settings::{Divergence, Settings};
 use crate::machine::{Agenda, CheckKind, IsSame, Items, Losses, Rules};
 use crate::membership::Features;
-use crate::node::tuning::{
+use crate::settings::{Divergence, Settings};
+use crate::small::{SMALL_BYTES, grow_map};
+use crate::tuning::{
     BUSY_STANDING_TICKS, ELECTION_TICKS, FRESH_STANDING_TICKS, IDLE_STANDING_TICKS, RESULT_LIMITS,
     STATE_LIMITS, UNANSWERED_TICKS,
 };
-use crate::small::{SMALL_BYTES, grow_map};
 
 const MAX_UNANSWERED: u8 = UNANSWERED_TICKS.len() as u8 - 1;
 const KINDS: [CheckKind; 2] = [CheckKind::Results, CheckKind::States];

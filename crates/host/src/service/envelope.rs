@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::reading::{self, Reading};
 use super::value::Value;
 use super::{Service, equality, format};
-use crate::api::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
+use crate::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
 use crate::machine::Steps;
 
 const CALL: u8 = 1;

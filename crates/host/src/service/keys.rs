@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::envelope::{Key, OTHER_COMMAND, REPEATED};
-use crate::api::error::MAX_KEY_BYTES;
+use crate::error::MAX_KEY_BYTES;
 
 /// The memory that is counted for a key in addition to its bytes.
 const KEY_BYTES: u64 = 200;

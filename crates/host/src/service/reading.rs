@@ -17,8 +17,8 @@ use super::depth::{Survey, survey};
 use super::format::{decode, decode_and_compare, encode};
 use super::structure::{Change, Difference, has_all_values};
 use super::value::Value;
-use crate::api::notice::LostValue;
 use crate::machine::Steps;
+use crate::status::notice::LostValue;
 
 /// With more missing fields than this, an unknown field counts as renamed without a test. Further changed names count as lost.
 const MAX_PROBES: usize = 32;

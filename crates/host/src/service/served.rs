@@ -19,12 +19,12 @@ use super::keys::{Digest, Keys};
 use super::snapshot::{self, Header, Lazy, Remarks};
 use super::value::{Value, hash_of};
 use super::{Context, Service, equality, format, milliseconds_of, reading, time_of};
-use crate::api::error::MAX_WRITE_BYTES;
-use crate::api::notice::LostValue;
+use crate::error::MAX_WRITE_BYTES;
 use crate::machine::{
     Agenda, CheckKind, Command, Flaw, HasKey, Inspection, Losses, Machine, Mismatch, NeedsVersion,
     Rules, Stamp, Steps,
 };
+use crate::status::notice::LostValue;
 
 /// A [`Service`] as a state machine. [`HostBuilder::serve`](crate::HostBuilder::serve) creates it for you.
 ///

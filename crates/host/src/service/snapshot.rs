@@ -15,7 +15,7 @@ use super::reading::Reading;
 use super::value::Value;
 use super::{Service, equality, format};
 use crate::machine::{Flaw, Inspection, Spool, Steps};
-use crate::storage::snapshots::LARGE_BYTES;
+use crate::snapshots::LARGE_BYTES;
 
 /// A larger state is dropped before its encoding is decoded, so it is not compared with the result.
 const MAX_COMPARED_BYTES: usize = LARGE_BYTES as usize;

@@ -4,7 +4,7 @@
 
 use almadia::{Entries, EntriesRequest, LogIndex, Purpose, StorageError};
 
-use super::log::{Files, GroupLog};
+use crate::log::{Files, GroupLog};
 
 /// The node searches the whole range in one call. It cannot campaign while more unapplied entries than this, in bytes, are not in memory.
 const SCAN_BYTES: u64 = 16 << 20;
@@ -101,7 +101,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::storage::log::{Batch, Directory, GroupId, Log, Options};
+    use crate::log::{Batch, Directory, GroupId, Log, Options};
 
     #[test]
     fn entries_that_were_replaced_during_their_fetch_are_read_again() {

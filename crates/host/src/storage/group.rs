@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 
 use super::fetches::Fetches;
-use super::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
+use crate::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
 
 /// The key under which the log stores the last snapshot of a group. In addition to the entries, the log can store a few such
 /// values for each group.

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::group::HOLD;
-use super::log::{Batch, Files, GroupId, GroupLog};
 use super::reach::Reach;
+use crate::log::{Batch, Files, GroupId, GroupLog};
 
 /// What a recovery has decided about a replica. The replica may have been closed at that time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -8,12 +8,12 @@ use rand::{Rng, SeedableRng};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::files::AnyFiles;
-use super::log::{Batch, GroupId, GroupLog, Log, LogError};
-use super::snapshots::Snapshots;
-use crate::api::error::OpenError;
-use crate::api::settings::Settings;
+use crate::error::OpenError;
+use crate::files::AnyFiles;
+use crate::log::{Batch, GroupId, GroupLog, Log, LogError};
 use crate::membership::{Features, Fence, Identity, ReplicaId, Start, Starts};
+use crate::settings::Settings;
+use crate::snapshots::Snapshots;
 
 /// The group id under which the log contains the data that the host stores about itself. No Raft group has this id.
 const HOST: GroupId = GroupId(0);

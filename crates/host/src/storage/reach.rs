@@ -25,7 +25,7 @@ use almadia::{
 use serde::{Deserialize, Serialize};
 
 use super::group::write;
-use super::log::{Batch, Files, GroupId, GroupLog};
+use crate::log::{Batch, Files, GroupId, GroupLog};
 
 /// The maximum size of the log entries that are read at once, in bytes.
 const ENTRIES_BYTES: u64 = 16 << 20;

@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::files::AnyFiles;
-use super::log::{Batch, Cleaning, Log, LogError, Need};
-use super::snapshots::Snapshots;
+use crate::files::AnyFiles;
+use crate::log::{Batch, Cleaning, Log, LogError, Need};
+use crate::snapshots::Snapshots;
 
 /// A write takes the next waiting batch only while it is smaller than this, in bytes.
 const MAX_WRITE_BYTES: u64 = 16 << 20;

@@ -14,7 +14,7 @@ use super::net::Link;
 use super::wire::{Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_frame};
 use super::{Report, Role, Transport};
 use crate::membership::{ClusterId, Features, Member, ReplicaId, Start, Verdict};
-use crate::node::tuning::{
+use crate::tuning::{
     CONFIRM_INTERVAL, INBOUND_SILENCE_TIMEOUT, MAX_CALLERS, SILENCE_TIMEOUT,
     UNTESTED_SILENCE_TIMEOUT,
 };

@@ -12,7 +12,7 @@ use super::net::Link;
 use super::wire::{MAX_FRAME_BYTES, Purpose, read_frame, write_frame};
 use super::{Report, Role, Transport};
 use crate::membership::{Features, Member, Members, ReplicaId};
-use crate::node::tuning::{CONFIRM_INTERVAL, REPLY_TIMEOUT};
+use crate::tuning::{CONFIRM_INTERVAL, REPLY_TIMEOUT};
 
 /// Why a request has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,10 +13,10 @@ use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, write_frame};
 use super::{Done, Job, job};
-use crate::node::tuning::TRANSFER_PROGRESS_TIMEOUT;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::{GroupId, GroupLog};
+use crate::files::AnyFiles;
+use crate::log::{GroupId, GroupLog};
 use crate::storage::{Reach, is_placed, later_entries, reaches};
+use crate::tuning::TRANSFER_PROGRESS_TIMEOUT;
 
 type Frames = Box<dyn Iterator<Item = Result<Frame, StorageError>> + Send>;
 

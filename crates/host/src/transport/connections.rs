@@ -11,9 +11,9 @@ use bytes::{Bytes, BytesMut};
 use super::names::Names;
 use super::net::{ConnectionId, Link, NetEffect, NetEvent};
 use super::wire::{Answer, Hello, MAX_HELLO_BYTES, read_frame, write_json};
-use crate::api::problem::Problem;
-use crate::api::settings::Limits;
-use crate::node::tuning::{CONNECT_TIMEOUT, INCOMING, PROBLEM_TIME, RECEIPT_BYTES};
+use crate::settings::Limits;
+use crate::status::problem::Problem;
+use crate::tuning::{CONNECT_TIMEOUT, INCOMING, PROBLEM_TIME, RECEIPT_BYTES};
 
 /// Something that has happened on a link.
 pub(super) enum Notice {

@@ -8,7 +8,7 @@ use super::net::Link;
 use super::wire::{Answer, Hello, Purpose, VERSION};
 use super::{Report, Role, Transport};
 use crate::membership::{ClusterId, Features, ReplicaId};
-use crate::node::tuning::MAX_OTHERS;
+use crate::tuning::MAX_OTHERS;
 
 impl Transport {
     fn hello(&self, purpose: Purpose) -> Hello {

@@ -14,12 +14,12 @@ use bytes::BytesMut;
 use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, MAX_FRAME_BYTES};
+use crate::log::GroupId;
 use crate::membership::Features;
-use crate::node::tuning::{
+use crate::tuning::{
     CONFIRM_TIMEOUT, IDLE_TIMEOUT, MAX_BACKOFF, MAX_CONTROL_BYTES, MIN_BACKOFF, PING_INTERVAL,
     SILENCE_TIMEOUT, UNCONFIRMED_LIFETIME,
 };
-use crate::storage::log::GroupId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

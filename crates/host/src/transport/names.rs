@@ -7,7 +7,7 @@ use core::net::SocketAddr;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::node::tuning::LOOKUP_INTERVAL;
+use crate::tuning::LOOKUP_INTERVAL;
 
 #[derive(Default)]
 pub(super) struct Names(BTreeMap<String, Name>);

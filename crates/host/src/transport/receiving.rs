@@ -15,12 +15,12 @@ use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame, snapshot_id};
 use super::{Done, Job, job};
-use crate::api::status::SnapshotTransfer;
+use crate::files::AnyFiles;
+use crate::log::GroupId;
 use crate::membership::Features;
-use crate::node::tuning::{CONFIRM_INTERVAL, KEEP_PARTIAL_TIME, TRANSFER_PROGRESS_TIMEOUT};
-use crate::storage::files::AnyFiles;
-use crate::storage::log::GroupId;
-use crate::storage::snapshots::{Partial, Snapshots, damaged};
+use crate::snapshots::{Partial, Snapshots, damaged};
+use crate::status::SnapshotTransfer;
+use crate::tuning::{CONFIRM_INTERVAL, KEEP_PARTIAL_TIME, TRANSFER_PROGRESS_TIMEOUT};
 
 /// Identifies the content of a snapshot. Two replicas can write different bytes for the same state.
 #[derive(Clone, Copy, PartialEq)]

@@ -15,12 +15,12 @@ use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, snapshot_id};
 use super::{Done, Job, job};
-use crate::api::status::SnapshotTransfer;
+use crate::files::{AnyFile, AnyFiles, File};
+use crate::log::GroupId;
 use crate::membership::{Features, ReplicaKey, host_node};
-use crate::node::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIMEOUT};
-use crate::storage::files::{AnyFile, AnyFiles, File};
-use crate::storage::log::GroupId;
-use crate::storage::snapshots::{Snapshots, damaged};
+use crate::snapshots::{Snapshots, damaged};
+use crate::status::SnapshotTransfer;
+use crate::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIMEOUT};
 
 /// A snapshot that has to be sent.
 pub(super) struct Offer {

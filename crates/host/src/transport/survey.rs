@@ -7,7 +7,7 @@ use super::connections::{Connections, Notice};
 use super::net::{Link, NetEffect, NetEvent};
 use super::wire::{Answer, Hello, Purpose, VERSION};
 use crate::membership::{Features, Greeting, ReplicaId, Start};
-use crate::node::tuning::GREETING_INTERVAL;
+use crate::tuning::GREETING_INTERVAL;
 
 /// Asks each address at least once, and again until a given time has passed.
 pub(crate) struct Survey {

@@ -7,8 +7,8 @@ use super::wire::{Frame, Sign};
 use super::{Report, Transport};
 use crate::log::GroupId;
 use crate::membership::{ClusterId, Features, Fence, Member, Members};
-use crate::node::tuning::MAX_TRANSPORT_TICK;
 use crate::testing::directory;
+use crate::tuning::MAX_TRANSPORT_TICK;
 
 /// Two transports, and the connections between them.
 struct Pair {

@@ -14,10 +14,10 @@ use almadia_proto::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use crate::log::GroupId;
 use crate::membership::{
     ClusterId, Features, Fence, Greeting, Member, ReplicaId, Start, host_node,
 };
-use crate::storage::log::GroupId;
 
 /// The version of the message format. Two hosts can exchange messages only if they have the same version.
 pub(crate) const VERSION: u32 = 1;

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::membership::{ClusterId, Greeting, Identity, Member, Plan, ReplicaId};
-use crate::node::tuning::GREETING_TICKS;
+use crate::tuning::GREETING_TICKS;
 
 /// The next step of a host: see [`Formation::decide`].
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,15 +7,15 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::{PlacedGroups, withdrawal};
-use crate::api::error::{ReadError, WriteError};
-use crate::api::problem::Obstacle;
+use crate::error::{ReadError, WriteError};
+use crate::files::AnyFiles;
 use crate::group::{Group, Groups, LifeCycle, RunningGroup};
+use crate::log::GroupId;
 use crate::machine::Delivery;
 use crate::machine::Waiter;
 use crate::membership::{CATALOG, FIRST_GROUP, NamesChange, RoleChange, Wanted};
-use crate::node::tuning::{BLIND_TICKS, ELECTION_TICKS, NEEDED_PERIODS};
-use crate::storage::files::AnyFiles;
-use crate::storage::log::GroupId;
+use crate::status::problem::Obstacle;
+use crate::tuning::{BLIND_TICKS, ELECTION_TICKS, NEEDED_PERIODS};
 
 /// A call whose change is in the list of wanted members.
 pub(super) struct MemberCall {

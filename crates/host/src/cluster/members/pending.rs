@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::NodeId;
 
 use super::{MemberChanges, PlacedGroups};
-use crate::api::problem::Obstacle;
-use crate::api::status::PendingChange;
 use crate::cluster::health::Neighbors;
+use crate::files::AnyFiles;
 use crate::group::{Group, Groups, LifeCycle};
+use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, Wanted};
+use crate::status::PendingChange;
+use crate::status::problem::Obstacle;
 use crate::storage::Storage;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::GroupId;
 
 fn pending(name: &str, is_addition: bool, obstacle: Obstacle) -> PendingChange {
     PendingChange {

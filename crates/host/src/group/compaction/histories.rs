@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use super::Compaction;
-use crate::api::notice::Notice;
-use crate::api::problem::Problem;
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
+use crate::log::GroupId;
 use crate::machine::{Leave, Purpose};
-use crate::node::tuning::{ELECTION_TICKS, KEPT_LOGS, MAX_GROUP_PROBLEMS};
-use crate::storage::log::GroupId;
+use crate::status::notice::Notice;
+use crate::status::problem::Problem;
+use crate::tuning::{ELECTION_TICKS, KEPT_LOGS, MAX_GROUP_PROBLEMS};
 
 #[derive(Default)]
 pub(super) struct Histories {

@@ -13,15 +13,15 @@ use super::{Compaction, CompactionDone};
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
 use crate::jobs::TypedJob;
+use crate::log::GroupId;
 use crate::machine::Purpose;
 use crate::membership::host_node;
-use crate::node::tuning::{
+use crate::storage::Storage;
+use crate::transport::{Frame, Transport};
+use crate::tuning::{
     BRAKE_TICKS, LARGE_TRIAL_FACTOR, LOG_GROWTH, MAX_SAVE_WAIT_TICKS, SAVE_RANK_TICKS,
     SAVING_TICKS, SPACE_TICKS,
 };
-use crate::storage::Storage;
-use crate::storage::log::GroupId;
-use crate::transport::{Frame, Transport};
 
 #[derive(Clone, Copy, Default)]
 struct Size {

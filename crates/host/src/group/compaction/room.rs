@@ -9,10 +9,10 @@ use super::Compaction;
 use crate::group::groups::Groups;
 use crate::group::raft::write_bytes;
 use crate::group::running::RunningGroup;
+use crate::log::GroupId;
 use crate::membership::CATALOG;
-use crate::node::tuning::{ELECTION_TICKS, GROUP_BYTES};
 use crate::storage::Storage;
-use crate::storage::log::GroupId;
+use crate::tuning::{ELECTION_TICKS, GROUP_BYTES};
 
 #[derive(Default)]
 pub(super) struct Room {

@@ -13,17 +13,17 @@ use almadia::LogId;
 use metrics::counter;
 
 use super::{Compaction, CompactionDone};
-use crate::api::error::replica::ReplicaError;
-use crate::api::problem::Operation;
+use crate::error::replica::ReplicaError;
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
 use crate::group::watchdog::Watchdog;
 use crate::jobs::{Queue, TypedJob};
+use crate::log::GroupId;
 use crate::machine::{Applier, Flaw, Inspection, Pace, Purpose, Saved, Saving, pause_after};
 use crate::membership::ReplicaKey;
-use crate::node::tuning::{MAX_HANGING_SAVES, MAX_SAVES, STUCK_TICKS};
-use crate::storage::log::GroupId;
+use crate::status::problem::Operation;
 use crate::storage::{Replacement, Storage, Written};
+use crate::tuning::{MAX_HANGING_SAVES, MAX_SAVES, STUCK_TICKS};
 
 struct Save {
     applier: Arc<Applier>,

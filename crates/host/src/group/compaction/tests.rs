@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
 use super::Compaction;
-use crate::node::tuning::STUCK_TICKS;
-use crate::storage::log::{GroupId, Need};
+use crate::log::{GroupId, Need};
 use crate::testing::{Parts, Probe, run};
+use crate::tuning::STUCK_TICKS;
 use crate::{Operation, Problem};
 
 const IDS: [GroupId; 2] = [GroupId(2), GroupId(3)];

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Compaction, CompactionDone};
-use crate::api::problem::{Operation, Problem};
 use crate::group::groups::Groups;
 use crate::jobs::{Queue, TypedJob};
+use crate::log::GroupId;
 use crate::machine::{Flaw, Purpose, Trial};
 use crate::membership::ReplicaKey;
-use crate::node::tuning::{
+use crate::status::problem::{Operation, Problem};
+use crate::storage::Storage;
+use crate::tuning::{
     BUSY_ENTRIES, BUSY_TRIAL_PAUSE_FACTOR, HANGING_TICKS, LOST_TRIAL_TICKS, MAX_GROUP_PROBLEMS,
     MAX_TRIALS, TRIAL_PAUSE_FACTOR, TRIAL_TICKS,
 };
-use crate::storage::Storage;
-use crate::storage::log::GroupId;
 
 #[derive(Default)]
 pub(super) struct Trials {

@@ -14,12 +14,12 @@ use metrics::counter;
 use super::{GroupDone, Groups};
 use crate::group::running::RunningGroup;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::log::GroupId;
 use crate::machine::{Applied, Applier, CheckKind, MachineReport, Summary, Task};
 use crate::membership::ReplicaKey;
-use crate::node::tuning::APPLY_PERIOD;
 use crate::storage::Storage;
-use crate::storage::log::GroupId;
 use crate::transport::Transport;
+use crate::tuning::APPLY_PERIOD;
 
 #[derive(Default)]
 pub(super) struct Collected {

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use almadia::NodeId;
 
 use super::{GroupDone, Groups, current};
-use crate::api::problem::Problem;
-use crate::api::settings::{Divergence, Settings};
 use crate::group::running::{Activity, Line, Pause};
 use crate::jobs::TypedJob;
+use crate::log::GroupId;
 use crate::machine::{CheckKind, Items, Summary};
 use crate::membership::{FIRST_GROUP, Liveness, ReplicaKey};
 use crate::service::{Checks, KindVersion, Moment};
-use crate::storage::log::GroupId;
+use crate::settings::{Divergence, Settings};
+use crate::status::problem::Problem;
 use crate::storage::{Storage, Written, read_version, write_diverged, write_version};
 use crate::transport::{Frame, Transport};
 

@@ -7,11 +7,11 @@ use std::mem;
 use almadia::{Entries, EntriesRequest, StorageError};
 
 use super::{GroupDone, Groups};
+use crate::files::AnyFiles;
 use crate::group::running::RunningGroup;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::log::GroupLog;
 use crate::membership::ReplicaKey;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::GroupLog;
 use crate::storage::{Storage, is_temporary};
 
 #[derive(Default)]

@@ -8,8 +8,8 @@ use metrics::counter;
 
 use super::{Groups, current};
 use crate::group::running::{Activity, RunningGroup};
+use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, Liveness, ReplicaKey};
-use crate::storage::log::GroupId;
 use crate::storage::{Storage, Written};
 use crate::transport::{Frame, SendError, Sign, Transferred, Transport, in_parts};
 

@@ -8,8 +8,8 @@ use almadia::NodeId;
 
 use super::{Groups, current};
 use crate::group::running::{Line, RunningGroup};
+use crate::log::GroupId;
 use crate::membership::Liveness;
-use crate::storage::log::GroupId;
 use crate::transport::{Frame, Lull, Sign, Transport};
 
 impl Groups {

@@ -8,13 +8,13 @@ use almadia::{Membership, NodeId};
 use metrics::{counter, gauge};
 
 use super::Groups;
-use crate::api::problem::Problem;
-use crate::api::status::State;
-use crate::api::status::published::{self, Leader};
 use crate::group::running::RunningGroup;
+use crate::log::GroupId;
 use crate::membership::FIRST_GROUP;
-use crate::node::tuning::ADVICE_TICKS;
-use crate::storage::log::GroupId;
+use crate::status::State;
+use crate::status::problem::Problem;
+use crate::status::published::{self, Leader};
+use crate::tuning::ADVICE_TICKS;
 
 /// The number of groups that this host leads, and the number of their entries that each member lacks.
 #[derive(Clone)]

@@ -8,13 +8,13 @@ use super::timetable::{Conditions, Timetable};
 use super::turns::Load;
 use crate::group::raft::Group;
 use crate::group::running::{Activity, Line, RunningGroup};
+use crate::log::GroupId;
 use crate::machine::Purpose;
 use crate::membership::{Features, Liveness};
-use crate::node::tuning::DECLINE_TICKS;
 use crate::service::Moment;
 use crate::storage::Storage;
-use crate::storage::log::GroupId;
 use crate::transport::{Frame, Lull, Transport};
+use crate::tuning::DECLINE_TICKS;
 
 /// While many groups are awake, each one updates its status only once in this number of ticks.
 const CROWDED_STATUS_TICKS: u64 = 4;

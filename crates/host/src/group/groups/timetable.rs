@@ -11,9 +11,9 @@ use almadia::{Membership, NodeId};
 
 use super::turns::{Load, Turns};
 use crate::group::running::{Activity, Line, Rest, RunningGroup};
+use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, Liveness, host_node};
 use crate::service::Checks;
-use crate::storage::log::GroupId;
 use crate::transport::Lull;
 
 #[derive(Default)]

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
 use crate::group::running::{Line, SPARE_TICKS};
-use crate::node::tuning::{TURN_TICKS, WOKEN_TICKS};
-use crate::storage::log::GroupId;
+use crate::log::GroupId;
+use crate::tuning::{TURN_TICKS, WOKEN_TICKS};
 
 /// On a host that keeps up, most groups sleep again within this number of ticks after the start of their turn.
 const LINGERING_TICKS: usize = SPARE_TICKS as usize + WOKEN_TICKS as usize + 2;

@@ -3,8 +3,8 @@
 //! With thousands of groups, a write spends most of its time waiting for memory, line by line. The processor can load many lines at once.
 
 use super::Groups;
+use crate::log::GroupId;
 use crate::small::prefetch;
-use crate::storage::log::GroupId;
 
 impl Groups {
     /// Loads the fields of a group.

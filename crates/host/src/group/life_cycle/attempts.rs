@@ -15,20 +15,20 @@ use tokio::sync::Semaphore;
 use tokio::sync::oneshot::{self, Sender};
 
 use super::{LifeCycle, LifeDone, LifeEvent};
-use crate::api::error::OpenError;
-use crate::api::settings::Divergence;
-use crate::api::status::State;
-use crate::api::status::published::GroupStatus;
+use crate::error::OpenError;
 use crate::group::groups::Groups;
 use crate::group::opener::{OpenResult, Opener};
 use crate::jobs::{Queue, TypedJob, reply};
+use crate::log::GroupId;
 use crate::machine::{
     AnyReplica, Beginning, GroupFile, Opening, Origin, Owner, Waiter, first_voters,
 };
 use crate::membership::{FIRST_GROUP, Members, Plan, ReplicaKey};
-use crate::node::tuning::{HANGING_TICKS, HEAVY_OPENING, MAX_HANGING_CALLS};
-use crate::storage::log::GroupId;
+use crate::settings::Divergence;
+use crate::status::State;
+use crate::status::published::GroupStatus;
 use crate::storage::{Random, Storage, Written, has_state, read_first_voters, write_first_voters};
+use crate::tuning::{HANGING_TICKS, HEAVY_OPENING, MAX_HANGING_CALLS};
 
 /// The key, the status and the room for writes of a group that was opened.
 pub(crate) type Opened = (ReplicaKey, Arc<Mutex<GroupStatus>>, Arc<Semaphore>);

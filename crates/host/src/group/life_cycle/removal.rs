@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use super::{LifeCycle, LifeDone, LifeEvent};
 use crate::jobs::{TypedJob, reply};
+use crate::log::GroupId;
 use crate::machine::Waiter;
-use crate::node::tuning::{LOADING_TICKS, MAX_HANGING_CALLS, REMOVAL_TICKS};
 use crate::storage::Storage;
-use crate::storage::log::GroupId;
 use crate::transport::Transport;
+use crate::tuning::{LOADING_TICKS, MAX_HANGING_CALLS, REMOVAL_TICKS};
 
 /// Removes the data that the state machine of a placed replica keeps by itself.
 pub(crate) type RemoveData = Box<dyn FnOnce() -> io::Result<()> + Send>;

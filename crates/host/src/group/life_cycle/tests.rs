@@ -3,8 +3,8 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
+use crate::log::GroupId;
 use crate::machine::GroupNews;
-use crate::storage::log::GroupId;
 use crate::testing::{Parts, Probe};
 use crate::{OpenError, Problem, State};
 

@@ -5,7 +5,7 @@
 use almadia::{LogId, LogIndex, NodeId, Purpose, Snapshot, Storage, StorageError};
 
 use super::Group;
-use crate::storage::log::{Batch, Files};
+use crate::log::{Batch, Files};
 use crate::storage::{write_durable, write_on_disk, write_snapshot};
 
 impl<F: Files> Group<F> {
@@ -160,9 +160,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::log::{Directory, GroupId, Log, Options};
     use crate::machine::Origin;
     use crate::storage::GroupStorage;
-    use crate::storage::log::{Directory, GroupId, Log, Options};
 
     #[test]
     fn a_repeated_position_is_not_written_again() {

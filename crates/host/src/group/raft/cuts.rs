@@ -3,8 +3,8 @@
 use almadia::NodeId;
 
 use super::Group;
+use crate::log::Files;
 use crate::membership::Liveness;
-use crate::storage::log::Files;
 
 impl<F: Files> Group<F> {
     /// Returns the number of the replicas that stay, and that `leader` could not reach.

@@ -3,7 +3,7 @@
 use almadia::{Entries, EntriesRequest, Purpose, RoleKind};
 
 use super::Group;
-use crate::storage::log::Files;
+use crate::log::Files;
 
 impl<F: Files> Group<F> {
     /// From now on, the Raft node does not read from the disk itself.

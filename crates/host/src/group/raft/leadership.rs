@@ -7,9 +7,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use almadia::{CampaignError, LogIndex, NodeId, Progress, RoleKind};
 
 use super::Group;
+use crate::log::Files;
 use crate::membership::Liveness;
-use crate::node::tuning::{MOMENT, UNFIT_TICKS};
-use crate::storage::log::Files;
+use crate::tuning::{MOMENT, UNFIT_TICKS};
 
 impl<F: Files> Group<F> {
     /// Starts an election immediately. Does nothing if this node must not become the leader now, for example because it is not a

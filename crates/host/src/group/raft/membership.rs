@@ -7,11 +7,11 @@ use std::sync::Arc;
 use almadia::{MemberChange, NodeId, Progress, RoleKind};
 
 use super::Group;
+use crate::log::Files;
 use crate::membership::{
     Goal, Member, Members, Mover, NO_ROLES, ReplicaId, Roles, Step, Wanted, known_host, naming,
 };
-use crate::node::tuning::MOMENT;
-use crate::storage::log::Files;
+use crate::tuning::MOMENT;
 
 impl<F: Files> Group<F> {
     /// Replaces the wanted members of the cluster and the names of its replicas.

@@ -9,12 +9,12 @@ use almadia::{LogId, NodeId, RoleKind};
 use bytes::Bytes;
 
 use super::Group;
+use crate::log::Files;
 use crate::machine::LogCommand;
 use crate::membership::{
     Directed, Directive, Goal, Liveness, Split, SplitStage, Step, Target, host_node,
 };
-use crate::node::tuning::TRANSFER_TICKS;
-use crate::storage::log::Files;
+use crate::tuning::TRANSFER_TICKS;
 
 #[derive(Debug, Default)]
 pub(super) struct Placed {

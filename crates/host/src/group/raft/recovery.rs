@@ -6,8 +6,8 @@
 use almadia::{AppendEntries, Body, ChangeError, Halted, LogId, LogIndex, Message, NodeId, Term};
 
 use super::Group;
+use crate::log::Files;
 use crate::membership::{ROUTE, Reset, era_of, host_of, replica_id};
-use crate::storage::log::Files;
 
 impl<F: Files> Group<F> {
     /// Returns the term of the last recovery that this replica knows, or 0.

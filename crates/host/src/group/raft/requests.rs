@@ -10,12 +10,12 @@ use bytes::Bytes;
 
 use super::Group;
 use crate::group::pipeline::Work;
+use crate::log::{Files, GroupId};
 use crate::machine::{Decoded, LogCommand, RequestId, Stamp, is_routed, is_thaw, is_write};
 use crate::membership::{ClusterChange, NamesChange};
-use crate::node::tuning::MAX_FORWARDED_BYTES;
 use crate::small::grow_queue;
 use crate::storage::GroupStorage;
-use crate::storage::log::{Files, GroupId};
+use crate::tuning::MAX_FORWARDED_BYTES;
 
 /// Writes of callers on other hosts that the leader has not appended yet.
 #[derive(Debug, Default)]

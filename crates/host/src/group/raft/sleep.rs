@@ -11,13 +11,13 @@ use almadia::{Body, Heartbeat, LogId, Message, NodeId, RoleKind, Token};
 use bytes::BytesMut;
 
 use super::Group;
+use crate::log::Files;
 use crate::membership::Liveness;
-use crate::node::tuning::{
+use crate::small::prefetch;
+use crate::transport::Lull;
+use crate::tuning::{
     ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, MOMENT, OVERTAKEN_TICKS, PRECEDENCE, SEARCH_TICKS,
 };
-use crate::small::prefetch;
-use crate::storage::log::Files;
-use crate::transport::Lull;
 
 /// Whether a replica knows what the other replicas do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@
 use almadia::{LogIndex, NodeId, RoleKind};
 
 use super::Group;
-use crate::node::tuning::ELECTION_TICKS;
-use crate::storage::log::Files;
+use crate::log::Files;
+use crate::tuning::ELECTION_TICKS;
 
 /// The leader steps down after this number of ticks, in which at least one transfer has failed.
 const STALL_TICKS: u64 = 2 * ELECTION_TICKS;

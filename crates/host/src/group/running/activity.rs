@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::RunningGroup;
 use crate::membership::Liveness;
-use crate::node::tuning::WOKEN_TICKS;
 use crate::service::Checks;
+use crate::tuning::WOKEN_TICKS;
 
 /// The number of ticks that a group can do without after its sleep.
 pub(crate) const SPARE_TICKS: u8 = 3;

@@ -6,9 +6,9 @@
 use almadia::{LogIndex, NodeId};
 
 use super::RunningGroup;
-use crate::api::settings::Settings;
-use crate::api::status::SnapshotTransfer;
-use crate::node::tuning::RETENTION_TICKS;
+use crate::settings::Settings;
+use crate::status::SnapshotTransfer;
+use crate::tuning::RETENTION_TICKS;
 
 pub(super) struct Retention {
     /// The replica needs all entries after this index.

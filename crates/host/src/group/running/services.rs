@@ -9,16 +9,16 @@ use bytes::{Buf, Bytes};
 use tokio::sync::oneshot::Sender;
 
 use super::RunningGroup;
-use crate::api::error::{ReadError, WriteError};
-use crate::api::problem::Problem;
-use crate::api::settings::{Divergence, Settings};
-use crate::api::status::Verification;
+use crate::error::{ReadError, WriteError};
 use crate::group::watchdog::Watchdog;
 use crate::jobs::reply;
 use crate::machine::{CheckKind, Inspection, Items, Lacks, Stamp};
 use crate::membership::Liveness;
-use crate::node::tuning::MAX_TIMERS;
 use crate::service::{Checks, Clocks, Condition, Due, Likeness, Moment, Progress};
+use crate::settings::{Divergence, Settings};
+use crate::status::Verification;
+use crate::status::problem::Problem;
+use crate::tuning::MAX_TIMERS;
 
 /// The reason why a replica applies nothing any more. It still stores entries, and votes.
 pub(crate) enum Pause {

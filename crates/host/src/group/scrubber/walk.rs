@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use almadia::LogId;
 
+use crate::files::{AnyFiles, File, Files};
+use crate::log::{END_FILE, FileCheck, FileId, GroupId, GroupLog};
 use crate::machine::GroupFile;
 use crate::machine::state::check_identity;
 use crate::membership::FIRST_GROUP;
-use crate::node::tuning::{SCRUB_ATTEMPTS, SCRUB_FILES, SCRUB_GROUPS, SCRUB_HEAD_BYTES};
-use crate::storage::files::{AnyFiles, File, Files};
-use crate::storage::log::{END_FILE, FileCheck, FileId, GroupId, GroupLog};
-use crate::storage::snapshots::{self, PIECE_BYTES, Snapshots, is_permanent};
+use crate::snapshots::{self, PIECE_BYTES, Snapshots, is_permanent};
 use crate::storage::{Storage, Writer, snapshot_id};
+use crate::tuning::{SCRUB_ATTEMPTS, SCRUB_FILES, SCRUB_GROUPS, SCRUB_HEAD_BYTES};
 
 /// A stored file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,7 +11,7 @@ use almadia_proto::{Decode, Encode};
 use bytes::Bytes;
 
 use super::Replica;
-use crate::api::error::replica::ReplicaError;
+use crate::error::replica::ReplicaError;
 use crate::machine::Machine;
 use crate::machine::state::State;
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use almadia::{ConfState, LogId};
 
 use super::Replica;
-use crate::api::error::replica::ReplicaError;
+use crate::error::replica::ReplicaError;
+use crate::log::GroupId;
 use crate::machine::Machine;
 use crate::machine::group_list::GroupList;
 use crate::membership::{Members, Plan};
-use crate::storage::log::GroupId;
 
 impl<M: Machine> Replica<M> {
     /// Prepares the data from a backup for a new cluster. Removes the members and the list of groups of the old cluster. Keeps

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use almadia::{ConfState, LogId};
 
 use super::Replica;
-use crate::api::error::replica::ReplicaError;
+use crate::error::replica::ReplicaError;
 use crate::machine::Machine;
 use crate::machine::state::State;
 use crate::membership::{Directed, Roles};

@@ -7,7 +7,7 @@ use almadia::Snapshot;
 use almadia_proto::Decode;
 
 use super::Replica;
-use crate::api::error::replica::ReplicaError;
+use crate::error::replica::ReplicaError;
 use crate::machine::Machine;
 use crate::machine::group_file::GroupFile;
 use crate::machine::state::State;
@@ -86,10 +86,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::files::AnyFiles;
+    use crate::log::{Directory, GroupId};
     use crate::machine::{Command, DiskStateMachine, OnDisk, Task};
-    use crate::storage::files::AnyFiles;
-    use crate::storage::log::{Directory, GroupId};
-    use crate::storage::snapshots::Snapshots;
+    use crate::snapshots::Snapshots;
 
     #[derive(Default)]
     struct Stored {
@@ -184,7 +184,7 @@ mod tests {
             "a file is replaced while a position needs it"
         );
         assert!(is_short(&mut replica));
-        crate::storage::files::Files::remove(&files, "groups").unwrap();
+        crate::files::Files::remove(&files, "groups").unwrap();
         assert!(replica.state.delete_group(GroupId(2)));
         assert!(!is_short(&mut replica));
     }

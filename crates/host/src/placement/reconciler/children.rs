@@ -10,13 +10,13 @@
 
 use super::{Local, Reconciler, Stage};
 use crate::group::{Groups, RunningGroup};
+use crate::log::GroupId;
 use crate::membership::RESERVED;
-use crate::node::tuning::{ELECTION_TICKS, SPLIT_TICKS};
 use crate::placement::copy::CatalogCopy;
 use crate::placement::record::Record;
 use crate::storage::Storage;
-use crate::storage::log::GroupId;
 use crate::transport::Announcement;
+use crate::tuning::{ELECTION_TICKS, SPLIT_TICKS};
 
 /// The snapshots that a replica has refused since it has last had all its children.
 #[derive(Clone, Copy)]

@@ -2,13 +2,13 @@
 
 use super::{Local, Reconciler, Stage};
 use crate::group::{Groups, LifeCycle, RunningGroup};
+use crate::log::GroupId;
 use crate::membership::RESERVED;
-use crate::node::tuning::{HANGING_TICKS, LOADING_TICKS, STEADY_TICKS};
 use crate::placement::catalog::GroupChange;
 use crate::placement::copy::CatalogCopy;
 use crate::placement::record::Record;
 use crate::placement::relay::{Relay, Ticket};
-use crate::storage::log::GroupId;
+use crate::tuning::{HANGING_TICKS, LOADING_TICKS, STEADY_TICKS};
 
 /// Returns the number of ticks after which a replica is replaced whose opening or removal shows no progress.
 fn patience(local: &Local<'_>) -> u64 {

@@ -9,17 +9,17 @@ use tokio::sync::oneshot::{self, Receiver, Sender};
 
 use super::children::may_copy;
 use super::{Local, Reconciler, Stage};
-use crate::api::error::OpenError;
-use crate::api::error::replica::ReplicaError;
+use crate::error::OpenError;
+use crate::error::replica::ReplicaError;
 use crate::group::{OpenRequest, Opened};
 use crate::jobs::reply;
+use crate::log::GroupId;
 use crate::machine::{Backup, Beginning, Create, PlacedBeginning};
 use crate::membership::{Split, SplitStage};
 use crate::placement::GroupInfo;
 use crate::placement::catalog::GroupChange;
 use crate::placement::error::PlacementError;
 use crate::placement::record::{Record, Seed};
-use crate::storage::log::GroupId;
 
 pub(super) struct Attempt {
     result: Receiver<Result<Opened, OpenError>>,

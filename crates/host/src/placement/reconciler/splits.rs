@@ -13,11 +13,11 @@
 
 use super::{Local, Reconciler, Stage};
 use crate::group::Groups;
+use crate::log::GroupId;
 use crate::membership::{Directive, Split, SplitStage};
-use crate::node::tuning::{LOADING_TICKS, SPLIT_TICKS};
 use crate::placement::catalog::GroupChange;
 use crate::placement::record::{Record, Seed, hosts_of};
-use crate::storage::log::GroupId;
+use crate::tuning::{LOADING_TICKS, SPLIT_TICKS};
 
 /// Lets a group begin that has its first state from a backup or from its parent.
 fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut Local<'_>) {

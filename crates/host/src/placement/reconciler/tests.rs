@@ -7,12 +7,12 @@ use tempfile::TempDir;
 
 use super::{Local, Reconciler};
 use crate::group::LifeEvent;
+use crate::log::GroupId;
 use crate::membership::{Directed, Split, SplitStage, next_era, replica_id};
 use crate::placement::catalog::{Change, GroupChange, Roster};
 use crate::placement::copy::{Author, CatalogCopy};
 use crate::placement::record::{Continuation, Description};
 use crate::placement::{Amendment, Orphan};
-use crate::storage::log::GroupId;
 use crate::storage::{PLACED, Written};
 use crate::testing::{Parts, Probe};
 use crate::{Policy, Problem};

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 
 use super::{Reconciler, Stage};
-use crate::api::notice::Notice;
 use crate::group::Groups;
-use crate::node::tuning::PLAN_TICKS;
+use crate::log::GroupId;
 use crate::placement::catalog::Program;
 use crate::placement::copy::CatalogCopy;
 use crate::service::KindVersion;
-use crate::storage::log::GroupId;
+use crate::status::notice::Notice;
 use crate::storage::{Storage, read_version};
+use crate::tuning::PLAN_TICKS;
 
 /// What the replicas of one kind on this host show.
 #[derive(Clone, Copy, Default)]

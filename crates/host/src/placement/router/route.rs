@@ -10,16 +10,16 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::api::error::WriteError;
+use crate::error::WriteError;
 use crate::group::Writes;
 use crate::jobs::reply;
 use crate::machine::{Caller, LogCommand, answer};
 use crate::membership::host_of;
-use crate::node::tuning::{
-    ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWAL_TICKS, ROUTE_WINDOW,
-};
 use crate::placement::relay::{Question, Relay, Ticket};
 use crate::placement::request::Asker;
+use crate::tuning::{
+    ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWAL_TICKS, ROUTE_WINDOW,
+};
 
 /// A leader that answers fewer sleeping groups than this in a tick is probably not only busy.
 const SLOWEST_RATE: u64 = 64;

@@ -6,12 +6,12 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::watches::Asked;
-use crate::api::error::WriteError;
-use crate::api::status::Verification;
+use crate::error::WriteError;
 use crate::group::{Groups, RunningGroup};
+use crate::log::GroupId;
 use crate::placement::machine::{decode, encode};
 use crate::placement::relay::{Outbox, Relay};
-use crate::storage::log::GroupId;
+use crate::status::Verification;
 
 type Verified = Receiver<Result<Verification, WriteError>>;
 

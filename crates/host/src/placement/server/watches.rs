@@ -9,10 +9,10 @@ use std::mem;
 use bytes::Bytes;
 
 use crate::machine::AnyReplica;
-use crate::node::tuning::RENEWAL_TICKS;
 use crate::placement::kinds::Kind;
 use crate::placement::relay::Ticket;
 use crate::service::digest_of;
+use crate::tuning::RENEWAL_TICKS;
 
 /// A host, and its ticket for a question.
 pub(super) type Asked = (u64, Ticket);

@@ -6,11 +6,11 @@ use almadia::{LogId, Term};
 
 use super::{AgentDone, Finding, Surroundings};
 use crate::jobs::{Jobs, TypedJob};
+use crate::log::{Batch, GroupId};
 use crate::membership::{CATALOG, Fence, RESERVED};
-use crate::node::tuning::REQUEST_TICKS;
 use crate::recovery::protocol::{Action, Failure, Outcome, Reply, Step, failed};
-use crate::storage::log::{Batch, GroupId};
 use crate::storage::{Written, write_diverged, write_fence};
+use crate::tuning::REQUEST_TICKS;
 
 pub(super) struct Changing {
     pending: Vec<Step>,

@@ -7,9 +7,9 @@ use almadia::{NodeId, Term};
 
 use super::Surroundings;
 use crate::group::RunningGroup;
-use crate::node::tuning::MAX_WRITE_PAUSE;
+use crate::log::GroupId;
 use crate::recovery::protocol::{Lead, Pausing, Positions, ReplicaPosition};
-use crate::storage::log::GroupId;
+use crate::tuning::MAX_WRITE_PAUSE;
 
 /// The pauses by their tickets. Each has the time at which it ends by itself, and the terms of the groups that this host has led since.
 #[derive(Default)]

@@ -7,24 +7,24 @@ use std::time::Instant;
 
 use almadia::{LogIndex, NodeId};
 
-use crate::api::error::OpenError;
-use crate::api::settings::Settings;
 use crate::clock::Clock;
 use crate::cluster::start::first_replica;
 use crate::cluster::{Conversation, Network};
+use crate::error::OpenError;
+use crate::files::AnyFiles;
+use crate::log::{Batch, GroupId};
 use crate::machine::{Machine, while_opening};
 use crate::membership::{FIRST_GROUP, Members};
-use crate::node::tuning::MAX_TRANSPORT_TICK;
 use crate::placement::Amendment;
 use crate::recovery::inventory::{Disk, Knowledge, Open};
 use crate::recovery::protocol::{
     Failure, Hosts, Inventory, Outcome, Question, Reply, Request, decode_outcome, encode, failed,
 };
 use crate::recovery::survey::own_member;
-use crate::storage::files::AnyFiles;
-use crate::storage::log::{Batch, GroupId};
+use crate::settings::Settings;
 use crate::storage::{GroupStorage, HostDirectory, read_hold, write_fence};
 use crate::transport::{Link, NetEffect, NetEvent, Report, Transport};
+use crate::tuning::MAX_TRANSPORT_TICK;
 
 pub(super) struct Stopped<'n> {
     settings: Settings,

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use almadia::{Membership, NodeId};
 use litemap::LiteMap;
 
-use crate::api::settings::Settings;
 use crate::membership::known_host;
-use crate::node::tuning::FRESH_STANDING_TICKS;
+use crate::settings::Settings;
+use crate::tuning::FRESH_STANDING_TICKS;
 
 struct Reading {
     /// The milliseconds since 1970.

@@ -10,8 +10,8 @@ use almadia::{Membership, NodeId};
 use super::stream::Offer;
 use super::{Checks, Note};
 use crate::machine::CheckKind;
-use crate::node::tuning::{ELECTION_TICKS, SETTLING_TICKS};
 use crate::small::prefetch;
+use crate::tuning::{ELECTION_TICKS, SETTLING_TICKS};
 
 const RESULTS: usize = CheckKind::Results as usize;
 const PAUSE_TICKS: u64 = 5 * ELECTION_TICKS;

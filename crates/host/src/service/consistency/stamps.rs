@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::versions::Progress;
 use super::{Checks, Clocks, Moment};
 use crate::machine::{Agenda, Stamp};
-use crate::node::tuning::OVERDUE_TICKS;
+use crate::tuning::OVERDUE_TICKS;
 
 /// A command that a leader has to add by itself.
 pub(crate) struct Due {

@@ -11,8 +11,8 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::{Contents, Items};
-use crate::node::tuning::QUESTION_TICKS;
 use crate::small::{grow_map, prefetch};
+use crate::tuning::QUESTION_TICKS;
 
 /// The indexes after the first number, up to the second one.
 pub(super) type Span = (u64, u64);

@@ -5,7 +5,7 @@
 use almadia::{Membership, NodeId};
 
 use super::{Checks, Clocks, Schedule};
-use crate::node::tuning::{ELECTION_TICKS, FRESH_STANDING_TICKS, UNDONE_TICKS};
+use crate::tuning::{ELECTION_TICKS, FRESH_STANDING_TICKS, UNDONE_TICKS};
 
 /// What a host knows about the kind of a placed service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

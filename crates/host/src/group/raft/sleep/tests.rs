@@ -5,9 +5,9 @@ use std::sync::Arc;
 use almadia::{ConfState, Config, LogIndex};
 
 use super::*;
+use crate::log::{Batch, Directory, GroupId, Log, Options};
 use crate::machine::results::Origin;
 use crate::storage::group::GroupStorage;
-use crate::storage::log::{Batch, Directory, GroupId, Log, Options};
 
 fn open(me: NodeId, members: ConfState) -> Group {
     open_as(GroupId(2), me, members)

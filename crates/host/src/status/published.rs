@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
-use crate::api::notice::Notice;
-use crate::api::problem::Problem;
 use crate::membership::{Members, ReplicaId, host_of};
+use crate::status::notice::Notice;
+use crate::status::problem::Problem;
 
 /// The fields of [`Status`] that belong to one group.
 #[derive(Clone, Debug)]

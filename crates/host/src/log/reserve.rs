@@ -6,7 +6,7 @@
 use std::io;
 
 use super::{Log, NEW};
-use crate::storage::files::{File, Files};
+use crate::files::{File, Files};
 
 /// The name of the reserve file.
 const RESERVE: &str = "reserve";

@@ -1,6 +1,8 @@
-//! The file operations that a host needs.
+//! The file operations that a host needs. `directory` performs them on real files.
 //!
 //! The runtime implements the traits [`Files`] and [`File`] for a real directory, and the simulator for a simulated disk.
+
+pub(crate) mod directory;
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -12,7 +14,7 @@ pub(crate) fn is_disk_full(error: &io::Error) -> bool {
 }
 
 /// Removes a file. A file that does not exist is no error.
-pub(super) fn remove_if_exists(files: &impl Files, name: &str) -> io::Result<()> {
+pub(crate) fn remove_if_exists(files: &impl Files, name: &str) -> io::Result<()> {
     match files.remove(name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,

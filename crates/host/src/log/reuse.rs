@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::{Log, NEW, name_of};
-use crate::storage::files::Files;
+use crate::files::Files;
 
 /// The file extension of a file that waits for its reuse.
 const UNUSED: &str = ".unused";
@@ -123,8 +123,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::storage::files::File;
-    use crate::storage::log::{Batch, Directory, GroupId, Options};
+    use crate::files::File;
+    use crate::log::{Batch, Directory, GroupId, Options};
 
     const GROUP: GroupId = GroupId(2);
 

@@ -1,6 +1,8 @@
 //! The status that a host reports.
 
+pub(crate) mod notice;
 mod output;
+pub(crate) mod problem;
 pub(crate) mod published;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,9 +11,9 @@ use std::time::Instant;
 
 use serde::Serialize;
 
-use super::error::OUTDATED;
-use super::notice::Notice;
-use super::problem::{Obstacle, Problem};
+use crate::error::OUTDATED;
+use crate::status::notice::Notice;
+use crate::status::problem::{Obstacle, Problem};
 
 /// The status of a host, and of one group on it.
 ///

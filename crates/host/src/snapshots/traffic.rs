@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::storage::log::GroupId;
+use crate::log::GroupId;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Traffic(Arc<AssertUnwindSafe<Mutex<BTreeSet<GroupId>>>>);

@@ -13,7 +13,7 @@ use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION};
 use super::{
     KEPT, Log, LogError, NEW, NEW_KEPT, NUMBER_BITS, Open, Options, Shared, io_error, name_of,
 };
-use crate::storage::files::{File, Files};
+use crate::files::{File, Files};
 
 /// The frame at the end of the log.
 struct Last {

@@ -58,9 +58,9 @@ use self::reuse::Reuse;
 use self::segment::{
     FRAME_HEADER_BYTES, HEADER_BYTES, Header, VERSION, VERSION_WITH_KEPT, frame_bytes,
 };
-pub use super::files::{File, Files};
-use super::files::{is_disk_full, remove_if_exists};
-pub use crate::runtime::directory::{Directory, sync_name};
+pub use crate::files::directory::{Directory, sync_name};
+pub use crate::files::{File, Files};
+use crate::files::{is_disk_full, remove_if_exists};
 
 pub(crate) use self::checking::{FileCheck, FileId};
 pub(crate) use self::cleaning::Cleaning;
@@ -304,7 +304,7 @@ pub struct Log<F: Files = Directory> {
     /// The size of the values of all groups, with which each log file begins, in bytes.
     values_bytes: u64,
     /// A higher limit, because of large snapshots.
-    pub(super) grown_bytes: u64,
+    pub(crate) grown_bytes: u64,
     end: End<F::File>,
     kept: BTreeMap<u64, Kept>,
     /// How often a kept file was read.
@@ -341,12 +341,12 @@ impl<F: Files> Log<F> {
     }
 
     /// Records where the log ends, so that the next start notices if its end is missing or damaged.
-    pub(super) fn record_end(&mut self) -> io::Result<()> {
+    pub(crate) fn record_end(&mut self) -> io::Result<()> {
         self.end.record(&self.files, self.extent())
     }
 
     /// Proves that the disk still accepts durable writes, by recording the end again. A write to the log itself would make it grow.
-    pub(super) fn probe(&mut self) -> Result<(), LogError> {
+    pub(crate) fn probe(&mut self) -> Result<(), LogError> {
         planted!(IdleDiskUnprobed => return self.record_end().or(Ok(())));
         let written = self.end.write(&self.files, self.extent());
         written.map_err(|error| LogError::Io {
@@ -364,7 +364,7 @@ impl<F: Files> Log<F> {
     }
 
     /// Checks that all files of the log still exist. Writes to a deleted file succeed, but are lost at the next start.
-    pub(super) fn check_files(&self) -> Result<(), LogError> {
+    pub(crate) fn check_files(&self) -> Result<(), LogError> {
         let logs = self.sizes.range(self.first_number..).map(|it| *it.0);
         let is_missing = |&number: &u64| {
             let file = self.files.open(&name_of(number));

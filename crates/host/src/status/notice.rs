@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::problem::Label;
+use crate::status::problem::Label;
 
 /// A fact about an upgrade that an operator should know. Unlike a [`Problem`](crate::Problem), it may need no action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

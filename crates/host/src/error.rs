@@ -12,7 +12,7 @@ use almadia::{StartError, StorageError};
 use thiserror::Error;
 
 use self::replica::ReplicaError;
-use crate::storage::log::LogError;
+use crate::log::LogError;
 
 /// The maximum size of a command that [`Replicated::write`](crate::Replicated::write) accepts, in bytes.
 pub const MAX_WRITE_BYTES: usize = 16 << 20;
@@ -338,10 +338,10 @@ enum Cause {
 }
 
 impl ReadError {
-    pub(super) const STOPPED: Self = Self::new(Cause::Stopped);
+    pub(crate) const STOPPED: Self = Self::new(Cause::Stopped);
     pub(crate) const DISK_FULL: Self = Self::new(Cause::DiskFull);
     pub(crate) const PAUSED: Self = Self::new(Cause::Paused);
-    pub(super) const TIMED_OUT: Self = Self::new(Cause::TimedOut);
+    pub(crate) const TIMED_OUT: Self = Self::new(Cause::TimedOut);
 
     const fn new(cause: Cause) -> Self {
         Self { cause }

@@ -7,7 +7,7 @@
 
 use std::io;
 
-use crate::storage::files::File;
+use crate::files::File;
 
 /// The format version in the header.
 pub(super) const VERSION: u32 = 1;

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use super::Status;
-use crate::api::problem::Problem;
+use crate::status::problem::Problem;
 
 impl Status {
     /// Returns the name of the member to which a replica belongs, for example that of the [`leader`](Self::leader).

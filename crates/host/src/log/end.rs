@@ -9,7 +9,7 @@
 
 use std::io;
 
-use crate::storage::files::{File, Files, remove_if_exists};
+use crate::files::{File, Files, remove_if_exists};
 
 pub(crate) const NAME: &str = "end";
 /// The distance between the slots, in bytes. They are in different sectors.

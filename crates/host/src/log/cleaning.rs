@@ -11,7 +11,7 @@ use std::io;
 
 use super::kept::Draft;
 use super::{FileId, GroupId, KEPT, Log, LogError, NEW, Need, io_error, name_of};
-use crate::storage::files::Files;
+use crate::files::Files;
 
 /// One cleaning of the log. It is interrupted for each kept file, so that the writers need not wait for the copy.
 pub(crate) struct Cleaning<F: Files> {
@@ -219,7 +219,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::storage::log::{Batch, Directory, Options};
+    use crate::log::{Batch, Directory, Options};
 
     const GROUP: GroupId = GroupId(2);
 

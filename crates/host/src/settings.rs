@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::log::Options;
 use crate::membership::Features;
-use crate::node::tuning::{AMPLE_BYTES, ELECTION_TICKS};
-use crate::storage::log::Options;
-use crate::storage::snapshots::{LARGE_BYTES, SYNC_BYTES};
+use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
+use crate::tuning::{AMPLE_BYTES, ELECTION_TICKS};
 
 /// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach them too.
 #[derive(Clone, Copy, Debug)]
@@ -118,7 +118,7 @@ pub struct Settings {
     pub(crate) name: Option<String>,
     pub(crate) advertised: Option<String>,
     pub(crate) only_joins: bool,
-    pub(super) election_timeout: Duration,
+    pub(crate) election_timeout: Duration,
     pub(crate) replace_after: Duration,
     /// The limit of the log in bytes. The sizes of log files, messages and pieces of snapshots follow it.
     pub max_log_bytes: u64,
@@ -129,7 +129,7 @@ pub struct Settings {
     pub(crate) has_leases: bool,
     pub(crate) may_poll: bool,
     pub(crate) zone: String,
-    pub(super) repair_after: Duration,
+    pub(crate) repair_after: Duration,
     pub(crate) max_moves: usize,
     pub(crate) min_free_bytes: Option<u64>,
     /// Whether the connections use TLS, whose files can change.

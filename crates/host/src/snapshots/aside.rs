@@ -7,7 +7,7 @@ use almadia::LogId;
 use bytes::Bytes;
 
 use super::{PIECE_BYTES, Partial, Snapshots, is_permanent, name_of, write_checked};
-use crate::storage::log::{File, Files, GroupId};
+use crate::log::{File, Files, GroupId};
 
 const SET_ASIDE: &str = ".set-aside";
 

@@ -21,8 +21,8 @@ use crc32fast::Hasher;
 use parking_lot::Mutex;
 
 use self::traffic::Traffic;
-use super::files::{is_disk_full, remove_if_exists};
-use super::log::{Directory, File, Files, GroupId};
+use crate::files::{is_disk_full, remove_if_exists};
+use crate::log::{Directory, File, Files, GroupId};
 
 /// The file extension of a complete snapshot.
 const COMPLETE: &str = ".snapshot";
@@ -48,7 +48,7 @@ pub struct Snapshots<F: Files = Directory> {
     /// of an earlier process.
     next: Arc<AtomicU64>,
     sync_bytes: u64,
-    /// See [`Limits::large_state_bytes`](crate::api::settings::Limits::large_state_bytes).
+    /// See [`Limits::large_state_bytes`](crate::settings::Limits::large_state_bytes).
     pub(crate) large_bytes: u64,
     /// The number of snapshots that are being written.
     writing: Arc<AtomicUsize>,
@@ -205,7 +205,7 @@ impl<F: Files> Snapshots<F> {
     }
 
     /// Returns the name of any snapshot file in the directory.
-    pub(super) fn any_name(&self) -> io::Result<Option<String>> {
+    pub(crate) fn any_name(&self) -> io::Result<Option<String>> {
         let names = self.files.names()?;
         Ok(names.into_iter().find(|it| group_of(it).is_some()))
     }

@@ -11,7 +11,7 @@ use std::{fs, io};
 use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags, flock, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
-use crate::storage::files::{File, Files};
+use crate::files::{File, Files};
 
 /// Linux can cache a large write in pages of the same size. Each later small write into such a page, and its fsync, then takes time for
 /// the whole page. So no write has more than this number of bytes.

@@ -22,7 +22,7 @@ use super::index::Place;
 use super::record::{Batch, Record, read_batch};
 use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION_WITH_KEPT};
 use super::{FileId, GroupId, KEPT, Log, LogError, NEW_KEPT, NUMBER_BITS, Need, io_error};
-use crate::storage::files::{File, Files};
+use crate::files::{File, Files};
 
 /// The group and the key of the value that lists the numbers of the kept files.
 const LIST: (GroupId, u8) = (GroupId(0), 255);

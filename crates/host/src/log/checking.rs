@@ -8,7 +8,7 @@ use std::io;
 use super::end::{self, End};
 use super::segment::{Frames, HEADER_BYTES, Header};
 use super::{KEPT, Log, NUMBER_BITS, name_of};
-use crate::storage::files::{File, Files};
+use crate::files::{File, Files};
 
 /// A log file, or one version of a kept file. Log files come first in the order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

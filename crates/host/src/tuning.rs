@@ -13,30 +13,30 @@ pub(crate) const HAND_OVER_TICKS: u64 = 2 * ELECTION_TICKS;
 // The engine
 
 /// A round lingers for callers that have just got their results. They are expected for this time.
-pub(super) const LINGER_WINDOW: Duration = Duration::from_micros(200);
+pub(crate) const LINGER_WINDOW: Duration = Duration::from_micros(200);
 
 /// The pause of a lingering round is the shortest possible sleep. Linux adds about 50 microseconds.
-pub(super) const LINGER_PAUSE: Duration = Duration::from_micros(1);
+pub(crate) const LINGER_PAUSE: Duration = Duration::from_micros(1);
 
 /// An engine that polls during a pause ends it after this time without an event.
-pub(super) const LINGER_GAP: Duration = Duration::from_micros(80);
+pub(crate) const LINGER_GAP: Duration = Duration::from_micros(80);
 
 /// For polling, a wait is brief if it is shorter than this.
-pub(super) const BRIEF_WAIT: Duration = Duration::from_micros(500);
+pub(crate) const BRIEF_WAIT: Duration = Duration::from_micros(500);
 
 /// A brief wait adds one to the credit, and a long one takes one for each [`BRIEF_WAIT`]. So a burst of events starts no polling.
-pub(super) const NEEDED_CREDIT: u8 = 8;
-pub(super) const MAX_CREDIT: u8 = 2 * NEEDED_CREDIT;
+pub(crate) const NEEDED_CREDIT: u8 = 8;
+pub(crate) const MAX_CREDIT: u8 = 2 * NEEDED_CREDIT;
 
 /// If polling ends this much too late, another thread has had the processor. A sleeping engine would have got it back sooner.
-pub(super) const POLLING_LATE: Duration = Duration::from_millis(1);
+pub(crate) const POLLING_LATE: Duration = Duration::from_millis(1);
 
 /// After such a delay, polling has a break. The breaks grow while each one is followed by another delay within this time.
-pub(super) const POLLING_PROBATION: Duration = Duration::from_millis(10);
-pub(super) const MAX_POLLING_BREAK: Duration = Duration::from_millis(250);
+pub(crate) const POLLING_PROBATION: Duration = Duration::from_millis(10);
+pub(crate) const MAX_POLLING_BREAK: Duration = Duration::from_millis(250);
 
 /// The number of ticks between two updates of the details of the status, and of the metrics.
-pub(super) const DETAILS_TICKS: u64 = 10;
+pub(crate) const DETAILS_TICKS: u64 = 10;
 
 // The log
 

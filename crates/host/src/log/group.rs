@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use super::index::{GroupIndex, Run};
 use super::record::decode_entry;
 use super::{Directory, FileId, GroupId, LogError, Shared, io_error};
-use crate::storage::files::{File, Files};
+use crate::files::{File, Files};
 
 /// A reader for the log of one group. Clones are cheap. The reader sees a change as soon as the change is durable.
 pub struct GroupLog<F: Files = Directory> {

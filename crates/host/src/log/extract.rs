@@ -8,7 +8,7 @@ use almadia::{EntriesRequest, LogIndex, Purpose};
 
 use super::record::{Batch, RUN_BYTES};
 use super::{GroupId, GroupLog, Log, LogError, Shared};
-use crate::storage::files::Files;
+use crate::files::Files;
 
 /// Entries that are copied out of an old file are written whenever they reach this size, in bytes.
 const MOVED_BYTES: usize = 1024 * 1024;
