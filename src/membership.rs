@@ -220,6 +220,7 @@ impl Membership {
 
     /// Returns the voters of the old configuration, ascending. Empty if the configuration is not joint.
     #[must_use]
+    #[inline]
     pub fn outgoing(&self) -> &[NodeId] {
         self.leaving
             .as_ref()

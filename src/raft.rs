@@ -397,6 +397,7 @@ impl<S: Storage> Raft<S> {
         self.change_role(next)
     }
 
+    #[inline(never)]
     fn change_role(&mut self, next: Next) -> Result<(), StorageError> {
         match next {
             Next::Stay => Ok(()),

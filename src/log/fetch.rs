@@ -77,10 +77,11 @@ impl<S: Storage> Log<S> {
         self.fetch_sealed(first, SCAN_STRIDE_BYTES, Purpose::Scan)
     }
 
-    /// Returns the term of an entry that is in memory.
+    /// Returns whether the next entry to apply is in memory, and has this term.
     #[cold]
-    pub(crate) fn term_in_memory(&self, index: LogIndex) -> Option<Term> {
-        self.tail.term(index)
+    #[inline(never)]
+    pub(crate) fn applies_next_from(&self, term: Term) -> bool {
+        self.tail.term(self.applying.next()) == Some(term)
     }
 
     fn fetch_sealed(

@@ -120,8 +120,14 @@ impl<S: Storage> Core<S> {
     }
 
     /// Returns whether this peer is a member, or its vote counts for this node.
+    #[inline(always)]
     pub(super) fn knows(&self, peer: NodeId) -> bool {
-        self.membership.contains(peer) || self.electorates().iter().any(|it| it.is_voter(peer))
+        self.membership.contains(peer) || self.is_elector(peer)
+    }
+
+    #[cold]
+    fn is_elector(&self, peer: NodeId) -> bool {
+        self.electorates().iter().any(|it| it.is_voter(peer))
     }
 
     pub(super) fn vote_result(&self, tally: &Tally) -> VoteResult {

@@ -53,8 +53,7 @@ impl<S: Storage> Raft<S> {
             }
             // A node that has broken its own rules must not send or store anything.
             self.check_invariants();
-            self.write::<false>(duties)?;
-            let has_new_peers = self.core.has_unapplied() && self.apply(duties)?;
+            let has_new_peers = self.write_and_apply(duties)?;
             if self.core.unapplied.has_reads() || self.core.next_ready.is_due() {
                 self.core.deliver_results(duties)?;
             }
@@ -68,13 +67,14 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Persists all data that is due. Then does the work that depends on this write: restores a
-    /// snapshot, counts this node's own vote, and commits entries. With `SYNC_COMMIT`, the commit index
+    /// snapshot, counts this node's own vote, and commits entries. With `syncs_commit`, the commit index
     /// needs an fsync too.
-    fn write<const SYNC_COMMIT: bool>(
+    fn write(
         &mut self,
         duties: &mut (impl Duties<S> + ?Sized),
+        syncs_commit: bool,
     ) -> Result<(), StorageError> {
-        let Some(snapshot) = self.core.persist::<SYNC_COMMIT>(duties)? else {
+        let Some(snapshot) = self.core.persist(duties, syncs_commit)? else {
             return Ok(());
         };
         if let Some(snapshot) = &snapshot {
@@ -143,45 +143,53 @@ impl<S: Storage> Raft<S> {
         self.count_as_applied(last.index)
     }
 
-    /// Applies committed entries that are durable. Returns whether they contained membership changes.
-    fn apply(&mut self, duties: &mut (impl Duties<S> + ?Sized)) -> Result<bool, StorageError> {
-        let needed_from = self.needed_from();
-        let Some(last) = self.core.take_committed(needed_from)? else {
-            return Ok(false);
+    /// Persists all data that is due, and applies committed entries that are durable. Returns whether they
+    /// contained membership changes. These can need a second write, which makes their commit durable
+    /// (Deviation D12).
+    fn write_and_apply(
+        &mut self,
+        duties: &mut (impl Duties<S> + ?Sized),
+    ) -> Result<bool, StorageError> {
+        let mut waiting = None;
+        // With only one call of `write`, the compiler can inline the embedder's `persist`.
+        let (last, has_changes) = loop {
+            self.write(duties, waiting.is_some())?;
+            if let Some(last) = waiting {
+                break (last, true);
+            }
+            if !self.core.has_unapplied() {
+                return Ok(false);
+            }
+            let needed_from = self.needed_from();
+            let Some(last) = self.core.take_committed(needed_from)? else {
+                return Ok(false);
+            };
+            let has_changes = self
+                .core
+                .next_ready()
+                .committed_entries
+                .iter()
+                .any(has_change);
+            if !has_changes || self.core.commit_of_changes_is_durable() {
+                break (last, has_changes);
+            }
+            waiting = Some(last);
         };
-        let runs = &mut self
-            .core
-            .next_ready
-            .open(self.core.origin)
-            .committed_entries;
-        let has_changes = runs.iter().any(has_change);
         if has_changes {
-            self.persist_commit_of_changes(duties)?;
             self.apply_with_changes(duties)?;
         } else {
-            let committed = Committed::new(runs);
-            duties.apply(self.core.log.storage_mut(), &committed, None)?;
+            let runs = &mut self
+                .core
+                .next_ready
+                .open(self.core.origin)
+                .committed_entries;
+            duties.apply(self.core.log.storage_mut(), &Committed::new(runs), None)?;
             runs.clear();
         }
         self.count_as_applied(last)?;
         let first_needed = self.needed_log_start();
         duties.keep_log_from(self.core.log.storage_mut(), first_needed);
         Ok(has_changes)
-    }
-
-    /// Makes the commit index durable, unless it already is for all changes that are due (Deviation D12).
-    #[cold]
-    fn persist_commit_of_changes(
-        &mut self,
-        duties: &mut (impl Duties<S> + ?Sized),
-    ) -> Result<(), StorageError> {
-        let durable_commit = self.core.durability.commit_index();
-        let mut entries = self.core.next_ready().committed_entries.iter().flatten();
-        if entries.any(|it| matches!(it.payload, Payload::Change(_)) && it.index() > durable_commit)
-        {
-            self.write::<true>(duties)?;
-        }
-        Ok(())
     }
 
     /// Applies entries with membership changes. Each call of [`Duties::apply`] contains at most one change,
@@ -248,11 +256,12 @@ impl<S: Storage> Core<S> {
     ///
     /// Returns `None` if there was nothing to write, or no fsync. Otherwise returns
     /// `Some(Some(snapshot))` if the write contained a snapshot, and `Some(None)` if it did not.
-    fn persist<const SYNC_COMMIT: bool>(
+    fn persist(
         &mut self,
         duties: &mut (impl Duties<S> + ?Sized),
+        syncs_commit: bool,
     ) -> Result<Option<Option<Box<Snapshot>>>, StorageError> {
-        let must_sync_hard_state = SYNC_COMMIT || self.vote_is_news();
+        let must_sync_hard_state = syncs_commit || self.vote_is_news();
         let commit_changed = self.commit_is_news();
         let hard_state =
             (must_sync_hard_state || commit_changed).then(|| self.hard_state_to_store());
@@ -304,6 +313,15 @@ impl<S: Storage> Core<S> {
             .log
             .take_unapplied(persisted, unneeded, max_bytes, committed)?;
         Ok(taken.map(|(last, _)| last))
+    }
+
+    /// Returns whether the durable commit index covers all changes among the entries to apply.
+    #[cold]
+    fn commit_of_changes_is_durable(&mut self) -> bool {
+        let durable_commit = self.durability.commit_index();
+        let entries = self.next_ready().committed_entries.iter().flatten();
+        let mut changes = entries.filter(|it| matches!(it.payload, Payload::Change(_)));
+        changes.all(|it| it.index() <= durable_commit)
     }
 
     /// Passes the results of reads and transfers to the embedder. Also requests a snapshot if a peer needs

@@ -16,12 +16,13 @@ use crate::storage::{Storage, StorageError};
 use crate::types::{HardState, LogIndex};
 
 impl<S: Storage> Core<S> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn has_output(&self) -> bool {
         self.next_ready.is_due() || self.has_work()
     }
 
     /// Returns whether there is anything to write or to apply.
+    #[inline(always)]
     fn has_work(&self) -> bool {
         self.log.has_unpersisted()
             || self.commit_is_news()
@@ -30,6 +31,7 @@ impl<S: Storage> Core<S> {
     }
 
     /// Returns whether there is anything to apply.
+    #[inline(always)]
     pub(super) fn has_unapplied(&self) -> bool {
         // Usually the first comparison decides.
         let max_bytes = self.config.max_committed_bytes_per_ready;
@@ -67,6 +69,7 @@ impl<S: Storage> Core<S> {
     /// unknown membership.
     ///
     /// A membership change waits until its commit is durable (Thesis 4.1, Deviation D12).
+    #[inline(always)]
     fn may_apply(&self) -> LogIndex {
         if self.awaits_membership() {
             return LogIndex::ZERO;
@@ -83,7 +86,7 @@ impl<S: Storage> Core<S> {
     /// no disk has it without its term.
     fn awaits_term(&self) -> bool {
         self.durability.vote().0 < self.current_term
-            && self.log.term_in_memory(self.log.applying().next()) != Some(self.current_term)
+            && !self.log.applies_next_from(self.current_term)
     }
 
     /// Adds the next entries to apply to `ready`. Removes the durable ones among them from the memory of
@@ -188,6 +191,8 @@ impl<S: Storage> Core<S> {
 
 impl<S: Storage> Raft<S> {
     /// Returns whether there is any work for the embedder.
+    // Not inlined, so that a loop over idle nodes stays short.
+    #[inline(never)]
     pub(crate) fn has_ready(&self) -> bool {
         let core = &self.core;
         let has_something_due =

@@ -110,9 +110,16 @@ impl Leader {
     /// Proposes to leave the joint configuration, if the group is in one that the leader must leave
     /// automatically. Called after every apply, so that a new leader also leaves a joint configuration
     /// that an earlier leader has entered (Thesis 4.3).
+    #[inline(always)]
     pub(super) fn leave_joint_if_due<S: Storage>(&mut self, core: &mut Core<S>) {
-        if core.membership.is_joint()
-            && core.membership.auto_leave()
+        if core.membership.is_joint() {
+            self.leave_joint(core);
+        }
+    }
+
+    #[cold]
+    fn leave_joint<S: Storage>(&mut self, core: &mut Core<S>) {
+        if core.membership.auto_leave()
             && !self.change_is_pending(core)
             && self.transfer.is_none()
             && core.log.last_index() < LogIndex::MAX

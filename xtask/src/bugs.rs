@@ -151,7 +151,7 @@ pub(crate) const BUGS: &[Bug] = &[
         ("raft/reconfigure.rs", "self.pending_change > core.log.last_applied()", "!crate::bug(\"B57\") && self.pending_change > core.log.last_applied()"),
     ]),
     bug!("B58", "no node leaves a joint configuration that another leader entered", Some("joint-changes"), ["membership"], [
-        ("raft/reconfigure.rs", "        if core.membership.is_joint()\n", "        let inherits = self.pending_change < self.term_start;\n        if !(crate::bug(\"B58\") && inherits) && core.membership.is_joint()\n"),
+        ("raft/reconfigure.rs", "        if core.membership.auto_leave()\n", "        let inherits = self.pending_change < self.term_start;\n        if !(crate::bug(\"B58\") && inherits) && core.membership.auto_leave()\n"),
     ]),
     bug!("B66", "a read is answered before the first commit of the term", Some("reads"), ["reads"], [
         ("raft/read_index.rs", "core.log.commit_index() >= self.term_start", "crate::bug(\"B66\") || core.log.commit_index() >= self.term_start"),
@@ -198,7 +198,7 @@ pub(crate) const BUGS: &[Bug] = &[
     ]),
     bug!("K4", "a change is applied before its commit is durable", Some("hurried"), ["two-changes"], [
         ("raft/output.rs", "let durable_commit = self.durability.commit_index();", "let durable_commit = if crate::bug(\"K4\") { self.durability.log() } else { self.durability.commit_index() };"),
-        ("raft/drive.rs", "self.persist_commit_of_changes(duties)?;", "if !crate::bug(\"K4\") { self.persist_commit_of_changes(duties)?; }"),
+        ("raft/drive.rs", "if !has_changes ||", "if !has_changes || crate::bug(\"K4\") ||"),
     ]),
     bug!("K5", "a voter campaigns while it stores its vote", Some("asynchronous"), [], [
         ("raft/clock.rs", "follower.leader.is_none() &&", "follower.leader.is_none() && !crate::bug(\"K5\") &&"),

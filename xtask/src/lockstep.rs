@@ -88,10 +88,10 @@ const BUGS: &[Bug] = &[
         ("raft/leader.rs", "                progress.accepted(match_index, log_reaches);\n", "                progress.accepted(match_index, log_reaches);\n                if let ProgressState::Replicate { nudge, .. } = &mut progress.state {\n                    *nudge |= crate::bug(\"L26-each\") && core.id().get() == 1;\n                }\n"),
     ]),
     bug!("L30", "an explicit joint configuration is left by itself", [
-        ("raft/reconfigure.rs", "&& core.membership.auto_leave()", "&& (core.membership.auto_leave() || crate::bug(\"L30\") && core.id().get() == 1)"),
+        ("raft/reconfigure.rs", "if core.membership.auto_leave()", "if (core.membership.auto_leave() || crate::bug(\"L30\") && core.id().get() == 1)"),
     ]),
     bug!("L30-never", "a joint configuration is not left", [
-        ("raft/reconfigure.rs", "        if core.membership.is_joint()\n", "        if core.membership.is_joint()\n            && !(crate::bug(\"L30-never\") && core.id().get() == 1)\n"),
+        ("raft/reconfigure.rs", "&& self.transfer.is_none()\n", "&& self.transfer.is_none()\n            && !(crate::bug(\"L30-never\") && core.id().get() == 1)\n"),
     ]),
     bug!("L31", "a read is answered before the first commit of the term", [
         ("raft/read_index.rs", "core.log.commit_index() >= self.term_start", "core.log.commit_index() >= self.term_start || crate::bug(\"L31\") && core.id().get() == 1"),

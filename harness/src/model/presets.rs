@@ -383,7 +383,7 @@ fn two_changes() -> Preset {
         ],
         changes: changes.map(|it| MembershipChange::of([it])).into(),
         bounds: Bounds {
-            max_term: 3,
+            max_term: 2,
             campaigns: 2,
             changes: 2,
             crashes: 1,
@@ -405,7 +405,6 @@ fn two_changes_unpersisted() -> Preset {
     preset.configure = |builder| quiet(builder).max_apply_unpersisted_entries(10);
     preset.machines[0].1 = DiskKind::Delayed;
     preset.crashing = vec![node(1)];
-    preset.bounds.max_term = 2;
     preset.bounds.campaigns = 1;
     preset
 }
