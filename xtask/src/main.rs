@@ -103,21 +103,22 @@ the first release of the core. Tests that are not run are listed with a reason.
   --only TEXT   runs only the tests of packages whose name contains TEXT, such as host or 2f2ccf8
 ";
 
+const COMMANDS: [&str; 9] = [
+    "mutants",
+    "bugs",
+    "host-bugs",
+    "lockstep",
+    "figure",
+    "instructions",
+    "package",
+    "released",
+    "spec",
+];
+
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let command = arguments.next().unwrap_or_default();
-    let commands = [
-        "mutants",
-        "bugs",
-        "host-bugs",
-        "lockstep",
-        "figure",
-        "instructions",
-        "package",
-        "released",
-        "spec",
-    ];
-    if !commands.contains(&command.as_str()) {
+    if !COMMANDS.contains(&command.as_str()) {
         eprint!("{USAGE}");
         return ExitCode::FAILURE;
     }
