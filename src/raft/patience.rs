@@ -74,7 +74,7 @@ impl Patience {
     pub(super) fn wait_for_disk(&mut self, ticks: u32, config: &Config) {
         let timeout = config.election_timeout_ticks;
         self.waited_ticks = self.waited_ticks.saturating_add(ticks);
-        if self.is_write_slow(config) {
+        if self.waited_ticks > timeout / 2 {
             // A disk can hang once, and be fast afterwards.
             let limit = self
                 .previous_ticks
@@ -85,8 +85,11 @@ impl Patience {
         }
     }
 
+    /// Returns whether the write of the vote is slow. After a very long time, the embedder has more likely
+    /// omitted its report, and only a further `Ready` can reveal that.
     pub(super) const fn is_write_slow(&self, config: &Config) -> bool {
-        self.waited_ticks > config.election_timeout_ticks / 2
+        let timeout = config.election_timeout_ticks;
+        timeout / 2 < self.waited_ticks && self.waited_ticks <= timeout.saturating_mul(MAX_OF_WRITE)
     }
 
     /// Notes that the node has stopped waiting for a leader, for votes or for a quorum.

@@ -83,7 +83,8 @@ fn first_commit(disks: &[u32], run_loop: Loop, pre_vote: bool, seed: u64) -> Opt
 
 #[test]
 fn groups_with_slow_disks_commit() {
-    let groups: [&[u32]; 9] = [
+    let groups: [&[u32]; 10] = [
+        &[0, 0, 200, 200, 200],
         &[9; 3],
         &[15; 3],
         &[60; 3],
@@ -124,6 +125,17 @@ fn a_voter_does_not_campaign_while_it_stores_its_vote() {
     tell(&mut node, 1, 1, append((0, 0), &[1], 0));
     tell(&mut node, 1, 1, heartbeat(1));
     assert!(ticks_until_campaign(&mut node) < 20);
+}
+
+#[test]
+fn a_voter_with_a_slow_write_ignores_candidates_for_a_limited_time() {
+    for (waited, term) in [(5, 2), (6, 1), (80, 1), (81, 2)] {
+        let mut node = follower(2, 3, &[]);
+        node.step(message(1, 2, 1, request_vote((0, 0)))).unwrap();
+        node.tick_many(waited).unwrap();
+        node.step(message(3, 2, 2, request_vote((0, 0)))).unwrap();
+        assert_eq!(node.current_term(), Term(term), "{waited}");
+    }
 }
 
 #[test]
