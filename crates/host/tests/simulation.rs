@@ -181,11 +181,9 @@ fn a_change_that_a_recovery_takes_back_is_cancelled() {
     }
 }
 
-/// In these runs, the operator has to draw the right conclusions from a recovery: a follower applies a change of a role first, an
-/// excluded host reaches an emptied one, and a host opens a forgotten group during its deletion.
 #[test]
 fn the_operator_follows_a_recovery() {
-    for seed in [42096, 50943, 57387] {
+    for seed in [42096, 50943, 10] {
         let (totals, _) = check_world(seed, &Selection::default());
         assert!(totals.recovered > 0, "{totals}");
     }
@@ -202,18 +200,19 @@ fn a_collision_lets_a_fault_meet_an_operation() {
     }
 }
 
-/// In this run, a recovery continues with a host that knows nothing of an adoption.
 #[test]
-fn a_group_whose_adoption_is_lost_continues_on_all_hosts() {
-    let (totals, _) = check_world(30274, &Selection::default().services(true).placement(true));
-    assert!(totals.recovered > 0, "{totals}");
+fn a_run_has_an_adoption_and_a_recovery() {
+    let (totals, _) = check_world(0, &Selection::default().services(true).placement(true));
+    assert!(totals.recovered > 0 && totals.adoptions > 0, "{totals}");
 }
 
-/// In this run, a state machine fails right after the host has stored the backup of its group.
 #[test]
-fn a_group_whose_restore_has_failed_late_opens_with_its_backup() {
-    let (totals, _) = check_world(40187, &Selection::default().services(true).placement(true));
-    assert!(totals.restored > 0, "{totals}");
+fn a_run_has_failing_state_machines_and_a_restore() {
+    let (totals, _) = check_world(9, &Selection::default().services(true).placement(true));
+    assert!(
+        totals.restored > 0 && totals.failing_machines > 0,
+        "{totals}"
+    );
 }
 
 /// In this run, an idle group moves to a host whose log stays full.

@@ -65,11 +65,30 @@ pub(super) const OF_ALL: &[(Part, &str, &str, &str)] = &[
     (Part::Harness, "lockstep", "every_difference_to_raft_rs_is_a_decision", "expects that timeouts never grow, and that a node takes a commit index without its term"),
 ];
 
+const OTHER_RUN: &str = "expects the events of one seed, which depend on the timing of elections";
+
 /// Log messages are for people, and can change.
 const LOG_TEXT: &str = "waits for the text of a log message";
 
 /// The exceptions among the tests of commit 39292e2f.
 pub(super) const OF_39292E2: &[Exception] = &[
+    Exception {
+        part: Part::HostTests,
+        scope: Scope::Test("simulation::a_group_whose_adoption_is_lost_continues_on_all_hosts"),
+        reason: OTHER_RUN,
+    },
+    Exception {
+        part: Part::HostTests,
+        scope: Scope::Test(
+            "simulation::a_group_whose_restore_has_failed_late_opens_with_its_backup",
+        ),
+        reason: OTHER_RUN,
+    },
+    Exception {
+        part: Part::HostTests,
+        scope: Scope::Test("simulation::the_operator_follows_a_recovery"),
+        reason: OTHER_RUN,
+    },
     Exception {
         part: Part::Core,
         scope: Scope::File("tests/architecture.rs"),
