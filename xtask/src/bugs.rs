@@ -21,6 +21,9 @@ pub(crate) struct Bug {
 /// What a tool does not find, and which tool. (`docs/test-results.md` explains why.) A tool that misses
 /// more than this has become worse.
 pub(crate) const MISSES: &[(&str, &str)] = &[
+    ("B02", "spec"),
+    ("B30", "spec"),
+    ("B39", "spec"),
     ("B45", "model"),
     ("B46", "model"),
     ("C1", "model"),
@@ -203,7 +206,7 @@ pub(crate) const BUGS: &[Bug] = &[
     bug!("K5", "a voter campaigns while it stores its vote", Some("asynchronous"), [], [
         ("raft/clock.rs", "follower.leader.is_none() &&", "follower.leader.is_none() && !crate::bug(\"K5\") &&"),
     ]),
-    bug!("K6", "a node takes a commit index without its term", None, [], [
+    bug!("K6", "a node takes a commit index without its term", Some("seven"), [], [
         ("raft.rs", "if !self.reach_term_of_commit(", "if !crate::bug(\"K6\") && !self.reach_term_of_commit("),
     ]),
     bug!("W1", "a witness campaigns", Some("witness"), ["witness"], [

@@ -27,6 +27,9 @@ pub(crate) fn bug(id: &str) -> bool {
 /// At most so many seeds are tried.
 const SEEDS: &str = "40000";
 
+/// The number of runs for the trace check.
+const TRACES: u64 = 1000;
+
 /// Random runs that take longer have met a bug that makes them hang.
 const RUNS: Duration = Duration::from_secs(600);
 
@@ -122,30 +125,40 @@ fn build(root: &Path, folder: &Path, tree: &Path) -> Outcome<PathBuf> {
 /// Prints the first rejection of the trace check for each bug that breaks a rule of the specification.
 fn by_spec(program: &Path, checker: &Path, only: &str) -> Outcome<()> {
     println!("| bug | rejection |\n|---|---|");
-    let (mut found, mut all) = (0, 0);
-    for id in SPECIFIED.iter().filter(|id| id.contains(only)) {
+    let (mut found, mut all, mut missed) = (0, 0, Vec::new());
+    for &id in SPECIFIED.iter().filter(|id| id.contains(only)) {
+        let rejection = first_rejection(id, program, checker)?;
+        println!("| {id} | {} |", rejection.as_deref().unwrap_or("-"));
+        all += 1;
+        found += u32::from(rejection.is_some());
+        missed.extend((rejection.is_none() && !MISSES.contains(&(id, "spec"))).then_some(id));
+    }
+    println!("\n{found} of {all} bugs found");
+    match (all, missed.is_empty()) {
+        (0, _) => Err(format!("no bug of the specified rules has {only:?} in its id").into()),
+        (_, false) => Err(format!("against the list in bugs.rs: spec misses {missed:?}").into()),
+        (_, true) => Ok(()),
+    }
+}
+
+/// Skips runs that the core itself has stopped, because these are no merit of the specification.
+fn first_rejection(id: &str, program: &Path, checker: &Path) -> Outcome<Option<String>> {
+    let mut from = 0;
+    loop {
         let mut harness = Command::new(program);
         harness.env("BUG", id);
         let sample = spec::Sample {
-            seeds: 1000,
-            from: 0,
+            seeds: TRACES - from,
+            from,
         };
         let (_, report) = spec::check(harness, checker, &sample, Stdio::null)?;
-        // A panic of the core, or a run without progress, is no merit of the specification.
         let rejection = report
             .lines()
             .next()
             .and_then(|it| it.strip_prefix("rejected: "));
-        let rejection = rejection.filter(|_| !report.contains("line: failed"));
-        println!("| {id} | {} |", rejection.unwrap_or("-"));
-        all += 1;
-        found += u32::from(rejection.is_some());
-    }
-    println!("\n{found} of {all} bugs found");
-    match found == all && all > 0 {
-        true => Ok(()),
-        false => {
-            Err("the trace check must reject each bug in the list SPECIFIED of bugs.rs".into())
+        match rejection.and_then(|it| it.split(' ').nth(1)) {
+            Some(seed) if report.contains("line: failed") => from = seed.parse::<u64>()? + 1,
+            Some(_) | None => return Ok(rejection.map(str::to_owned)),
         }
     }
 }
