@@ -5,7 +5,7 @@
 
 use almadia::{Entries, Entry, LogIndex, Payload, RoleKind, Snapshot, Term};
 
-use super::{Checked, Checker, Known, witnesses};
+use super::{Checked, Checker, Known, rules, witnesses};
 use crate::digest::Digest;
 use crate::embedder::Embedder;
 use crate::host::Host;
@@ -99,6 +99,7 @@ impl Checker {
             });
         };
         witnesses::check_payload(host, entry)?;
+        rules::check_first_entry(host, entry)?;
         let digest = Digest::of(entry);
         if let Some(known) = self.known(entry.id) {
             if known.digest != digest && !entry.is_payload_removed() {

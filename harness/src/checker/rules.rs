@@ -41,6 +41,15 @@ pub(crate) fn check_applied_change(node: NodeId, entry: &Entry, durable: HardSta
     Ok(())
 }
 
+/// Checks that a node that joins without a membership begins its log with a snapshot.
+pub(super) fn check_first_entry<E: Embedder>(host: &Host<E>, entry: &Entry) -> Checked {
+    let needs_snapshot = host.has_joined && !host.replays_members && host.kind == Kind::Almadia;
+    if needs_snapshot && entry.index() == LogIndex(1) {
+        return broken(host.id, "took entries before it had a membership".into());
+    }
+    Ok(())
+}
+
 impl Checker {
     /// Checks the rules for the commit index of a node whose log is known. Nodes of raft-rs break them, and
     /// pass the results on.
