@@ -180,7 +180,7 @@ pub(crate) const BUGS: &[Bug] = &[
     bug!("C5", "a membership change counts as applied before apply_conf_change is called", Some("joint-changes"), [], [
         ("raft/unapplied.rs", "            Some(waiting) if !waiting.changes.is_empty() => {\n                let applied = waiting.report(", "            Some(waiting) if !crate::bug(\"C5\") && !waiting.changes.is_empty() => {\n                let applied = waiting.report("),
     ]),
-    bug!("C8", "a node without a membership takes entries", Some("one-step-changes"), [], [
+    bug!("C8", "a node without a membership takes entries", Some("hurried"), [], [
         ("raft/core.rs", "        self.awaits_membership() && self.log.last() == LogId::ZERO\n", "        !crate::bug(\"C8\") && self.awaits_membership() && self.log.last() == LogId::ZERO\n"),
     ]),
     bug!("E12", "what is applied counts as committed, though the log holds something else", Some("unpersisted-apply"), ["unpersisted"], [
