@@ -52,7 +52,8 @@ impl<S: Storage> Core<S> {
         let has_waited = is_waiting(self);
         self.continue_search()?;
         if has_waited && !is_waiting(self) {
-            self.randomized_election_timeout = self.election_elapsed;
+            // A clock that waits for the write of a vote stays at zero, and must not time out (D14).
+            self.randomized_election_timeout = self.election_elapsed.max(1);
         }
         Ok(())
     }

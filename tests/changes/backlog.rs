@@ -7,7 +7,7 @@ use almadia::{
 };
 
 use super::*;
-use crate::common::nodes::{disk, settings};
+use crate::common::nodes::{disk, message, request_vote, settings};
 
 const ALL: [u64; 5] = [1, 2, 3, 4, 5];
 
@@ -151,4 +151,23 @@ fn the_search_for_changes_continues_after_each_fetch() {
         assert_eq!(node.role(), RoleKind::Candidate);
         assert_eq!(node.commit_index(), LogIndex::ZERO);
     }
+}
+
+#[test]
+fn a_fetch_starts_no_campaign_during_the_write_of_a_vote() {
+    let storage = OneEntry {
+        disk: disk(3, &[1; 5]),
+        wanted: Cell::default(),
+        fetched: LogIndex::ZERO,
+    };
+    let mut node = RawNode::new(settings(1).build().unwrap(), storage).unwrap();
+    assert_eq!(node.campaign(), Err(CampaignError::UnappliedChange));
+    node.step(message(2, 1, 2, request_vote((1, 5)))).unwrap();
+    for _ in 0..5 {
+        node.storage_mut().fetched = node.storage().wanted.get();
+        node.on_entries_fetched(Purpose::Scan);
+    }
+    node.tick().unwrap();
+    assert_eq!(node.role(), RoleKind::Follower);
+    assert_eq!(node.campaign(), Ok(()));
 }
