@@ -1,13 +1,17 @@
 //! The handles: what users call.
 //!
 //! `builder` collects the settings, and starts the engine and its runtime. `founding` and `recovery` add the other ways to start.
-//! `replicated`, `service`, `writing`, `waiting`, `members` and `groups` pass calls to the engine, and wait for their results.
-//! `placement` and `placed` do the same for placed groups, with the steps in `client`. They decide nothing.
+//! `replicated`, `service`, `writing`, `waiting` and `groups` pass the calls of one group to the engine, and wait for their results.
+//! `placement` and `placed` do the same for placed groups, with the steps in `client`.
 //! `watch` follows the answer to a question, and `effects` runs the handlers of a service.
-//! `checkup` answers the questions of operators about a whole host, and `inspection` those about a stopped one.
-//! `recovery`, `cluster_backup` and `cluster_restore` run the procedures for the whole cluster.
+//!
+//! [`Admin`] has the work of an operator. `health`, `readiness` and `checkup` judge a running host, and `inspection` a stopped one.
+//! `members`, `recovery`, `cluster_backup`, `restore` and `cluster_restore` run the procedures, with the files in `backup` and `backup_file`.
+//! `shortcuts` offers some of these calls on the handle of a group.
 
+mod admin;
 mod backup;
+mod backup_file;
 mod builder;
 mod checkup;
 mod client;
@@ -17,13 +21,16 @@ mod config;
 pub(crate) mod effects;
 mod founding;
 mod groups;
+mod health;
 mod inspection;
 mod members;
 mod placed;
 mod placement;
 mod recovery;
 mod replicated;
+mod restore;
 mod service;
+mod shortcuts;
 mod stopwatch;
 mod timeout;
 mod waiting;
@@ -38,18 +45,24 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
+pub use self::backup::NewBackup;
+pub use self::backup_file::{BackupFile, check_backup};
 pub use self::builder::HostBuilder;
-pub use self::cluster_backup::{BackupFile, ClusterBackup, check_backup};
+pub use self::cluster_backup::ClusterBackup;
 pub use self::cluster_restore::ClusterRestore;
 pub use self::config::Config;
 pub use self::effects::EffectRunner;
 pub use self::founding::FirstMember;
+pub use self::health::{Finding, Health};
 pub use self::inspection::{DirectorySummary, StoredGroup, inspect_directory};
 pub use self::placed::Placed;
 pub use self::placement::{LocalReplica, Placement};
 pub use self::replicated::Replicated;
+pub use self::restore::{Restore, Restored};
 pub use self::service::ServiceHandle;
 pub use self::watch::Watch;
+use crate::error::WriteError;
+use crate::membership::CATALOG;
 use crate::node::event::{Call, Event, Request};
 use crate::placement::Kinds;
 use crate::runtime::mailbox::Address;
@@ -65,8 +78,22 @@ pub struct Host {
     kinds: Kinds,
     /// The turns of the calls that create placed groups.
     creations: Semaphore,
+    /// Whether the first group has a state machine of the user.
+    has_first_state: bool,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
+
+/// The handle for the work of an operator. [`Replicated::admin`] returns it, and it keeps the host running like any other handle.
+///
+/// | subject | calls |
+/// |---|---|
+/// | condition | [`health`](Self::health), [`status`](Self::status), [`verify_all`](Self::verify_all) |
+/// | probes | [`is_alive`](Self::is_alive), [`can_serve`](Self::can_serve), [`ready_all`](Self::ready_all) |
+/// | members | [`add_member`](Self::add_member), [`remove_member`](Self::remove_member), [`replace_member`](Self::replace_member), [`keep_voters`](Self::keep_voters) |
+/// | restarts and upgrades | [`can_stop`](Self::can_stop), [`shutdown`](Self::shutdown), [`hold_version`](Self::hold_version) |
+/// | disasters | [`backup`](Self::backup), [`restore`](Self::restore), [`plan_recovery`](Self::plan_recovery) |
+#[derive(Clone, Debug)]
+pub struct Admin(client::Client);
 
 impl Host {
     fn runs_on(&self, thread: JoinHandle<()>) {
@@ -82,6 +109,26 @@ impl Host {
         let (caller, result) = oneshot::channel();
         self.send(request(caller));
         result
+    }
+
+    /// Sends a request to the engine at once, and returns the future of its answer.
+    fn request<T>(
+        &self,
+        request: impl FnOnce(Sender<Result<T, WriteError>>) -> Request,
+    ) -> impl Future<Output = Result<T, WriteError>> {
+        let answer = self.ask(request);
+        async { answer.await.unwrap_or(Err(WriteError::Stopped)) }
+    }
+
+    /// Returns whether callers have no other groups than the placed ones.
+    fn has_only_placed_groups(&self) -> bool {
+        !self.has_first_state
+            && self
+                .published
+                .groups
+                .lock()
+                .iter()
+                .all(|&it| it == CATALOG.0)
     }
 }
 

@@ -39,3 +39,10 @@ impl Clock {
         ticks
     }
 }
+
+/// Returns the date and the time for milliseconds since 1970.
+pub(crate) fn calendar_time(unix_millis: u64) -> impl std::fmt::Display {
+    // The formatter refuses years after 9999.
+    let since = Duration::from_millis(unix_millis.min(253_000_000_000_000));
+    humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since)
+}

@@ -36,9 +36,10 @@ mod tuning;
 #[doc(no_inline)]
 pub use almadia::LogIndex;
 pub use api::{
-    BackupFile, ClusterBackup, ClusterRestore, Config, DirectorySummary, EffectRunner, FirstMember,
-    Host, HostBuilder, LocalReplica, Placed, Placement, Replicated, ServiceHandle, StoredGroup,
-    Watch, check_backup, inspect_directory,
+    Admin, BackupFile, ClusterBackup, ClusterRestore, Config, DirectorySummary, EffectRunner,
+    Finding, FirstMember, Health, Host, HostBuilder, LocalReplica, NewBackup, Placed, Placement,
+    Replicated, Restore, Restored, ServiceHandle, StoredGroup, Watch, check_backup,
+    inspect_directory,
 };
 pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;

@@ -14,6 +14,7 @@
 //! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
 //! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
 //! * The `announcer` passes the groups that have changed to the `inbox` of each runner of effects.
+//! * `restoring` chooses the steps of a restore.
 //! * A recovery tells the catalog its result with an [`Amendment`].
 //! * `surveys` asks all hosts about their replicas, and `sizes` measures them.
 
@@ -35,6 +36,7 @@ mod record;
 mod relay;
 pub(crate) mod report;
 pub(crate) mod request;
+mod restoring;
 mod router;
 mod server;
 mod sizes;
@@ -48,7 +50,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::announcer::Announcer;
 pub(crate) use self::catalog::{Amendment, Orphan};
-pub(crate) use self::catalog::{Catalog, Change};
+pub(crate) use self::catalog::{Catalog, Change, Purpose, Reservation};
 pub(crate) use self::coordinator::{Coordinator, CoordinatorDone};
 pub(crate) use self::copy::CatalogCopy;
 pub use self::error::PlacementError;
@@ -56,10 +58,11 @@ pub(crate) use self::inbox::{Inbox, Source};
 pub(crate) use self::kinds::{Kinds, decode_answer, encode_limited};
 pub(crate) use self::orders::{GroupOrder, Order};
 pub(crate) use self::reconciler::{Local, Mark, Reconciler, read_mark, write_mark};
-pub(crate) use self::record::{Continuation, Description, Record};
+pub(crate) use self::record::{Continuation, Description, Origin, Record};
 pub(crate) use self::relay::{Outbox, Question, Relay};
 pub(crate) use self::report::PlacementReport;
 pub(crate) use self::request::{Orderer, Outlook, PlacedReplica, PlacementRequest};
+pub(crate) use self::restoring::{Occupant, RestoreStep};
 pub(crate) use self::router::Router;
 pub(crate) use self::server::{Answered, Server, decode_verification, send_results};
 pub(crate) use self::surveys::{SurveyDone, Surveys, local_replicas};

@@ -98,6 +98,7 @@ pub(crate) enum Fault {
     PlacedEarlyThaw,
     PlacedUncopiedChild,
     PlacedEarlySnapshot,
+    RestoreUnfinished,
     ServiceUnknownField,
     ServiceEarlyCommand,
     ServiceEarlyVersion,

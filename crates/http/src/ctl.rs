@@ -23,6 +23,9 @@ use crate::error::{Error, ErrorKind};
 pub async fn run() -> ExitCode {
     let Arguments { options, command } = Arguments::parse();
     let is_json = options.json;
+    if matches!(&command, Command::Backup { file, .. } if backups::is_standard_output(file)) {
+        terminal::reserve_output();
+    }
     let session = match check_urls(&options, &command).and_then(|()| Session::new(options)) {
         Ok(session) => session,
         Err(error) => {
@@ -100,7 +103,12 @@ async fn carry_out(session: &Session, command: Command) -> Result<Reply, Error> 
             )?;
             session.on_each(&post("upgrade/finish", nothing)).await
         }
-        Command::Backup { file, partial } => backups::save(session, &file, partial).await,
+        Command::Backup {
+            file,
+            partial,
+            overwrite,
+        } => backups::save(session, &file, partial, overwrite).await,
+        Command::AbandonRestore => backups::abandon(session).await,
         Command::Restore(restore) => backups::restore(session, restore).await,
         Command::Recover { lost, group } => recover(session, lost, group).await,
         Command::Inspect { path } => backups::inspect(session, &path),

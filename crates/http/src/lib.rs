@@ -15,6 +15,8 @@ mod error;
 mod files;
 #[cfg(feature = "metrics")]
 mod metrics;
+#[cfg(any(feature = "server", feature = "cli"))]
+mod pieces;
 #[cfg(any(feature = "server", feature = "client"))]
 mod protocol;
 #[cfg(feature = "server")]

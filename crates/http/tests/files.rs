@@ -80,7 +80,7 @@ async fn no_error_shows_a_private_key() {
 }
 
 /// `save` writes a backup, and returns whether it has succeeded.
-fn check_targets(save: impl Fn(&Path) -> bool) {
+fn check_targets(refused_pipes: &[&'static str], save: impl Fn(&Path) -> bool) {
     let folder = TempDir::new().unwrap();
     let path = |name: &str| folder.path().join(name);
     let kind = |name| path(name).symlink_metadata().unwrap().file_type();
@@ -114,15 +114,10 @@ fn check_targets(save: impl Fn(&Path) -> bool) {
         symlink(target, path(link)).unwrap();
     }
     let count = || folder.path().read_dir().unwrap().count();
-    for name in [
-        "pipe",
-        "socket",
-        "disk",
-        "to-pipe",
-        "loop",
-        "unmounted",
-        "output",
-    ] {
+    for name in ["socket", "disk", "loop", "unmounted", "output"]
+        .iter()
+        .chain(refused_pipes)
+    {
         let before = (kind(name), count());
         assert!(!save(&path(name)), "{name}");
         assert_eq!((kind(name), count()), before, "{name}");
@@ -132,15 +127,20 @@ fn check_targets(save: impl Fn(&Path) -> bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_replaces_only_a_regular_file() {
     let single = Single::start(|_, _| {}).await;
-    check_targets(|path| {
+    let pipes = &["pipe", "to-pipe"];
+    check_targets(&[], |path| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_almadiactl"));
         command.args(["--url", &format!("http://{}", single.address), "backup"]);
         command.arg(path).output().unwrap().status.success()
     });
-    check_targets(|path| single.host.backup(path).is_ok());
-    check_targets(|path| single.host.cluster_backup().save(path).is_ok());
+    check_targets(pipes, |path| single.host.backup(path).is_ok());
+    check_targets(pipes, |path| {
+        single.host.cluster_backup().save(path).is_ok()
+    });
     let whole = single.folder.path().join("whole");
     let summary = single.host.cluster_backup().save(&whole).unwrap();
     let whole = BackupFile::open(whole).unwrap();
-    check_targets(|path| whole.extract(summary.groups[0].id, path).is_ok());
+    check_targets(pipes, |path| {
+        whole.extract(summary.groups[0].id, path).is_ok()
+    });
 }

@@ -1,6 +1,7 @@
 //! The tests of `almadia-http`. They all use the wallet of the example.
 
 mod access;
+mod backups;
 mod calls;
 mod exactly_once;
 mod files;

@@ -144,8 +144,11 @@ enum Command {
     },
     /// Copy all data into a file, while the cluster works. `almadia-store restore` starts a new cluster with this file.
     Backup {
-        /// The file to write.
+        /// The file to write, a pipe, or `-` for the standard output.
         file: PathBuf,
+        /// Replace the file even if it has the backup of another cluster.
+        #[arg(long)]
+        overwrite: bool,
     },
     /// Write all keys and values into a file, or to the standard output.
     Export(Transfer),
@@ -248,7 +251,9 @@ impl Cli {
             }
             Command::Health => health(nodes).await,
             Command::Member(member) => change_members(nodes, member).await,
-            Command::Backup { file } => until(stop, &file, backup::back_up(nodes, &file)).await,
+            Command::Backup { file, overwrite } => {
+                until(stop, &file, backup::back_up(nodes, &file, overwrite)).await
+            }
             Command::Export(transfer) => {
                 until(stop, &transfer.file.clone(), files::export(nodes, transfer)).await
             }

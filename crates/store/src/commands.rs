@@ -60,7 +60,7 @@ struct Cluster {
 
 #[derive(Args)]
 struct Restore {
-    /// The backup file that `cli backup` has written.
+    /// The backup file that `cli backup` has written, a pipe, or `-` for the standard input.
     file: PathBuf,
     #[command(flatten)]
     node: Options,

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use almadia_host::{OnDisk, State as HostState};
+use almadia_host::{Admin, OnDisk, State as HostState};
 use almadia_store_front::disk::Disk;
 use almadia_store_front::metrics::Metrics;
 use parking_lot::{Mutex, RwLock};
@@ -57,6 +57,7 @@ pub(crate) struct Database {
     disk: Arc<Disk>,
     /// The group of the first region. It also replicates the list of the cluster's members.
     pub(crate) first: SharedGroup,
+    admin: Admin,
     groups: Mutex<BTreeMap<RegionId, SharedGroup>>,
     /// Whether this node has not received the data of all regions yet.
     has_gap: AtomicBool,
@@ -95,6 +96,7 @@ impl Database {
             client: options.listen.clone(),
             state,
             disk,
+            admin: first.admin(),
             first,
             groups: Mutex::new(groups),
             has_gap: AtomicBool::new(true),

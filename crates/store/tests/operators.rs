@@ -147,7 +147,13 @@ async fn a_backup_starts_a_new_cluster() {
     let new = Processes::local(&directory.path().join("new"), 1, None, Vec::new()).unwrap();
     let mut new = new.with_program(Path::new(PROGRAM));
     std::fs::create_dir_all(directory.path().join("new")).unwrap();
-    succeeds(&new.command(0, &["restore", path]).output().unwrap());
+    let mut restore = new.command(0, &["restore", "-"]);
+    succeeds(
+        &restore
+            .stdin(std::fs::File::open(path).unwrap())
+            .output()
+            .unwrap(),
+    );
     // The same directory after a crash during the command.
     let identity = new.dir(0).join("identity.json");
     let content = std::fs::read(&identity).unwrap();
@@ -167,6 +173,9 @@ async fn a_backup_starts_a_new_cluster() {
     // It was done before the backup.
     client.call("put", numbered).await.unwrap();
     assert_eq!(get(&mut client, "n").await, "2");
+    let refused = cli(&new.nodes[0].client, &["backup", path]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("another cluster"));
+    succeeds(&cli(&new.nodes[0].client, &["backup", path, "--overwrite"]));
     new.stop_all().await;
 
     let mut damaged = std::fs::read(&file).unwrap();

@@ -48,6 +48,9 @@ pub(crate) struct Arguments {
     /// Let each run lose a majority of its voters, and recover the cluster.
     #[arg(long)]
     recovery: bool,
+    /// Let each run lose all its hosts, and restore a backup while clients call.
+    #[arg(long, conflicts_with_all = ["recovery", "permanent", "large", "scenario", "collisions"])]
+    restore: bool,
     /// Let each run upgrade services in placed groups.
     #[arg(long, conflicts_with_all = ["no_services", "no_placement", "large"])]
     upgrade: bool,
@@ -88,6 +91,9 @@ impl Arguments {
         }
         if self.upgrade {
             selection = selection.with_upgrade();
+        }
+        if self.restore {
+            selection = selection.with_restore();
         }
         if self.recovery {
             selection = selection.with_recovery();

@@ -7,6 +7,7 @@
 //! | `calls` | Calls are linearizable, and each error has a cause. |
 //! | `recoveries` | A write is missing only if no remaining disk could supply it. No two sets of hosts serve one group. |
 //! | `backups` | The backup of a cluster shows one moment of all groups. |
+//! | `restores` | Each group that a restore reports is durable on a majority. Until then, it is unavailable and not unknown. |
 //! | `hosts` | A host stops or raises an alarm only with a cause, and its log keeps its limit. |
 //! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
 //! | `health` | A cluster that calls itself healthy is healthy. |
@@ -22,6 +23,7 @@ mod hosts;
 mod recoveries;
 mod replicas;
 mod rest;
+mod restores;
 
 use self::backups::Moments;
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,6 +122,14 @@ pub(crate) enum Record {
     RecoveredGroup(u64, Result<(), PlacementError>),
     /// All hosts are lost, and a new cluster begins with these states. Only a placed group has a name.
     Restoring(Vec<(u64, Option<String>, Point)>),
+    /// The same for deleted groups of a running cluster.
+    RestoringPlaced(Vec<(u64, Option<String>, Point)>),
+    /// A restore has reported these groups, whose policies have these numbers of replicas.
+    Restored(Vec<(String, usize)>),
+    RestoreFailed(BackupError),
+    /// A call has met the restore of the group with this name, and may have done this to it.
+    MetRestore(String, Option<&'static str>),
+    NotFoundInRestore(String, PlacementError),
 }
 
 impl Record {
@@ -216,7 +226,7 @@ impl Checks {
             Record::LeftOut(ticket) => {
                 backups::check_left_out(view, ticket.group, self.calls.had_data(ticket))
             }
-            Record::BackupFailed(error) => backups::check_failure(&error),
+            Record::BackupFailed(error) => backups::check_failure(view, &error),
             Record::Recovering(lost, groups) => recoveries.begin(view, &lost, groups),
             Record::RecoveryFailed(error) => recoveries::check_failure(view, &error),
             Record::Recovered(at, lost, kept, missed) => {
@@ -238,6 +248,11 @@ impl Checks {
                 (self.hosts.cluster, self.moments) = (None, Moments::default());
                 self.calls.splits.clear();
             }
+            Record::RestoringPlaced(points) => drop(recoveries.restore(view, points)),
+            Record::Restored(groups) => restores::check_reported(view, &mut self.replicas, &groups),
+            Record::RestoreFailed(error) => restores::check_failure(&error),
+            Record::MetRestore(name, harm) => assert_eq!(harm, None, "{name} is being restored"),
+            Record::NotFoundInRestore(name, error) => restores::check_not_found(&name, &error),
             _ => unreachable!("`process` takes the others"),
         }
     }

@@ -8,7 +8,7 @@
 //!
 //! * `groups` opens, closes, deletes and backs up the groups on all hosts. `placed` manages the placed groups.
 //! * `members` changes the members, and `rollout` installs software. `checkups` asks about whole hosts.
-//! * `procedures` contains the procedures that stop hosts or empty directories, with `recovery` and `backups` for the whole cluster.
+//! * `procedures` contains the procedures that stop hosts or empty directories, with `recovery`, `backups` and `restores` for the whole cluster.
 
 mod backups;
 mod checkups;
@@ -17,6 +17,7 @@ mod members;
 mod placed;
 mod procedures;
 mod recovery;
+mod restores;
 mod rollout;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -407,6 +408,8 @@ impl Operator {
             if !self.is_excluded(console, at) {
                 self.repeat_recovery(console, *group);
             }
+        } else if matches!(problem, Problem::RestoreUnfinished { .. }) {
+            self.abandon_copy(console, at);
         } else if matches!(problem, Problem::Diverged { .. }) && self.corrects_programs {
             console.totals().divergences += 1;
             Self::give_up_directory(console, at, problem.to_string());

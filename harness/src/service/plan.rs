@@ -27,6 +27,8 @@ pub struct Selection {
     placement: Option<bool>,
     /// Whether each run loses a majority, and is recovered.
     has_recovery: bool,
+    /// Whether each run loses all hosts, and restores a backup.
+    has_restore: bool,
     /// Whether each run upgrades placed services.
     has_upgrade: bool,
     /// Whether each run ends with permanent faults.
@@ -55,6 +57,13 @@ impl Selection {
         self
     }
 
+    /// Lets each run lose all its hosts, so that the operator restores the backup of the cluster.
+    #[must_use]
+    pub const fn with_restore(mut self) -> Self {
+        self.has_restore = true;
+        self
+    }
+
     /// Lets each run upgrade services, which are also placed.
     #[must_use]
     pub const fn with_upgrade(mut self) -> Self {
@@ -78,6 +87,7 @@ impl Selection {
             command.extend(value.map(|it| format!(" --{}{flag}", if it { "" } else { "no-" })));
         }
         command.extend(self.has_recovery.then_some(" --recovery"));
+        command.extend(self.has_restore.then_some(" --restore"));
         command.extend(self.has_permanent.then_some(" --permanent"));
         format!("{command} --seeds 1 --from {seed}")
     }
@@ -104,6 +114,8 @@ pub(crate) struct Plan {
     pub(crate) has_time_limits: bool,
     /// Whether the run has to end with the recovery of the cluster.
     pub(crate) has_recovery: bool,
+    /// Whether the run has to end with the restore of the cluster.
+    pub(crate) has_restore: bool,
     /// Whether the run has to have its permanent faults, and ends afterwards.
     pub(crate) ends_with_permanent: bool,
 }
@@ -123,6 +135,7 @@ impl Plan {
             trusts_status: false,
             has_time_limits: false,
             has_recovery: false,
+            has_restore: false,
             ends_with_permanent: false,
         }
     }
@@ -176,6 +189,10 @@ impl Plan {
             plan.permanent.clear();
             plan.tasks.insert(Task::RecoverGroup);
             plan.tasks.retain(|it| !matches!(it, Task::RemoveTwo));
+        } else if selection.has_restore {
+            plan.has_restore = true;
+            plan.permanent.clear();
+            plan.tasks.extend([Task::BackUpCluster, Task::Copy]);
         } else if selection.has_permanent {
             // A smaller cluster cannot bear any.
             while plan.climate.listed.min(plan.voters) < 3 || plan.permanent.is_empty() {
@@ -213,9 +230,9 @@ impl Plan {
         }
         match (aim.operation, aim.sort) {
             ("upgrade" | "rollback", Sort::Service) => climate.upgrade = Upgrade::Declared,
-            ("upgrade" | "rollback", _) => {
-                climate.begin_with_release(Features::RELEASED[Features::RELEASED.len() - 1])
-            }
+            ("upgrade" | "rollback", _) => climate.begin_with_release(
+                Features::RELEASED[1 + dice.position(Features::RELEASED.len() - 1)],
+            ),
             _ => climate.has_residents = dice.chance(300),
         }
         plan

@@ -15,6 +15,7 @@ mod measures;
 mod members;
 mod placement;
 mod recoveries;
+mod restores;
 mod services;
 mod sickness;
 mod sleep;

@@ -1,11 +1,15 @@
 //! The files of backups. That of one group has the format of a snapshot file.
 
-use std::fs::{self, File};
+use std::fs::{File, Permissions};
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::backup::format::MAGIC;
+use tempfile::NamedTempFile;
+
+use crate::backup::format::{BackupSummary, GroupBackup, LATER_RELEASE, MAGIC};
 use crate::error::OpenError;
+use crate::error::backup::BackupError;
 use crate::files::directory::sync_name;
 use crate::machine::Backup;
 use crate::snapshots::{Checked, write_checked};
@@ -42,27 +46,90 @@ fn target_of(path: &Path) -> io::Result<PathBuf> {
     refuse(io::ErrorKind::InvalidInput)
 }
 
-/// Writes a backup into the file `path`. The file has a temporary name until it is complete, so an error does not damage an
-/// existing backup.
-pub(super) fn replace<T, E: From<io::Error>>(
-    path: &Path,
-    write: impl FnOnce(&mut File) -> Result<T, E>,
-) -> Result<T, E> {
-    let target = target_of(path).map_err(|it| named(path, &it))?;
-    let mut incomplete = target.as_os_str().to_owned();
-    incomplete.push(format!(".{}.incomplete", rand::random::<u64>()));
-    let mut file = File::create(&incomplete).map_err(|it| named(path, &it))?;
-    let named = write(&mut file).and_then(|value| {
-        file.sync_data()?;
-        fs::rename(&incomplete, &target)?;
-        Ok(value)
-    });
-    match named {
-        Ok(_) => sync_name(&target)?,
-        // The other error is more useful.
-        Err(_) => drop(fs::remove_file(&incomplete)),
+/// The file of a backup that is being written. It has a temporary name until it is [complete](Self::complete), so an error does not damage
+/// an existing backup. Use it in a tool that receives backups from a host.
+#[derive(Debug)]
+pub struct NewBackup {
+    file: NamedTempFile,
+    target: PathBuf,
+}
+
+impl NewBackup {
+    /// Creates an empty file beside `path`, or beside the target of this symbolic link. It has the permissions of the file that it replaces.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be created, or if `path` names a directory, a device, a pipe or an open file such as `/dev/stdout`.
+    pub fn create(path: impl AsRef<Path>) -> io::Result<Self> {
+        let create = |target: PathBuf| {
+            let mode = target
+                .metadata()
+                .map_or(Permissions::from_mode(0o666), |it| it.permissions());
+            let mut builder = tempfile::Builder::new();
+            let file = builder
+                .prefix("backup.")
+                .suffix(".incomplete")
+                .permissions(mode)
+                .tempfile_in(target.parent().unwrap_or(&target))?;
+            Ok(Self { file, target })
+        };
+        target_of(path.as_ref())
+            .and_then(create)
+            .map_err(|it| named(path.as_ref(), &it))
     }
-    named
+
+    /// Returns the file, which can be written and read.
+    pub fn file(&mut self) -> &mut File {
+        self.file.as_file_mut()
+    }
+
+    /// Makes the file durable, and gives it its name. Without this call, the file is removed.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails.
+    pub fn complete(self) -> io::Result<()> {
+        self.file.as_file().sync_all()?;
+        self.file.persist(&self.target)?;
+        sync_name(&self.target)
+    }
+}
+
+impl BackupSummary {
+    /// Checks that this backup may replace the file `path` without a confirmation. This reads the whole file.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Protected`] if the file has the backup of another cluster or of a later release, or has groups that this partial
+    /// backup lacks. A damaged backup and other content are not protected.
+    pub fn may_replace(&self, path: impl AsRef<Path>) -> Result<(), BackupError> {
+        let path = path.as_ref();
+        if !path.is_file() {
+            return Ok(());
+        }
+        let is_lacking = |old: &GroupBackup| {
+            self.groups
+                .binary_search_by_key(&old.id, |it| it.id)
+                .is_err()
+        };
+        let reason = match Self::check(File::open(path).map_err(|it| named(path, &it))?) {
+            Ok(old) if old.cluster != self.cluster => {
+                format!("the backup of another cluster ({old})")
+            }
+            Ok(old) if !self.missing.is_empty() && old.groups.iter().any(is_lacking) => {
+                "groups that this partial backup lacks".to_owned()
+            }
+            Err(BackupError::Damaged(fault)) if fault == LATER_RELEASE => {
+                "the backup of a later release".to_owned()
+            }
+            Ok(_) | Err(BackupError::Damaged(_)) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        Err(BackupError::Protected(format!(
+            "{} has {reason}",
+            path.display()
+        )))
+    }
 }
 
 pub(super) fn named(path: &Path, error: &io::Error) -> io::Error {
@@ -71,9 +138,9 @@ pub(super) fn named(path: &Path, error: &io::Error) -> io::Error {
 
 /// Writes the backup of one group.
 pub(super) fn write(content: &mut dyn Read, path: &Path) -> io::Result<()> {
-    replace(path, |file| {
-        write_checked(content, |piece| file.write_all(piece))
-    })
+    let mut new = NewBackup::create(path)?;
+    write_checked(content, |piece| new.file().write_all(piece))?;
+    new.complete()
 }
 
 /// Returns a function that opens the backup in the file `path`.

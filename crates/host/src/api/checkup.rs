@@ -7,7 +7,7 @@ use std::pin::pin;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{Receiver, Sender};
 
-use super::replicated::Replicated;
+use super::Admin;
 use super::timeout::within;
 use super::waiting::race;
 use crate::checkup::CheckupRequest;
@@ -15,7 +15,6 @@ use crate::checkup::local::{GroupVerification, HostVerification, Inspected, NotR
 use crate::checkup::stopping::StopCheck;
 use crate::error::WriteError;
 use crate::log::GroupId;
-use crate::machine::Machine;
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::node::event::Request;
 use crate::status::Verification;
@@ -36,10 +35,10 @@ async fn complete_reads(waiting: &mut VecDeque<Inspected>) {
     }
 }
 
-impl<M: Machine> Replicated<M> {
+impl Admin {
     fn check_up<T>(&self, request: impl FnOnce(Sender<T>) -> CheckupRequest) -> Receiver<T> {
         let request = |caller| Request::CheckUp(Box::new(request(caller)));
-        self.host.ask(request)
+        self.0.host.ask(request)
     }
 
     async fn inspect(&self, scope: Scope) -> Result<Vec<Inspected>, WriteError> {
@@ -62,15 +61,18 @@ impl<M: Machine> Replicated<M> {
         members: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<StopCheck, WriteError> {
         let members: BTreeSet<String> = members.into_iter().map(Into::into).collect();
-        let roll = self.request(|it| Request::CheckUp(Box::new(CheckupRequest::RollCall(it))));
-        let roll = self.in_time(pin!(roll), WriteError::TimedOut).await;
+        let roll = self
+            .0
+            .host
+            .request(|it| Request::CheckUp(Box::new(CheckupRequest::RollCall(it))));
+        let roll = within(self.0.timeout, pin!(roll), WriteError::TimedOut).await;
         roll?.judge(&members)
     }
 
-    /// Waits until all groups of this host are [ready](Self::ready): the first group, all [groups on all hosts](Self::groups), the
+    /// Waits until all groups of this host are [ready](crate::Replicated::ready): the first group, all [groups on all hosts](crate::Replicated::groups), the
     /// catalog, and each placed group that has a voter here. The call wakes no idle group.
     ///
-    /// Use it after a restart, and with [`with_timeout`](Self::with_timeout) for a readiness route. A host is not ready while a group is
+    /// Use it after a restart. A load balancer needs [`can_serve`](Self::can_serve) instead. A host is not ready while a group is
     /// closed, while its disk stores nothing, or after [`hand_over`](Self::hand_over).
     ///
     /// # Errors
@@ -79,7 +81,7 @@ impl<M: Machine> Replicated<M> {
     pub async fn ready_all(&self) -> Result<(), NotReady> {
         let mut waiting = VecDeque::new();
         let wait = self.wait_for_all(&mut waiting, u64::MAX);
-        let result = self.in_time(pin!(wait), WriteError::TimedOut).await;
+        let result = within(self.0.timeout, pin!(wait), WriteError::TimedOut).await;
         if let (Err(error), true) = (result, waiting.is_empty()) {
             waiting.push_back(Inspected {
                 id: FIRST_GROUP,
@@ -115,7 +117,7 @@ impl<M: Machine> Replicated<M> {
         waiting: &mut VecDeque<Inspected>,
         ticks: u64,
     ) -> Result<(), WriteError> {
-        let published = &self.host.published;
+        let published = &self.0.host.published;
         let (mut ticked, mut waited) = (published.ticked.notified(), 0);
         *waiting = self.inspect(scope).await?.into();
         loop {
@@ -154,7 +156,7 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    /// Like [`verify`](Self::verify), but for all groups of this host, including the placed ones that have a voter here. To cover all
+    /// Like [`verify`](crate::Replicated::verify), but for all groups of this host, including the placed ones that have a voter here. To cover all
     /// placed groups, call this on each host.
     ///
     /// The call compares up to 32 groups at a time, and logs its progress. The [time limit](Self::with_timeout) applies to each group.
@@ -207,7 +209,7 @@ impl<M: Machine> Replicated<M> {
         let id = group.id;
         let verified = async { verified.await.unwrap_or(Err(WriteError::Stopped)) };
         let call = race(verified, async { Err(self.failure_of(id).await) });
-        match within(self.timeout, pin!(call), WriteError::TimedOut).await {
+        match within(self.0.timeout, pin!(call), WriteError::TimedOut).await {
             Ok(result) => found.compared.push(GroupVerification {
                 group: id.0,
                 group_name: group.name,
@@ -231,9 +233,7 @@ impl<M: Machine> Replicated<M> {
     /// Returns when a group has not been ready for some time. A comparison would wait forever then.
     async fn failure_of(&self, id: GroupId) -> WriteError {
         loop {
-            for _ in 0..ELECTION_TICKS {
-                self.host.published.ticked.notified().await;
-            }
+            self.sleep(ELECTION_TICKS).await;
             let (scope, waiting) = (Scope::Only(vec![id]), &mut VecDeque::new());
             if let Err(error) = self.wait_for_groups(scope, waiting, VERIFY_PATIENCE).await {
                 return error;

@@ -15,7 +15,7 @@ use crate::node::event::Request;
 use crate::placement::{
     Description, Order, Orderer, Outlook, PlacementError, PlacementReport, PlacementRequest, Record,
 };
-use crate::tuning::ELECTION_TICKS;
+use crate::tuning::{ELECTION_TICKS, RISE_TICKS};
 
 pub(super) type Outcome<T> = Result<T, PlacementError>;
 
@@ -134,24 +134,49 @@ impl Client {
         }
     }
 
-    /// Creates a group from a backup, and returns its id when all its replicas have the data.
+    pub(super) async fn enable(&self) -> Outcome<()> {
+        if self.is_enabled().await? {
+            return Ok(());
+        }
+        self.read_first_group().await?;
+        self.ask(PlacementRequest::Enable).await??;
+        self.watch(|it| it.view.has_profiles().then_some(())).await
+    }
+
+    /// A restored group begins with a snapshot of this program. After a rollback, the old one may be unable to read it.
+    pub(super) async fn wait_for_version(&self, about: &Description) -> Outcome<()> {
+        self.read().await?;
+        let (kind, own) = (about.kind.clone(), self.host.kinds.version(&about.kind));
+        let has_risen = self.watch(move |it| {
+            let has_risen = own <= it.versions.get(&kind).map_or(1, |it| *it)
+                || planted!(ServiceRestoreOnTrial);
+            (has_risen || it.waited > RISE_TICKS).then_some(has_risen)
+        });
+        let reason = "cannot be restored on this host before the version of its kind has risen, because the old program could be \
+            unable to read it. Complete the upgrade, or use a host with the old program. `Status::notices` shows what the version waits for";
+        let refusal = PlacementError::Group(about.name.clone(), reason);
+        has_risen.await?.then_some(()).ok_or(refusal)
+    }
+
+    /// Creates a group from the backup of one group, and returns its id when a majority of its replicas has the data.
     pub(super) async fn restore(
         &self,
-        order: fn(Description, u64, u64) -> Order,
         about: Description,
         backup: impl Fn() -> Backup,
     ) -> Outcome<u64> {
         loop {
             let ((failure, mut reason), backup, about_group) =
                 (oneshot::channel(), backup(), about.clone());
-            let order = Box::new(move |host, ticket| order(about_group, host, ticket));
+            let order = Box::new(move |host, ticket| Order::Restore(about_group, host, ticket));
             let Some(id) = self
                 .attempt(|it| PlacementRequest::Restore(order, backup, failure, it))
                 .await?
             else {
                 continue;
             };
-            if self.wait_for(id, Record::is_restored).await? {
+            let is_durable =
+                |it: &Record| it.is_restored() && it.voters.len() > it.about.policy.replicas / 2;
+            if self.wait_for(id, is_durable).await? {
                 return Ok(id);
             }
             let deleted = PlacementError::NoSuchGroup(about.name);

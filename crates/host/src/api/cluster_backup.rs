@@ -1,37 +1,32 @@
-//! The calls that write the backup of a whole cluster, and read single groups from it.
+//! The call that writes the backup of a whole cluster.
 
 use std::fmt;
-use std::fs::File;
-use std::io::{self, BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::io::{BufWriter, Write};
+use std::path::Path;
 use std::pin::pin;
 use std::time::SystemTime;
 
-use super::backup;
+use super::Admin;
+use super::backup::NewBackup;
 use super::client::Client;
-use super::replicated::Replicated;
 use super::timeout::within;
 use super::waiting::race;
-use crate::backup::archive::{Archive, Source};
 use crate::backup::format::BackupSummary;
 use crate::backup::saving::{BackupProgress, Lister, Listing, save};
-use crate::error::OpenError;
 use crate::error::backup::BackupError;
-use crate::machine::{Backup, Machine, Replica, guarded, while_opening};
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::recovery::Hosts;
 use crate::runtime::block_on;
-use crate::service::{Served, Service};
-use crate::status::notice::LostValue;
 use crate::tuning::ELECTION_TICKS;
 
 pub(super) type OnProgress<'a> = Box<dyn FnMut(BackupProgress) + Send + 'a>;
 
-/// A backup of the whole cluster that has not begun yet. See [`Replicated::cluster_backup`].
+/// A backup of the whole cluster that has not begun yet. See [`Admin::backup`].
 #[must_use = "nothing is saved before `save` or `write_to`"]
 pub struct ClusterBackup<'a> {
     client: Client,
     is_partial: bool,
+    overwrites: bool,
     progress: OnProgress<'a>,
 }
 
@@ -43,7 +38,7 @@ impl fmt::Debug for ClusterBackup<'_> {
     }
 }
 
-impl<M: Machine> Replicated<M> {
+impl Admin {
     /// Prepares a backup of all groups of the cluster, including the placed ones with their names, kinds and policies.
     ///
     /// The backup shows one moment: if it contains a write, it contains every write to any group that had returned before this one began.
@@ -54,14 +49,15 @@ impl<M: Machine> Replicated<M> {
     /// # let directory = tempfile::tempdir()?;
     /// # let host = almadia_host::Host::builder(directory.path().join("host")).open(())?;
     /// # let file = directory.path().join("backup");
-    /// let summary = host.cluster_backup().save(&file)?;
+    /// let summary = host.admin().backup().save(&file)?;
     /// assert_eq!(almadia_host::BackupFile::open(&file)?.summary(), &summary);
     /// # Ok(())
     /// # }
     /// ```
-    pub fn cluster_backup<'a>(&self) -> ClusterBackup<'a> {
+    pub fn backup<'a>(&self) -> ClusterBackup<'a> {
         ClusterBackup {
-            client: self.client(),
+            client: self.0.clone(),
+            overwrites: false,
             is_partial: false,
             progress: Box::new(drop),
         }
@@ -74,6 +70,14 @@ impl<'a> ClusterBackup<'a> {
     pub fn allow_partial(self) -> Self {
         Self {
             is_partial: true,
+            ..self
+        }
+    }
+
+    /// Lets [`save`](Self::save) replace a backup that is [protected](BackupSummary::may_replace), such as that of another cluster.
+    pub fn overwrite(self) -> Self {
+        Self {
+            overwrites: true,
             ..self
         }
     }
@@ -91,16 +95,23 @@ impl<'a> ClusterBackup<'a> {
     ///
     /// # Errors
     ///
-    /// If `path` is no regular file, such as a device or a pipe. Also the errors of [`write_to`](Self::write_to).
+    /// If `path` is no regular file, such as a device or a pipe, or if it is [protected](BackupSummary::may_replace).
+    /// Also the errors of [`write_to`](Self::write_to).
     pub fn save(self, path: impl AsRef<Path>) -> Result<BackupSummary, BackupError> {
-        backup::replace(path.as_ref(), |file| self.write_to(BufWriter::new(file)))
+        let (mut file, overwrites) = (NewBackup::create(&path)?, self.overwrites);
+        let summary = self.write_to(BufWriter::new(file.file()))?;
+        if !overwrites {
+            summary.may_replace(path)?;
+        }
+        file.complete()?;
+        Ok(summary)
     }
 
     /// Writes the backup as a stream, for example to a compressor or a socket. Blocks the thread.
     ///
     /// # Errors
     ///
-    /// If a group is unavailable, if a host runs an older release, or if `out` fails. The stream is then incomplete.
+    /// If a group is unavailable or being restored, if a host runs an older release, or if `out` fails. The stream is then incomplete.
     pub fn write_to(self, out: impl Write) -> Result<BackupSummary, BackupError> {
         block_on(self.write_async(out))
     }
@@ -133,9 +144,10 @@ impl Lister for Client {
         is_current &= !has_placement || self.try_read().await.ok()?;
         let listed = self.host.published.groups.lock().clone();
         let mut listing = self
-            .watch(|it| Some(it.view.catalog.listing()))
+            .watch(|it| Some((it.view.catalog.listing(), it.view.catalog.unrestored())))
             .await
-            .map(|(groups, splitting)| Listing {
+            .map(|((groups, splitting), restoring)| Listing {
+                restoring,
                 groups,
                 splitting,
                 is_current,
@@ -154,98 +166,4 @@ impl Lister for Client {
         }
         Some(listing)
     }
-}
-
-/// The file of a [backup of a cluster](Replicated::cluster_backup), which is complete and undamaged.
-pub struct BackupFile(pub(super) Archive, PathBuf);
-
-impl fmt::Debug for BackupFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BackupFile({})", self.0.summary)
-    }
-}
-
-impl BackupFile {
-    /// Reads and checks the whole file. This needs no cluster.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be read, is cut, or is damaged.
-    pub fn open(path: impl AsRef<Path>) -> Result<Self, BackupError> {
-        let (path, own) = (path.as_ref().to_owned(), path.as_ref().to_owned());
-        let open = move || {
-            File::open(&path)
-                .map(|it| Box::new(it) as Box<dyn Source>)
-                .map_err(|it| backup::named(&path, &it))
-        };
-        Archive::new(open).map(|it| Self(it, own))
-    }
-
-    /// Returns what the backup contains.
-    #[must_use]
-    pub const fn summary(&self) -> &BackupSummary {
-        &self.0.summary
-    }
-
-    /// Writes the group with this [id](crate::GroupBackup::id) into a file of its own. [`Placement::restore`](crate::Placement::restore)
-    /// creates a group from that file, under any name and in any cluster.
-    ///
-    /// # Errors
-    ///
-    /// If the backup has no such group, if a file cannot be read or written, or if `path` is the backup itself.
-    pub fn extract(&self, id: u64, path: impl AsRef<Path>) -> Result<(), BackupError> {
-        let (path, own) = (path.as_ref(), self.1.canonicalize().ok());
-        if path.canonicalize().is_ok_and(|it| Some(it) == own) {
-            let error = io::Error::new(
-                io::ErrorKind::InvalidInput,
-                "it is the backup itself. Choose another file",
-            );
-            return Err(backup::named(path, &error).into());
-        }
-        Ok(backup::write(&mut self.0.content(id)?, path)?)
-    }
-
-    /// Gives an empty state machine the saved state of the group with this [id](crate::GroupBackup::id), and returns it. This needs no
-    /// cluster. Use it to look into a backup, or to check that your program can read it.
-    ///
-    /// # Errors
-    ///
-    /// If the backup has no such group, if the file cannot be read, or if the state machine refuses the data.
-    pub fn load<M: Machine>(&self, id: u64, machine: M) -> Result<M, BackupError> {
-        let (content, mut replica) = (self.0.content(id)?, Replica::new(machine));
-        while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
-        Ok(replica.into_machine())
-    }
-
-    /// Opens the group with this [id](crate::GroupBackup::id) with a new program, and lists the values that it would lose or change. Pass
-    /// the first state of the service. Run this before an upgrade: a renamed field whose alias was forgotten looks like a removed one.
-    ///
-    /// # Errors
-    ///
-    /// The same errors as [`load`](Self::load). Also if the program cannot save the state again.
-    pub fn check<S: Service>(
-        &self,
-        id: u64,
-        first_state: S,
-    ) -> Result<Vec<LostValue>, BackupError> {
-        check(self.0.backup(id)?, first_state)
-    }
-}
-
-/// Like [`BackupFile::check`], for the backup of [one group](Replicated::backup), or for a file that a host has set aside.
-///
-/// # Errors
-///
-/// If the file cannot be read, if the program refuses its data, or if it cannot save the state again.
-pub fn check_backup<S: Service>(
-    path: impl AsRef<Path>,
-    first_state: S,
-) -> Result<Vec<LostValue>, BackupError> {
-    check(backup::reader(path.as_ref()), first_state)
-}
-
-fn check<S: Service>(backup: Backup, first_state: S) -> Result<Vec<LostValue>, BackupError> {
-    let mut replica = Replica::new(Served::new(first_state));
-    while_opening(|| replica.restore_backup(backup()?).map_err(OpenError::State))?;
-    Ok(guarded(|| replica.machine().lost_values())?)
 }

@@ -1,25 +1,25 @@
 //! The call that starts a new cluster with the backup of a whole one.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::fmt;
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::task::Poll;
+use std::future::pending;
 
+use futures_util::future::try_join_all;
+
+use super::Admin;
+use super::backup_file::BackupFile;
 use super::builder::HostBuilder;
-use super::cluster_backup::{BackupFile, OnProgress};
+use super::cluster_backup::OnProgress;
 use super::replicated::Replicated;
+use super::restore::{Job, failed};
 use super::waiting::race;
-use crate::backup::archive::Archive;
 use crate::backup::saving::BackupProgress;
 use crate::error::backup::BackupError;
 use crate::machine::Machine;
-use crate::node::event::Request;
 use crate::node::launch;
-use crate::placement::{Description, Order, PlacementError, Policy, Record};
+use crate::placement::{PlacementError, Purpose};
 use crate::runtime::block_on;
-use crate::status::Status;
-use crate::tuning::{RESTORED_BYTES, RESTORED_GROUPS};
+use crate::tuning::{ELECTION_TICKS, JOINING_TICKS};
 
 /// The start of a new cluster from a backup, before it has begun. See [`HostBuilder::cluster_restore`].
 #[must_use = "nothing is restored before `open`"]
@@ -62,9 +62,8 @@ impl HostBuilder {
 }
 
 impl<'a> ClusterRestore<'a> {
-    /// Adds the hosts with these names as voters. The call waits for them before it restores the placed groups. Meanwhile, the status of each
-    /// host that has joined names the missing ones. After a wrong name, repeat the restore, and pass this name to
-    /// [`remove_member`](Replicated::remove_member).
+    /// Adds the hosts with these names as voters. The restore begins when all have joined, or ten election timeouts after a majority has.
+    /// The log and the status name the missing ones, which can join later. After a wrong name, call [`Admin::remove_member`].
     pub fn members(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.members
             .extend(names.into_iter().map(|it| (it.into(), false)));
@@ -87,7 +86,7 @@ impl<'a> ClusterRestore<'a> {
     }
 
     /// Starts this host, and returns when all groups are restored. Blocks the thread. At later starts, call [`HostBuilder::open`].
-    /// Pass an empty state machine of the type that the first group had. Admit clients only after this call, also on the other hosts.
+    /// Pass an empty state machine of the type that the first group had. Meanwhile, no host [can serve](Admin::can_serve).
     ///
     /// The placed groups keep their names and their policies, but get new ids. They spread over all members, and only a few of them are on
     /// this host at a time. With too few hosts, a group gets fewer replicas until you add further ones. Open the groups on all hosts as usual.
@@ -95,9 +94,10 @@ impl<'a> ClusterRestore<'a> {
     /// # Errors
     ///
     /// If this host lacks a kind, if its directory is not new, or if a listed host belongs to a cluster. Nothing has changed then. After
-    /// any other error, and after a crash, call this again with the same directory.
-    pub fn open<M: Machine>(mut self, machine: M) -> Result<Replicated<M>, BackupError> {
-        let (archive, kinds) = (&self.backup.0, self.builder.kinds());
+    /// any other error, and after a crash, call this again with the same directory. The hosts that have joined can also
+    /// [continue the restore](Admin::restore).
+    pub fn open<M: Machine>(self, machine: M) -> Result<Replicated<M>, BackupError> {
+        let (archive, kinds) = (&self.backup.archive, self.builder.kinds());
         let mut needed = archive
             .summary
             .groups
@@ -109,45 +109,15 @@ impl<'a> ClusterRestore<'a> {
         let host = self.builder.start(|settings, files, environment| {
             launch::restore_cluster(settings, files, (archive, machine), environment)
         })?;
-        block_on(host.complete_restore(archive, &self.members, &mut self.progress))?;
+        block_on(
+            host.admin()
+                .complete_restore(self.backup, &self.members, self.progress),
+        )?;
         Ok(host)
     }
 }
 
-fn failed(error: impl ToString) -> BackupError {
-    BackupError::Restore(error.to_string())
-}
-
-/// Runs calls at the same time, until one of them fails. Each has a weight. Passes the weights of the finished ones to `done`.
-async fn run_all<F: Future<Output = Result<(), BackupError>>>(
-    mut waiting: VecDeque<(u64, F)>,
-    mut done: impl FnMut(u64),
-) -> Result<(), BackupError> {
-    let mut running: Vec<(u64, Pin<Box<F>>)> = Vec::new();
-    poll_fn(|context| {
-        let mut at = 0;
-        loop {
-            let has_room = running.len() < RESTORED_GROUPS
-                && running.iter().map(|it| it.0).sum::<u64>() < RESTORED_BYTES;
-            running.extend(
-                has_room
-                    .then(|| waiting.pop_front())
-                    .flatten()
-                    .map(|it| (it.0, Box::pin(it.1))),
-            );
-            match running.get_mut(at).map(|it| it.1.as_mut().poll(context)) {
-                Some(Poll::Ready(Ok(()))) => done(running.remove(at).0),
-                Some(Poll::Ready(error)) => return Poll::Ready(error),
-                Some(Poll::Pending) => at += 1,
-                None if running.is_empty() => return Poll::Ready(Ok(())),
-                None => return Poll::Pending,
-            }
-        }
-    })
-    .await
-}
-
-impl<M: Machine> Replicated<M> {
+impl Admin {
     /// Adds the members, and restores the placed groups. This is not part of the API.
     ///
     /// # Errors
@@ -156,120 +126,93 @@ impl<M: Machine> Replicated<M> {
     #[doc(hidden)]
     pub async fn complete_restore(
         &self,
-        archive: &Archive,
+        backup: &BackupFile,
         members: &[(String, bool)],
-        progress: &mut dyn FnMut(BackupProgress),
+        mut progress: OnProgress<'_>,
     ) -> Result<(), BackupError> {
-        let summary = &archive.summary;
+        let (client, job, summary) = (&self.0, Job::new(backup), backup.summary());
         if summary.has_placement {
-            self.placement().enable().await.map_err(failed)?;
+            client.enable().await.map_err(failed)?;
+            client.read().await.map_err(failed)?;
+            // No host may join before the catalog has the names. A repetition must not bring back a restore that was given up.
+            if !self
+                .store(|it| it.is_restore_shared)
+                .await
+                .ok_or(BackupError::Stopped)?
+            {
+                job.reserve(client, Purpose::Cluster).await?;
+                self.store(|it| it.is_restore_shared = true)
+                    .await
+                    .ok_or(BackupError::Stopped)?;
+            }
         }
-        self.gain_members(members, summary.has_placement).await?;
-        let placed = summary.groups.iter().filter_map(|it| {
-            let (name, kind) = (it.name.clone()?, it.kind.clone()?);
-            let about = Description {
-                name,
-                kind,
-                policy: it.policy.clone().unwrap_or(Policy::replicas(1)),
-            };
-            Some((it.size_bytes, self.restore_placed(archive, it.id, about)))
-        });
-        let (calls, groups) = (VecDeque::from_iter(placed), summary.groups.len());
-        let mut state = BackupProgress {
-            groups_done: groups - calls.len(),
-            groups,
-            bytes: 0,
-        };
-        progress(state);
-        run_all(calls, |bytes| {
-            (state.groups_done, state.bytes) = (state.groups_done + 1, state.bytes + bytes);
-            progress(state);
-        })
+        race(
+            self.add_all(members),
+            self.wait_for_members(members, summary.has_placement),
+        )
         .await?;
-        self.host
-            .ask(|caller| Request::Store(Box::new(|it| it.restoring = None), caller))
+        let on_all_hosts = summary.groups.len() - job.groups().len();
+        let report = |it: BackupProgress| {
+            progress(BackupProgress {
+                groups_done: it.groups_done + on_all_hosts,
+                groups: summary.groups.len(),
+                ..it
+            })
+        };
+        job.fill(client, &BTreeSet::new(), &mut (Box::new(report) as _))
+            .await?;
+        self.store(|it| (it.restoring, it.is_restore_shared) = (None, false))
             .await
-            .map_err(|_| BackupError::Stopped)
+            .ok_or(BackupError::Stopped)
     }
 
-    async fn gain_members(
+    /// Returns only errors. The calls also wait for the groups on all hosts, which the user can open only after the restore.
+    async fn add_all(&self, members: &[(String, bool)]) -> Result<(), BackupError> {
+        let add = async |(name, is_learner): &(String, bool)| {
+            let added = match is_learner {
+                true => self.add_learner(name).await,
+                false => self.add_member(name).await,
+            };
+            added.map_err(|error| BackupError::Restore(format!("{name} cannot be added: {error}")))
+        };
+        try_join_all(members.iter().map(add)).await?;
+        pending().await
+    }
+
+    async fn wait_for_members(
         &self,
         members: &[(String, bool)],
         has_placement: bool,
     ) -> Result<(), BackupError> {
-        let add = async |(name, is_learner): &(String, bool)| {
-            tracing::info!(name, "the restore waits until this host has joined");
-            let added = if *is_learner {
-                self.add_learner(name).await
-            } else {
-                self.add_member(name).await
-            };
-            added.map_err(|error| failed(format_args!("{name} cannot be added: {error}")))
-        };
-        // The calls would also wait for the groups on all hosts, which the user can open only afterwards.
-        let has_all = |status: &Status| {
-            let has = |(name, is_learner): &(String, bool)| {
-                status
-                    .replicas
-                    .values()
-                    .any(|it| it.name == *name && (it.is_voter || *is_learner))
-            };
-            members.iter().all(has)
-        };
-        let joined = async {
-            self.wait_for_status(has_all)
-                .await
-                .map(drop)
-                .map_err(failed)
-        };
-        race(
-            joined,
-            run_all(members.iter().map(|it| (0, add(it))).collect(), drop),
-        )
-        .await?;
-        let (names, client) = (
-            Vec::from_iter(members.iter().map(|it| it.0.clone())),
-            self.client(),
-        );
-        let are_usable = client.watch(move |it| {
-            let is_known = |name| it.view.catalog.members().values().any(|it| it == name);
-            (!has_placement || it.view.has_profiles() && names.iter().all(is_known)).then_some(())
-        });
-        are_usable.await.map_err(failed)
-    }
-
-    async fn restore_placed(
-        &self,
-        archive: &Archive,
-        id: u64,
-        about: Description,
-    ) -> Result<(), BackupError> {
-        let (client, name) = (self.client(), about.name.clone());
-        let fail = |error: PlacementError| failed(format_args!("group {name:?}: {error}"));
-        let backup = || archive.backup(id).expect("the summary lists the group");
-        loop {
-            match client
-                .restore(Order::RestoreSaved, about.clone(), backup)
-                .await
-            {
-                Err(PlacementError::Exists(_)) => {}
-                result => return result.map(drop).map_err(fail),
-            }
-            // An earlier attempt has created the group. If it has not begun, it is deleted.
-            let name = name.clone();
-            let found = client
-                .watch(move |it| Some(it.view.find(&name).ok().map(|it| it.0)))
-                .await
-                .map_err(fail)?;
-            if let Some(existing) = found {
-                if client
-                    .wait_for(existing, Record::is_restored)
-                    .await
-                    .map_err(fail)?
-                {
-                    return Ok(());
-                }
+        let (mut patience, voters) = (JOINING_TICKS, members.iter().filter(|it| !it.1).count());
+        for waited in 1_u64.. {
+            let (status, all) = (self.status(), members.to_vec());
+            let absent = self.0.watch(move |outlook| {
+                let is_absent = |(name, is_learner): &&(String, bool)| {
+                    let mut replicas = status.replicas.values();
+                    !replicas.any(|it| it.name == *name && (it.is_voter || *is_learner))
+                        || has_placement && !outlook.view.has_joined(name)
+                };
+                (outlook.waited > 0).then(|| Vec::from_iter(all.iter().filter(is_absent).cloned()))
+            });
+            let absent = absent.await.map_err(failed)?;
+            let has_majority = 2 * absent.len() <= members.len()
+                && 2 * absent.iter().filter(|it| !it.1).count() <= voters;
+            patience -= u64::from(has_majority);
+            let names = Vec::from_iter(absent.iter().map(|it| &it.0));
+            if names.is_empty() {
+                break;
+            } else if patience == 0 {
+                tracing::warn!(
+                    "the restore continues without the hosts {names:?}. Start them with `join`, or remove these members"
+                );
+                break;
+            } else if waited % (5 * ELECTION_TICKS) == 0 {
+                tracing::warn!(
+                    "the restore waits for the hosts {names:?}. Check these names, and start the hosts with `join`"
+                );
             }
         }
+        Ok(())
     }
 }

@@ -143,7 +143,9 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If the id is that of the first group, or if this host stops.
     pub async fn close_group(&self, id: u64) -> Result<(), WriteError> {
-        self.request(|it| Request::Close(GroupId(id), it)).await
+        self.host
+            .request(|it| Request::Close(GroupId(id), it))
+            .await
     }
 
     /// Deletes a group in the whole cluster, whether it is open or not. Its id cannot be used again.
@@ -156,7 +158,9 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If there never was such a group, if a member runs a release that cannot delete groups, or if this host stops.
     pub async fn delete_group(&self, id: u64) -> Result<(), WriteError> {
-        self.request(|it| Request::Delete(GroupId(id), it)).await
+        self.host
+            .request(|it| Request::Delete(GroupId(id), it))
+            .await
     }
 
     /// Like [`group`](Self::group), but blocks the thread. Use this in programs without `async`.

@@ -1,16 +1,16 @@
-//! The calls that change the members and the leaders, that hold an upgrade, and that stop a host.
+//! The calls that change the members, that hold an upgrade, and that stop a host.
 
-use super::replicated::Replicated;
+use super::Admin;
+use super::waiting::race;
 use crate::error::WriteError;
-use crate::machine::Machine;
 use crate::membership::{NamesChange, RoleChange};
 use crate::node::event::Request;
-use crate::runtime::block_on;
+use crate::tuning::ELECTION_TICKS;
 
-impl<M: Machine> Replicated<M> {
+impl Admin {
     /// Adds a member to the cluster. Start a host with this name and with the addresses of the cluster before this call, or while
     /// the call waits. The call returns when the new host has received all data and has become a voter in
-    /// all [groups](Self::groups). All groups must be open for this. [`Status::pending_changes`](crate::Status::pending_changes) shows
+    /// all [groups](crate::Replicated::groups). All groups must be open for this. [`Status::pending_changes`](crate::Status::pending_changes) shows
     /// what the call waits for.
     ///
     /// The change continues even if you drop the future or if hosts stop. Later membership changes wait until the new host takes
@@ -27,7 +27,7 @@ impl<M: Machine> Replicated<M> {
     /// Adds a member that follows the groups on all hosts without voting. Start its host as for [`add_member`](Self::add_member).
     ///
     /// A learner serves all calls, but no write waits for it. So a large cluster needs only three or five voters. In
-    /// [placed](Self::placement) groups, it votes like any other host. The call can return before the learner is [ready](Self::ready).
+    /// [placed](Self::placement) groups, it votes like any other host. The call can return before the learner is [ready](crate::Replicated::ready).
     ///
     /// # Errors
     ///
@@ -37,7 +37,7 @@ impl<M: Machine> Replicated<M> {
         self.change_role(name.into(), true, true).await
     }
 
-    /// Gives a [learner](Self::add_learner) a vote. Returns when it votes in all [groups](Self::groups).
+    /// Gives a [learner](Self::add_learner) a vote. Returns when it votes in all [groups](crate::Replicated::groups).
     ///
     /// # Errors
     ///
@@ -46,7 +46,7 @@ impl<M: Machine> Replicated<M> {
         self.change_role(name.into(), false, false).await
     }
 
-    /// Makes a member a [learner](Self::add_learner). Returns when no [group](Self::groups) needs its vote.
+    /// Makes a member a [learner](Self::add_learner). Returns when no [group](crate::Replicated::groups) needs its vote.
     ///
     /// # Errors
     ///
@@ -70,7 +70,10 @@ impl<M: Machine> Replicated<M> {
     /// such a release.
     pub async fn keep_voters(&self, count: impl Into<Option<usize>>) -> Result<(), WriteError> {
         let count = count.into();
-        self.request(|it| Request::KeepVoters(count, it)).await
+        self.0
+            .host
+            .request(|it| Request::KeepVoters(count, it))
+            .await
     }
 
     /// Like [`HostBuilder::hold_version`](crate::HostBuilder::hold_version), but this host stores the version in its directory. So call this
@@ -81,8 +84,9 @@ impl<M: Machine> Replicated<M> {
     /// If this host stops.
     pub async fn hold_version(&self, version: impl Into<Option<u32>>) -> Result<(), WriteError> {
         let version = version.into();
-        let store = |it| Request::Store(Box::new(move |it| it.held_version = version), it);
-        self.host.ask(store).await.map_err(|_| WriteError::Stopped)
+        self.store(move |it| it.held_version = version)
+            .await
+            .ok_or(WriteError::Stopped)
     }
 
     async fn change_role(
@@ -96,17 +100,28 @@ impl<M: Machine> Replicated<M> {
             is_learner,
             is_new,
         };
-        self.request(|it| Request::ChangeRole(change, it)).await
+        self.0
+            .host
+            .request(|it| Request::ChangeRole(change, it))
+            .await
     }
 
-    /// Connects to a new host that was started with [`join`](crate::HostBuilder::join) but without an address of the cluster. The
-    /// new host learns an address of the cluster from this connection. Repeat the call until [`add_member`](Self::add_member)
-    /// returns, because the new host may not be running yet.
-    pub fn call_host(&self, address: impl Into<String>) {
-        self.host.send(Request::CallHost(address.into()));
+    /// Runs a change of the members, and meanwhile connects to a new host again and again. Use this if the new host was started with
+    /// [`join`](crate::HostBuilder::join), but without an address of the cluster. It learns one from this connection.
+    pub async fn calling<T>(&self, address: Option<&str>, change: impl Future<Output = T>) -> T {
+        let Some(address) = address else {
+            return change.await;
+        };
+        let call = async {
+            loop {
+                self.0.host.send(Request::CallHost(address.to_owned()));
+                self.sleep(ELECTION_TICKS).await;
+            }
+        };
+        race(change, call).await
     }
 
-    /// Removes a member from the cluster. The call returns when no [group](Self::groups) needs the member any more. All groups
+    /// Removes a member from the cluster. The call returns when no [group](crate::Replicated::groups) needs the member any more. All groups
     /// must be open for this. Afterwards, stop the host of the member. The directory of that host stays unchanged.
     ///
     /// With [placement](Self::placement), its replicas first move to other hosts. The call fails if too few hosts would remain.
@@ -142,18 +157,10 @@ impl<M: Machine> Replicated<M> {
     }
 
     async fn change_names(&self, change: NamesChange) -> Result<(), WriteError> {
-        self.request(|it| Request::ChangeMembers(change, it)).await
-    }
-
-    /// Transfers leadership of the group to the member with this name. Returns when that member is the leader. If you drop the
-    /// future, the host stops trying.
-    ///
-    /// # Errors
-    ///
-    /// If no such member votes, or if this host stops or is removed.
-    pub async fn transfer_leader(&self, to: impl Into<String>) -> Result<(), WriteError> {
-        let transfer = |caller| Request::Transfer(self.target, to.into(), caller);
-        self.request(transfer).await
+        self.0
+            .host
+            .request(|it| Request::ChangeMembers(change, it))
+            .await
     }
 
     /// Transfers leadership of all groups from this host to other hosts. Call this before you drop the last handle, so that
@@ -161,7 +168,7 @@ impl<M: Machine> Replicated<M> {
     /// election timeouts. The other hosts no longer choose this host as a leader, until it starts again.
     pub async fn hand_over(&self) {
         // A host that has stopped leads no groups.
-        drop(self.host.ask(Request::HandOver).await);
+        drop(self.0.host.ask(Request::HandOver).await);
     }
 
     /// Stops this host, even if other handles exist. First [hands over](Self::hand_over) the leadership of all groups.
@@ -169,12 +176,7 @@ impl<M: Machine> Replicated<M> {
     /// All waiting and all later calls end with an error. When this call returns, the host has dropped all state machines and has
     /// released its address and its directory. The host also stops if you drop the future after its first poll.
     pub async fn shutdown(&self) {
-        self.host.send(Request::Stop(true));
-        self.host.engine.ended().await;
-    }
-
-    /// Like [`shutdown`](Self::shutdown), but blocks the thread. Use this in programs without `async`.
-    pub fn shutdown_blocking(&self) {
-        block_on(self.shutdown());
+        self.0.host.send(Request::Stop(true));
+        self.0.host.engine.ended().await;
     }
 }

@@ -23,7 +23,6 @@ use crate::placement::{
 use crate::recovery::recover_group;
 use crate::status::Status;
 use crate::status::published::{GroupStatus, Published};
-use crate::tuning::RISE_TICKS;
 
 /// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
 ///
@@ -133,17 +132,7 @@ impl Placement {
     ///
     /// If a member runs a release without placement, or if a group has an id that placement needs.
     pub async fn enable(&self) -> Result<(), PlacementError> {
-        let client = &self.0;
-        let enable = async {
-            if client.is_enabled().await? {
-                return Ok(());
-            }
-            client.read_first_group().await?;
-            client.ask(PlacementRequest::Enable).await??;
-            let has_profiles = client.watch(|it| it.view.has_profiles().then_some(()));
-            has_profiles.await
-        };
-        client.in_time(enable).await
+        self.0.in_time(self.0.enable()).await
     }
 
     fn describe<M: Machine>(&self, kind: &str, name: &str, policy: Policy) -> Outcome<Description> {
@@ -152,6 +141,7 @@ impl Placement {
             name: name.to_owned(),
             kind: kind.to_owned(),
             policy,
+            origin: None,
         })
     }
 
@@ -232,7 +222,8 @@ impl Placement {
         found.await?
     }
 
-    /// Returns the names of all placed groups, in alphabetical order. While the catalog has no leader, the list can lack recent changes.
+    /// Returns the names of all placed groups in alphabetical order, including those that are being restored.
+    /// While the catalog has no leader, the list can lack recent changes.
     ///
     /// # Errors
     ///
@@ -240,7 +231,12 @@ impl Placement {
     pub async fn names(&self) -> Result<Vec<String>, PlacementError> {
         self.0.in_time(self.0.try_read()).await?;
         self.0
-            .watch(|it| Some(it.view.catalog.names.keys().cloned().collect()))
+            .watch(|it| {
+                let catalog = &it.view.catalog;
+                let names =
+                    BTreeSet::from_iter(catalog.names.keys().chain(catalog.reserved.keys()));
+                Some(names.into_iter().cloned().collect())
+            })
             .await
     }
 
@@ -333,7 +329,7 @@ impl Placement {
     }
 
     /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup) group. This host gets the first replica.
-    /// The call returns when all replicas have the data.
+    /// The call needs a majority of the hosts for its replicas, and returns when those have the data.
     ///
     /// # Errors
     ///
@@ -371,26 +367,11 @@ impl Placement {
     ) -> Result<Placed<M>, PlacementError> {
         let about = self.describe::<M>(kind, name, policy)?;
         let restore = async {
-            self.wait_for_version(&about).await?;
-            self.0.restore(Order::Restore, about, backup).await
+            self.0.wait_for_version(&about).await?;
+            self.0.restore(about, backup).await
         };
         let id = self.0.in_time(restore).await?;
         Ok(Placed::new(&self.0, id, name))
-    }
-
-    /// A restored group begins with a snapshot of this program. After a rollback, the old one may be unable to read it.
-    async fn wait_for_version(&self, about: &Description) -> Outcome<()> {
-        self.0.read().await?;
-        let (kind, own) = (about.kind.clone(), self.0.host.kinds.version(&about.kind));
-        let has_risen = self.0.watch(move |it| {
-            let has_risen = own <= it.versions.get(&kind).map_or(1, |it| *it)
-                || planted!(ServiceRestoreOnTrial);
-            (has_risen || it.waited > RISE_TICKS).then_some(has_risen)
-        });
-        let reason = "cannot be restored on this host before the version of its kind has risen, because the old program could be \
-            unable to read it. Complete the upgrade, or use a host with the old program. `Status::notices` shows what the version waits for";
-        let refusal = PlacementError::Group(about.name.clone(), reason);
-        has_risen.await?.then_some(()).ok_or(refusal)
     }
 
     /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the same data.
@@ -456,7 +437,9 @@ impl Placement {
             let found = self.0.watch(move |it| {
                 Some(
                     it.view
-                        .find(&name)
+                        .catalog
+                        .named(&name)
+                        .map_or_else(|| it.view.find(&name), Ok)
                         .map(|(id, _)| it.view.catalog.with_only(id)),
                 )
             });
@@ -475,7 +458,15 @@ impl Placement {
     pub async fn report(&self) -> Result<PlacementReport, PlacementError> {
         let report = async {
             let is_current = self.0.try_read().await?;
-            self.0.report(CATALOG, is_current).await
+            let report = self.0.report(CATALOG, is_current).await?;
+            let restoring = self
+                .0
+                .watch(|it| Some(Vec::from_iter(it.view.catalog.reserved.keys().cloned())))
+                .await?;
+            Ok(PlacementReport {
+                restoring,
+                ..report
+            })
         };
         self.0.in_time(report).await
     }

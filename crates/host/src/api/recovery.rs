@@ -3,22 +3,24 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::pin::pin;
-use std::sync::Arc;
 
+use super::Admin;
 use super::backup;
 use super::builder::HostBuilder;
 use super::client::Client;
 use super::replicated::Replicated;
 use super::timeout::within;
+use super::waiting::race;
 use crate::error::OpenError;
 use crate::error::recovery::RecoveryError;
 use crate::machine::Machine;
 use crate::node::event::Request;
 use crate::node::launch;
-use crate::placement::{Amendment, Order};
+use crate::placement::{Amendment, Order, PlacementError};
 use crate::recovery::offline::{self, RecoveredGroup};
 use crate::recovery::plan::RecoveryPlan;
 use crate::recovery::{self, Failure, Hosts, Outcome, Question, RecoveryCall};
+use crate::tuning::ELECTION_TICKS;
 
 impl HostBuilder {
     /// Starts a new cluster that has only this host and the data of a [backup](Replicated::backup). The directory must be new.
@@ -63,16 +65,16 @@ impl HostBuilder {
     }
 }
 
-impl<M: Machine> Replicated<M> {
+impl Admin {
     /// Returns what a recovery would do with each group, if the hosts with the names in `lost` are gone forever. This changes nothing.
     ///
     /// The call works on any running host, also on a learner, and needs no leader. It asks all other hosts what they have stored.
     ///
     /// ```no_run
-    /// # async fn recover(host: almadia_host::Replicated<()>) -> Result<(), almadia_host::RecoveryError> {
-    /// let plan = host.plan_recovery(["b", "c"]).await?;
+    /// # async fn recover(admin: almadia_host::Admin) -> Result<(), almadia_host::RecoveryError> {
+    /// let plan = admin.plan_recovery(["b", "c"]).await?;
     /// println!("{plan}");
-    /// host.apply_recovery(plan).await?;
+    /// admin.apply_recovery(plan).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -85,9 +87,9 @@ impl<M: Machine> Replicated<M> {
         lost: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<RecoveryPlan, RecoveryError> {
         let (lost, mut client): (BTreeSet<String>, _) =
-            (lost.into_iter().map(Into::into).collect(), self.client());
+            (lost.into_iter().map(Into::into).collect(), self.0.clone());
         within(
-            self.timeout,
+            self.0.timeout,
             pin!(recovery::plan(&mut client, &lost)),
             RecoveryError::TimedOut,
         )
@@ -106,20 +108,31 @@ impl<M: Machine> Replicated<M> {
     /// The errors of [`plan_recovery`](Self::plan_recovery). Also if the members have changed, if a group would lose more than the plan
     /// says, or if another recovery runs.
     pub async fn apply_recovery(&self, plan: RecoveryPlan) -> Result<RecoveryPlan, RecoveryError> {
-        let mut client = self.client();
+        let mut client = self.0.clone();
         within(
-            self.timeout,
+            self.0.timeout,
             pin!(recovery::apply(&mut client, &plan)),
             RecoveryError::TimedOut,
         )
         .await
     }
 
-    pub(super) fn client(&self) -> Client {
-        Client {
-            host: Arc::clone(&self.host),
-            timeout: self.timeout,
-        }
+    /// Like [`Placement::recover`](crate::Placement::recover), but does not wait for a cluster that has lost its own majority.
+    ///
+    /// # Errors
+    ///
+    /// The errors of that call. [`PlacementError::NoMajority`] if the first group does not answer within three election timeouts.
+    pub async fn recover_group(
+        &self,
+        name: &str,
+        lost: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<(), PlacementError> {
+        let late = async {
+            self.sleep(3 * ELECTION_TICKS).await;
+            Err(PlacementError::NoMajority)
+        };
+        race(self.0.read_first_group(), late).await?;
+        self.placement().recover(name, lost).await
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A read waits until the state machine is recent enough. `writing` contains the way of a write.
 
+use std::any::TypeId;
 use std::fmt;
 use std::io::{self, Read};
 use std::path::Path;
@@ -13,8 +14,8 @@ use bytes::Bytes;
 use metrics::{counter, histogram};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::sync::oneshot::Sender;
 
+use super::client::Client;
 use super::stopwatch::Stopwatch;
 use super::writing::WritePath;
 use super::{Host, backup};
@@ -32,7 +33,9 @@ use crate::runtime::mailbox::Mailbox;
 use crate::runtime::{block_on, with_large_stack};
 
 /// A handle of a replicated state machine. All clones of the handle use the same state machine. The host stops when its last
-/// handle is dropped, or at [`shutdown`](Self::shutdown).
+/// handle is dropped, or at [`Admin::shutdown`](crate::Admin::shutdown).
+///
+/// Begin with [`call`](Self::call) or [`write`](Self::write), and [`read`](Self::read). [`admin`](Self::admin) has the calls of an operator.
 pub struct Replicated<M> {
     pub(super) host: Arc<Host>,
     pub(super) target: CallTarget,
@@ -94,6 +97,7 @@ impl<M: Machine> Replicated<M> {
             published,
             kinds: engine.kinds(),
             creations: Semaphore::new(MAX_CREATIONS),
+            has_first_state: TypeId::of::<M>() != TypeId::of::<()>(),
             thread: Mutex::default(),
         };
         let handle = Self::new(Arc::new(host), None, status, room, replica);
@@ -176,13 +180,11 @@ impl<M: Machine> Replicated<M> {
         self.read_when_ready(true, read).await
     }
 
-    /// Sends a request to the engine at once, and returns the future of its answer.
-    pub(super) fn request<T>(
-        &self,
-        request: impl FnOnce(Sender<Result<T, WriteError>>) -> Request,
-    ) -> impl Future<Output = Result<T, WriteError>> {
-        let answer = self.host.ask(request);
-        async { answer.await.unwrap_or(Err(WriteError::Stopped)) }
+    pub(super) fn client(&self) -> Client {
+        Client {
+            host: Arc::clone(&self.host),
+            timeout: self.timeout,
+        }
     }
 
     /// Waits until the state contains all writes that have returned.
@@ -278,8 +280,21 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If this host does not compare replicas, is paused or stops, or if a member runs a release without this call.
     pub async fn verify(&self) -> Result<Verification, WriteError> {
-        let verified = self.request(|caller| Request::Verify(self.target, caller));
+        let verified = self
+            .host
+            .request(|caller| Request::Verify(self.target, caller));
         self.in_time(pin!(verified), WriteError::TimedOut).await
+    }
+
+    /// Transfers leadership of the group to the member with this name. Returns when that member is the leader. If you drop the
+    /// future, the host stops trying.
+    ///
+    /// # Errors
+    ///
+    /// If no such member votes, or if this host stops or is removed.
+    pub async fn transfer_leader(&self, to: impl Into<String>) -> Result<(), WriteError> {
+        let transfer = |caller| Request::Transfer(self.target, to.into(), caller);
+        self.host.request(transfer).await
     }
 
     /// Returns whether this host currently leads the group. This can change at any moment.

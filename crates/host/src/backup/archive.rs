@@ -1,12 +1,12 @@
 //! A backup that was checked, and from which single groups can be read in any order.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::format::{BackupSummary, Item, Parts, read_item, scan};
+use super::format::{BackupSummary, Item, Parts, Writer, read_item, scan};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::machine::{Backup, ReplicaBackup};
@@ -87,6 +87,29 @@ impl Archive {
             .map(|it| it.map(|it| ReplicaBackup::entries(&it)));
         let header = io::Cursor::new(ReplicaBackup::header(parts.state_bytes));
         Ok(Read::chain(header, self.state(parts)).chain(Joined::new(entries)))
+    }
+
+    /// Writes the backup again. With an id, it has only that group.
+    pub(crate) fn copy(&self, only: Option<u64>, out: &mut dyn Write) -> Result<(), BackupError> {
+        let (mut source, mut summary) = ((self.open)()?, self.summary.clone());
+        if let Some(id) = only {
+            self.parts(id)?;
+            summary.groups.retain(|it| it.id == id);
+            summary.missing = vec!["all other groups".to_owned()];
+        }
+        let mut out = Writer::begin(out)?;
+        for group in &summary.groups {
+            let parts = self.parts(group.id)?;
+            for &offset in [&parts.begin]
+                .into_iter()
+                .chain(&parts.state)
+                .chain(&parts.entries)
+            {
+                source.seek(SeekFrom::Start(offset))?;
+                out.write(&read_item(&mut source, offset)?.1)?;
+            }
+        }
+        Ok(out.write(&Item::End(summary))?)
     }
 
     /// Returns the backup of one group.

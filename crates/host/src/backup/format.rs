@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use crate::clock::calendar_time;
 use crate::error::backup::BackupError;
 use crate::placement::Policy;
 use crate::service::format::decode_own;
@@ -19,6 +19,8 @@ use crate::transport::wire::{read_frame, write_frame};
 
 /// The name of the format, and its version.
 pub(crate) const MAGIC: &[u8; 24] = b"almadia cluster backup 1";
+
+pub(crate) const LATER_RELEASE: &str = "a later release has written it";
 
 /// The term and the index of an entry.
 pub(super) type Position = (u64, u64);
@@ -68,6 +70,9 @@ pub struct GroupBackup {
     pub last_entry: u64,
     /// The size of the state and of the later entries, in bytes.
     pub size_bytes: u64,
+    /// Whether the group is a copy that [runs no timers and no effects](crate::Restore::inert). A restore keeps this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_inert: bool,
 }
 
 pub(super) struct Writer<W> {
@@ -134,6 +139,7 @@ pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<(u64, Item, 
 /// The offsets of the frames of one group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Parts {
+    pub(super) begin: u64,
     pub(super) state: Vec<u64>,
     pub(super) state_bytes: u64,
     pub(super) entries: Vec<u64>,
@@ -150,7 +156,7 @@ pub(super) fn scan(
     if magic != MAGIC {
         let fault = match magic.starts_with(&MAGIC[..MAGIC.len() - 1]) && magic.len() == MAGIC.len()
         {
-            true => "a later release has written it",
+            true => LATER_RELEASE,
             false => "it is no backup of a cluster (only `restore` reads the backup of one group)",
         };
         return Err(BackupError::Damaged(fault.to_owned()));
@@ -163,6 +169,7 @@ pub(super) fn scan(
             Item::Begin(group, last) => drop(groups.insert(
                 group,
                 Parts {
+                    begin: offset,
                     last,
                     ..Parts::default()
                 },
@@ -219,9 +226,6 @@ impl BackupSummary {
 
 impl fmt::Display for BackupSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The formatter refuses years after 9999.
-        let time = SystemTime::UNIX_EPOCH
-            + Duration::from_millis(self.unix_millis.min(253_000_000_000_000));
         let (groups, bytes) = (
             self.groups.len(),
             self.groups
@@ -231,7 +235,7 @@ impl fmt::Display for BackupSummary {
         write!(
             f,
             "{groups} groups with {bytes} bytes, at {}",
-            humantime::format_rfc3339_seconds(time)
+            calendar_time(self.unix_millis)
         )?;
         match &self.missing[..] {
             [] => Ok(()),

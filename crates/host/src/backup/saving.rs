@@ -39,6 +39,8 @@ pub(crate) struct Listing {
     pub(crate) groups: BTreeMap<u64, Option<Description>>,
     /// The groups that take part in a split.
     pub(crate) splitting: BTreeSet<u64>,
+    /// The names of the groups that a restore has yet to complete.
+    pub(crate) restoring: Vec<String>,
     pub(crate) unix_millis: u64,
 }
 
@@ -98,6 +100,9 @@ pub(crate) async fn save(
     let (mut waited, mut cuts) = (0, 0);
     loop {
         let listing = saving.list().await?;
+        if listing.is_current && !listing.restoring.is_empty() && !is_partial {
+            return Err(BackupError::Restoring(listing.restoring));
+        }
         let sources = saving.survey().await?;
         let skips = is_partial && waited >= BACKUP_PATIENCE_TICKS;
         let mut lacking = listing.lacking(&sources);
@@ -154,6 +159,7 @@ impl Listing {
             .filter(|(id, _)| !sources.contains_key(id) || self.splitting.contains(id));
         let list = (!self.is_current).then(|| "the list of groups".to_owned());
         list.into_iter()
+            .chain(self.restoring.iter().map(|it| format!("{it:?}")))
             .chain(lacking.map(|(&id, about)| title(id, about.as_ref())))
             .collect()
     }
@@ -422,6 +428,10 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
             .retain(|id, _| running.contains(id) || before.groups.contains_key(id));
         after.groups.extend(before.groups);
         after.splitting.extend(before.splitting);
+        // A group whose restore has ended meanwhile may have had no data at the cut.
+        after.restoring.extend(before.restoring);
+        after.restoring.sort();
+        after.restoring.dedup();
         after.is_current &= before.is_current;
         let is_barred = |id: &u64| after.splitting.contains(id) || self.is_unreadable(*id);
         cut.retain(|id, _| after.groups.contains_key(id) && !is_barred(id));
@@ -461,6 +471,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
                 name: about.map(|it| it.name.clone()),
                 kind: about.map(|it| it.kind.clone()),
                 policy: about.map(|it| it.policy.clone()),
+                is_inert: about.is_some_and(Description::is_inert),
                 last_entry: source.commit.1,
                 size_bytes: self.saved[&id].size_bytes,
             }

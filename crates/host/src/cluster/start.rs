@@ -19,7 +19,7 @@ use crate::storage::{HostDirectory, entries_from};
 /// Opens the directory. A host without a list of other hosts forms a cluster with only itself.
 pub(crate) fn open(settings: &Settings, files: AnyFiles) -> Result<HostDirectory, OpenError> {
     let mut directory = HostDirectory::open(files, settings)?;
-    if directory.about.restoring.is_some() {
+    if directory.about.restoring.is_some() && !directory.about.is_restore_shared {
         return Err(OpenError::IncompleteRestore(settings.directory.clone()));
     }
     let is_alone = settings.cluster.is_empty() && !settings.only_joins;

@@ -33,10 +33,8 @@ pub enum BackupError {
     /// The first host of the new cluster cannot start.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The new cluster cannot get a member or a group, for this reason.
-    #[error(
-        "the restore has failed: {0}. Remove the cause, and call it again with the same directory"
-    )]
+    /// A restore cannot add a member or a group, for this reason.
+    #[error("the restore has failed: {0}. Remove the cause, and repeat it with the same backup")]
     Restore(String),
     /// This host has stopped, or belongs to no cluster yet.
     #[error("this host has stopped, or is not a member of a cluster. Use another host")]
@@ -44,6 +42,15 @@ pub enum BackupError {
     /// The [time limit](crate::Replicated::with_timeout) of the handle has passed.
     #[error("the time limit has passed. Try again with a longer one")]
     TimedOut,
+    /// A [restore](crate::Admin::restore) has not completed the groups with these names, so a backup would lack them.
+    #[error("a restore is unfinished, so the backup would lack these groups: {}. Complete the restore, or give it up", first_few(.0))]
+    Restoring(Vec<String>),
+    /// The file has a backup that the new one must not replace without [confirmation](crate::ClusterBackup::overwrite), for this reason.
+    #[error("{0}. Name another file, or confirm that it is overwritten")]
+    Protected(String),
+    /// A [restore](crate::Admin::restore) has not begun, for this reason.
+    #[error("nothing was restored: {0}")]
+    Refused(String),
 }
 
 fn first_few(names: &[String]) -> String {

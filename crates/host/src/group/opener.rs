@@ -33,6 +33,7 @@ impl Opener {
         let (key, replica, mut opening) = (self.key, self.replica, self.opening);
         let placed = opening.beginning.placed();
         let campaigns = placed.map(|it| it.campaigns);
+        let is_inert = placed.is_some_and(|it| it.is_inert);
         if let Some(placed) = placed {
             (opening.origin.replica, opening.voters) = (placed.replica, placed.founders.clone());
         }
@@ -79,6 +80,7 @@ impl Opener {
                 checks.set_kind(KindVersion::UNKNOWN, 0);
             }
         }
+        group.set_inert(is_inert);
         group.is_checking = group.checks.is_some();
         Ok((Box::new(group), summary))
     }

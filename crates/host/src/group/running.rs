@@ -58,6 +58,7 @@ pub(crate) struct RunningGroup {
     /// Whether `checks` needs ticks.
     pub(crate) is_checking: bool,
     pub(crate) is_service: bool,
+    is_inert: bool,
     /// Whether the next timer of a service can be due. Until then, the timetable has it.
     pub(super) has_near_timer: bool,
     /// The last entry that the state machine has received, and the last one that it has applied.
@@ -157,6 +158,7 @@ impl RunningGroup {
             needs_tick: false,
             is_checking: false,
             is_service: false,
+            is_inert: false,
             has_near_timer: false,
             pause: None,
             diverged: None,

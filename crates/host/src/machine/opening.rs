@@ -55,6 +55,7 @@ pub(crate) struct PlacedBeginning {
     pub(crate) copy: Option<Backup>,
     pub(crate) is_child: bool,
     pub(crate) campaigns: bool,
+    pub(crate) is_inert: bool,
 }
 
 impl Beginning {

@@ -33,13 +33,14 @@ impl Features {
     pub(crate) const QUIET: Self = Self(1024);
     /// The questions that a leader holds, and the survey of one placed group.
     pub(crate) const WATCHES: Self = Self(2048);
+    /// Reserved names and the origins of groups in the catalog.
+    pub(crate) const RESTORES: Self = Self(4096);
     /// All features of this release.
-    pub const ALL: Self = Self(4095);
+    pub const ALL: Self = Self(8191);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
-    /// The features of each release that lacks some: the commits 2f2ccf8 and 9f77f3f. Commit 39292e2f has the bits 4095, so add it
-    /// together with the next feature.
-    pub const RELEASED: [Self; 2] = [Self::NONE, Self(127)];
+    /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f and 39292e2f.
+    pub const RELEASED: [Self; 3] = [Self::NONE, Self(127), Self(4095)];
 
     pub(crate) const fn has(self, feature: Self) -> bool {
         self.0 & feature.0 == feature.0

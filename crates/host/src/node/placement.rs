@@ -106,6 +106,10 @@ impl Engine {
                 reconciler.keep_backup(ticket, backup, restorer);
                 catalog.order(order(self.storage.me(), ticket), caller);
             }
+            PlacementRequest::CanReserve(caller) => reply(
+                caller,
+                groups.all_members_have(Features::RESTORES, &self.transport),
+            ),
             PlacementRequest::Adopt(about, id, caller) => {
                 if let Some(group) = groups.get(id) {
                     catalog.adopt(about, group, caller);
@@ -214,6 +218,9 @@ impl Engine {
             life_cycle,
             storage,
         });
+        for id in mem::take(&mut reconciler.activated) {
+            parts.announcer.applied(id, reconciler, groups);
+        }
         for change in reconciler.requests.drain(..) {
             self.members.request_once(change);
         }

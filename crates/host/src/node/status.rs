@@ -34,6 +34,7 @@ impl Engine {
             .chain(placement.router.problems(&placement.catalog, now))
             .chain(self.groups.awake().flat_map(RunningGroup::problems));
         let mut all: Vec<Problem> = (self.storage.problems())
+            .chain(placement.catalog.restore_problem())
             .chain(self.scrubber.problems(now, &self.storage))
             .chain(self.compaction.problems(now))
             .chain(self.groups.clock_problem())

@@ -16,7 +16,7 @@ use crate::membership::CATALOG;
 pub(crate) struct Announcer(Vec<(String, Weak<Inbox>)>);
 
 fn announce(mark: &Mark, group: &RunningGroup, (kind, inbox): &(String, Weak<Inbox>)) {
-    let is_due = mark.kind == *kind && group.is_leader() && !group.is_unborn();
+    let is_due = mark.kind == *kind && group.is_leader() && !group.is_unborn() && !group.is_inert();
     if let Some(inbox) = inbox.upgrade().filter(|_| is_due) {
         inbox.add(Source {
             id: group.id().0,

@@ -3,6 +3,7 @@
 //! A command contains a complete decision, and the catalog only checks that it is still valid. So the planner can change between releases.
 
 mod amendment;
+mod reservations;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::amendment::{Amendment, Orphan};
+pub(crate) use self::reservations::{Purpose, Reservation};
 use super::record::{Description, Record, Seed, hosts_of};
 use super::{MoveReason, Policy};
 use crate::membership::{RESERVED, host_of};
@@ -160,6 +162,10 @@ pub(crate) enum Change {
     Amend(Amendment),
     /// Creates a group for these hosts. It begins on the further host, which has the backup with this ticket.
     Restore(Description, Vec<u64>, u64, u64),
+    /// Reserves names for the groups of a backup.
+    Reserve(Vec<(String, Reservation)>),
+    /// Gives up all unfinished restores.
+    Abandon,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -192,6 +198,9 @@ pub(crate) struct Catalog {
     pub(crate) moving: BTreeSet<u64>,
     /// The groups whose records have changed since this list was last taken.
     pub(crate) changed: Vec<u64>,
+    pub(crate) reserved: BTreeMap<String, Reservation>,
+    /// Like `changed`, for the reservations.
+    pub(super) changed_names: Vec<String>,
 }
 
 impl Catalog {
@@ -209,12 +218,17 @@ impl Catalog {
         id <= RESERVED.start + self.head.created
     }
 
+    /// Returns whether the cluster never had a placed group.
+    pub(crate) const fn is_unused(&self) -> bool {
+        self.head.created == 0
+    }
+
     /// Returns the name of each member.
     pub(crate) fn members(&self) -> &BTreeMap<u64, String> {
         &self.head.roster.names
     }
 
-    /// Returns the description of each group, and the groups that take part in a split.
+    /// Returns the description of each group that is not being restored, and the groups that take part in a split.
     pub(crate) fn listing(&self) -> (BTreeMap<u64, Option<Description>>, BTreeSet<u64>) {
         let is_child = |it: &Seed| matches!(it, Seed::Split(..) | Seed::LostSplit);
         let is_splitting =
@@ -226,13 +240,14 @@ impl Catalog {
             .collect();
         (
             self.groups()
+                .filter(|it| !self.is_unfinished(it.1))
                 .map(|(id, it)| (id, Some(it.about.clone())))
                 .collect(),
             splitting,
         )
     }
 
-    /// Returns a copy for another thread. It shares the records, and lacks the index of the names.
+    /// Returns a copy for another thread. It shares the records, and lacks the index of the names and the reservations.
     pub(crate) fn shared(&self) -> Self {
         Self {
             head: self.head.clone(),
@@ -299,6 +314,8 @@ impl Catalog {
                 head.raise_versions();
             }
             Change::Amend(amendment) => self.amend(amendment),
+            Change::Reserve(names) => self.reserve(names)?,
+            Change::Abandon => return Some(self.abandon()),
             Change::Pause(is_paused) => head.is_paused = is_paused,
             Change::Create(about, hosts, None) => {
                 hosts.iter().all(stays).then_some(())?;
@@ -313,7 +330,9 @@ impl Catalog {
                 let mut record = Record::new(about, &[founder], false)?;
                 record.seed = Some(Box::new(Seed::Backup(ticket)));
                 record.retarget(&hosts, MoveReason::Operator)?;
-                return self.add(None, record);
+                return self
+                    .add(None, record)
+                    .inspect(|&id| self.begin_restored(id));
             }
             Change::Adopt(about, id, [founders, voters, target]) => {
                 voters.iter().chain(&target).all(stays).then_some(())?;
@@ -335,7 +354,7 @@ impl Catalog {
     fn add(&mut self, id: Option<u64>, record: Record) -> Option<u64> {
         let next = Some(RESERVED.start + self.head.created + 1).filter(|it| RESERVED.contains(it));
         let id = id.or(next)?;
-        if self.names.contains_key(&record.about.name) || self.records.contains_key(&id) {
+        if !self.may_take_name(&record.about) || self.records.contains_key(&id) {
             return None;
         }
         self.head.created += 1;
@@ -369,10 +388,7 @@ impl Catalog {
                     .extend((is_broken && record.replicas.contains(&replica)).then_some(replica));
             }
             GroupChange::Split(name, commands) => {
-                let about = record.is_at_rest().then(|| Description {
-                    name,
-                    ..record.about.clone()
-                })?;
+                let about = record.is_at_rest().then(|| record.about.of_child(name))?;
                 let mut child = Record::new(about, &hosts_of(&record.voters), false)?;
                 child.leader = record.leader;
                 child.seed = Some(Box::new(Seed::Split(Some(id), commands)));
@@ -406,6 +422,7 @@ impl Catalog {
         // A host that has missed an adoption needs the record to remove its data.
         let is_kept = !record.is_deleted() || !RESERVED.contains(&id);
         self.set(id, is_kept.then(|| Arc::new(record)));
+        self.finish_restored(id);
         Some(result)
     }
 }

@@ -267,6 +267,13 @@ impl Coordinator {
         let stranded = view
             .catalog
             .groups()
+            // A restore replaces its unfinished groups.
+            .filter(|it| {
+                view.catalog
+                    .reserved
+                    .get(&it.1.about.name)
+                    .is_none_or(|it| it.is_kept)
+            })
             .filter(|it| !is_isolated && view.is_stranded(it.1, own(it.0, it.1)));
         let stranded = stranded.map(|(group, it)| Problem::MajorityLost {
             group,

@@ -200,6 +200,7 @@ impl CatalogCopy {
         }
         let updates = mem::take(&mut *self.updates.lock());
         updates.apply_to(&mut self.view.catalog);
+        self.view.catalog.changed_names.clear();
         self.changed
             .extend(self.view.catalog.changed.drain(..).map(GroupId));
         for (number, result) in results {
@@ -309,6 +310,10 @@ impl CatalogCopy {
         })
     }
 
+    pub(crate) fn restore_problem(&self) -> Option<Problem> {
+        self.view.restore_problem().filter(|_| self.is_usable())
+    }
+
     /// Returns the size of the records in a snapshot of the catalog, in bytes.
     pub(crate) fn size_bytes(&self) -> usize {
         encode(&self.view.catalog.records).len()
@@ -325,6 +330,9 @@ impl CatalogCopy {
             let mut needed = record.voters.iter().chain(record.target());
             let are_kept = needed.all(|it| record.replicas.contains(it));
             assert!(are_kept, "group {id} lets a voter be destroyed");
+            let reserved = self.view.catalog.reserved.get(&record.about.name);
+            let is_own = reserved.is_none_or(|it| Some(it.origin) == record.about.origin);
+            assert!(is_own, "group {id} has taken a reserved name");
         }
     }
 }

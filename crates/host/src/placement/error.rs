@@ -103,4 +103,14 @@ pub enum PlacementError {
     /// A [`Watch`](crate::Watch) of a group that is not placed cannot read its replica.
     #[error(transparent)]
     Read(ReadError),
+    /// The name belongs to a group that an unfinished [restore](crate::Admin::restore) has not completed.
+    #[error(
+        "the group {0:?} is being restored from a backup. Try again when the restore is complete"
+    )]
+    Restoring(String),
+    /// One group cannot be [recovered](crate::Admin::recover_group), because the cluster itself has no leader.
+    #[error(
+        "the cluster itself has no leader. Recover all groups with `plan_recovery`, and name no group"
+    )]
+    NoMajority,
 }

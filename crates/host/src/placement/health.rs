@@ -179,6 +179,7 @@ mod tests {
             name: "group".to_owned(),
             kind: "kind".to_owned(),
             policy: Policy::replicas(1),
+            origin: None,
         };
         let mut record = Record::new(about, &[7], false).unwrap();
         let (mut seen, mut now) = (Observations::default(), 0);

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
-use super::catalog::{Catalog, Change, Head};
+use super::catalog::{Catalog, Change, Head, Reservation};
 use super::record::Record;
 use crate::machine::{Command, StateMachine};
 use crate::service::format::decode_own;
@@ -40,6 +40,28 @@ pub(super) fn decode_result(mut result: &[u8]) -> Option<u64> {
 pub(crate) struct Updates {
     head: Option<Head>,
     records: BTreeMap<u64, Option<Arc<Record>>>,
+    reserved: BTreeMap<String, Option<Reservation>>,
+}
+
+/// The content of a snapshot. Without reservations, it has the format of earlier releases.
+#[derive(Deserialize)]
+struct Stored(
+    Head,
+    BTreeMap<u64, Arc<Record>>,
+    #[serde(default)] BTreeMap<String, Reservation>,
+);
+
+fn differences<K: Ord + Clone, V: PartialEq + Clone>(
+    old: &BTreeMap<K, V>,
+    new: &BTreeMap<K, V>,
+) -> BTreeMap<K, Option<V>> {
+    let changed = old
+        .keys()
+        .chain(new.keys())
+        .filter(|&it| old.get(it) != new.get(it));
+    changed
+        .map(|it| (it.clone(), new.get(it).cloned()))
+        .collect()
 }
 
 impl Updates {
@@ -49,6 +71,9 @@ impl Updates {
         }
         for (id, record) in self.records {
             catalog.set(id, record);
+        }
+        for (name, reservation) in self.reserved {
+            catalog.set_reservation(name, reservation);
         }
     }
 }
@@ -66,6 +91,10 @@ impl CatalogMachine {
         for id in catalog.changed.drain(..) {
             let record = catalog.records.get(&id).cloned();
             updates.records.insert(id, record);
+        }
+        for name in catalog.changed_names.drain(..) {
+            let reservation = catalog.reserved.get(&name).copied();
+            updates.reserved.insert(name, reservation);
         }
     }
 }
@@ -85,21 +114,29 @@ impl StateMachine for CatalogMachine {
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-        let bytes = encode(&(&self.catalog.head, &self.catalog.records));
+        let Catalog {
+            head,
+            records,
+            reserved,
+            ..
+        } = &self.catalog;
+        let bytes = match reserved.is_empty() {
+            true => encode(&(head, records)),
+            false => encode(&(head, records, reserved)),
+        };
         Ok(Box::new(Cursor::new(bytes)))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let (head, new): (Head, BTreeMap<u64, Arc<Record>>) =
-            decode(&bytes).ok_or(io::ErrorKind::Unsupported)?;
-        let old = &self.catalog.records;
-        let ids = old.keys().chain(new.keys());
-        let changed = ids.filter(|&id| old.get(id) != new.get(id));
-        let records = changed.map(|id| (*id, new.get(id).cloned())).collect();
-        let head = Some(head);
-        Updates { head, records }.apply_to(&mut self.catalog);
+        let Stored(head, records, reserved) = decode(&bytes).ok_or(io::ErrorKind::Unsupported)?;
+        let updates = Updates {
+            head: Some(head),
+            records: differences(&self.catalog.records, &records),
+            reserved: differences(&self.catalog.reserved, &reserved),
+        };
+        updates.apply_to(&mut self.catalog);
         self.publish();
         Ok(())
     }

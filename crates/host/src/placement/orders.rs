@@ -21,12 +21,14 @@ pub(crate) enum Order {
     Create(Description),
     /// Creates a group on this host from the backup with this ticket.
     Restore(Description, u64, u64),
-    /// Like `Restore`, but the group leaves this host unless it belongs there, and need not meet its policy.
+    /// Like `Restore`, for a reserved name. The group leaves this host unless it belongs there, and need not meet its policy.
     RestoreSaved(Description, u64, u64),
     /// Adopts the group with this id, these first voters, and these current voters.
     Adopt(Description, u64, [Vec<u64>; 2]),
     Pause(bool),
     Amend(Amendment),
+    /// A command that a restore has chosen.
+    Decided(Change),
     /// Changes the group with this name. With an id, a later group with the same name does not count.
     Group(String, Option<u64>, GroupOrder),
 }
@@ -44,8 +46,10 @@ pub(crate) enum GroupOrder {
 
 impl ClusterView {
     pub(crate) fn find(&self, name: &str) -> Result<(u64, &Record), PlacementError> {
-        let id = self.catalog.names.get(name);
-        let found = id.and_then(|&id| Some((id, &**self.catalog.get(id)?)));
+        if self.catalog.reserved.contains_key(name) {
+            return Err(PlacementError::Restoring(name.to_owned()));
+        }
+        let found = self.catalog.named(name);
         found.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))
     }
 
@@ -55,17 +59,17 @@ impl ClusterView {
             Order::Create(about) => self
                 .first_hosts(&about, None, true)?
                 .map(|it| Change::Create(about, it, None)),
-            Order::Restore(about, host, ticket) => self
-                .first_hosts(&about, Some(host), false)?
-                .map(|it| Change::Create(about, it, Some(ticket))),
-            Order::RestoreSaved(about, host, ticket) => {
-                let mut possible = about.clone();
-                let (policy, usable) = (&mut possible.policy, self.usable(&about.kind).count());
-                policy.replicas = policy.replicas.min(usable.max(1));
-                policy.leader_zone.take_if(|zone| !self.has_zone(zone));
-                self.first_hosts(&possible, None, false)?
-                    .map(|it| Change::Restore(about, it, host, ticket))
+            Order::Restore(about, host, ticket) => {
+                let is_possible = self.first_hosts(&about, Some(host), true)?.is_some();
+                let hosts = self
+                    .restoring_hosts(&about, Some(host))?
+                    .filter(|_| is_possible);
+                hosts.map(|it| Change::Create(about, it, Some(ticket)))
             }
+            Order::RestoreSaved(about, host, ticket) => self
+                .restoring_hosts(&about, None)?
+                .map(|it| Change::Restore(about, it, host, ticket)),
+            Order::Decided(change) => Some(change),
             Order::Adopt(about, id, [founders, voters]) => {
                 if self.catalog.records.contains_key(&id) {
                     return Err(PlacementError::Group(id.to_string(), "is placed already"));
@@ -85,7 +89,11 @@ impl ClusterView {
             Order::Amend(amendment) => Some(Change::Amend(amendment)),
             Order::Pause(is_paused) => Some(Change::Pause(is_paused)),
             Order::Group(name, known, order) => {
-                let (id, record) = self.find(&name)?;
+                let unfinished = self
+                    .catalog
+                    .named(&name)
+                    .filter(|_| matches!(order, GroupOrder::Delete));
+                let (id, record) = unfinished.map_or_else(|| self.find(&name), Ok)?;
                 if known.is_some_and(|it| it != id) {
                     return Err(PlacementError::NoSuchGroup(name));
                 }
@@ -95,12 +103,15 @@ impl ClusterView {
         })
     }
 
-    fn check_name(&self, name: &str) -> Result<(), PlacementError> {
+    pub(super) fn check_name(&self, name: &str) -> Result<(), PlacementError> {
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             return Err(PlacementError::Name);
         }
-        self.find(name)
-            .map_or(Ok(()), |_| Err(PlacementError::Exists(name.to_owned())))
+        match self.find(name) {
+            Ok(_) => Err(PlacementError::Exists(name.to_owned())),
+            Err(PlacementError::NoSuchGroup(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     fn check_policy(&self, policy: &Policy, usable: usize) -> Result<(), PlacementError> {
@@ -139,18 +150,26 @@ impl ClusterView {
         if checked.is_err() && !self.has_profiles() {
             return Ok(None);
         }
-        checked?;
+        checked.map(|()| Some(self.choose_hosts(about, first, &usable)))
+    }
+
+    pub(super) fn choose_hosts(
+        &self,
+        about: &Description,
+        first: Option<u64>,
+        usable: &[u64],
+    ) -> Vec<u64> {
         let choice = Choice {
             view: self,
             policy: &about.policy,
             salt: crc32fast::hash(about.name.as_bytes()).into(),
         };
         let mut hosts = Vec::from_iter(first);
-        choice.resize(&mut hosts, &usable, |it| self.replicas(it));
+        choice.resize(&mut hosts, usable, |it| self.replicas(it));
         if first.is_none() {
             choice.put_leader_first(&mut hosts, None);
         }
-        Ok(Some(hosts))
+        hosts
     }
 
     fn decide_for(

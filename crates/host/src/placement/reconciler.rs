@@ -59,6 +59,9 @@ pub(crate) struct Mark {
     pub(crate) replica: u64,
     pub(crate) name: String,
     pub(crate) kind: String,
+    /// A recovery can lose the record that says this. Other marks have the format of earlier releases.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_inert: bool,
 }
 
 pub(crate) fn read_mark(log: &GroupLog<AnyFiles>) -> Option<Mark> {
@@ -141,6 +144,8 @@ pub(crate) struct Reconciler {
     backups: BTreeMap<u64, (Backup, Sender<String>)>,
     /// The commands for the first group.
     pub(crate) requests: Vec<ClusterChange>,
+    /// The groups that have just ceased to be inert.
+    pub(crate) activated: Vec<GroupId>,
 }
 
 impl Reconciler {
@@ -400,6 +405,7 @@ impl Reconciler {
                 replica,
                 name,
                 kind,
+                is_inert: record.about.is_inert(),
             };
             write_mark(&mut local.storage.batch, id, &mark);
             local

@@ -13,6 +13,43 @@ pub(crate) struct Description {
     pub(crate) name: String,
     pub(crate) kind: String,
     pub(crate) policy: Policy,
+    /// Without an origin, the description has the format of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<Origin>,
+}
+
+/// The backup from which a group was restored, and its id in there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub(crate) backup: u64,
+    pub(crate) group: u64,
+    /// Whether the group never runs timers and effects.
+    pub(crate) is_inert: bool,
+}
+
+impl Origin {
+    /// The origin of an inert group that names no backup.
+    pub(crate) const INERT: Self = Self {
+        backup: 0,
+        group: 0,
+        is_inert: true,
+    };
+}
+
+impl Description {
+    pub(crate) fn is_inert(&self) -> bool {
+        self.origin.is_some_and(|it| it.is_inert)
+    }
+
+    /// Describes a group that is split off.
+    pub(super) fn of_child(&self, name: String) -> Self {
+        let origin = self.is_inert().then_some(Origin::INERT);
+        Self {
+            name,
+            origin,
+            ..self.clone()
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -152,6 +189,14 @@ impl Record {
 
     pub(crate) const fn is_restored(&self) -> bool {
         self.seed.is_none() && self.moving.is_none()
+    }
+
+    /// Returns whether only the first host of a restored group may have its data.
+    pub(super) fn depends_on_founder(&self) -> bool {
+        let is_alone = self.voters.len() == 1 && self.voters == self.founders;
+        let spreads = self.moving.as_ref().is_some_and(|it| it.target.epoch == 0);
+        matches!(self.seed.as_deref(), Some(Seed::Backup(_)))
+            || is_alone && spreads && !self.is_adopting
     }
 
     pub(super) const fn is_at_rest(&self) -> bool {

@@ -26,6 +26,8 @@ pub struct PlacementReport {
     pub is_at_rest: bool,
     /// Whether the leader of the catalog has confirmed this data. If not, it is from the copy on this host.
     pub is_current: bool,
+    /// The names of the groups that a [restore](crate::Admin::restore) has not completed. `groups` lists those that have begun.
+    pub restoring: Vec<String>,
 }
 
 /// One member in a [`PlacementReport`].
@@ -76,6 +78,8 @@ pub struct GroupReport {
     pub is_splitting: bool,
     /// The current move.
     pub moving: Option<MoveReport>,
+    /// Whether the group is a copy that [runs no timers and no effects](crate::Restore::inert).
+    pub is_inert: bool,
 }
 
 /// A move in a [`PlacementReport`].
@@ -147,6 +151,7 @@ impl ClusterView {
             is_paused,
             is_at_rest,
             is_current,
+            restoring: Vec::new(),
         }
     }
 
@@ -180,6 +185,7 @@ impl ClusterView {
             leader: leader.map(|it| self.name(host_of(it.replica))),
             missing: self.missing(record, stalled),
             size_bytes: leader.and_then(|it| it.size_bytes),
+            is_inert: record.about.is_inert(),
             is_splitting: record.is_splitting(),
             moving: record.moving.as_ref().map(|it| MoveReport {
                 reason: it.reason,
@@ -202,6 +208,7 @@ impl fmt::Display for PlacementReport {
         let state = [
             (self.is_at_rest, "at rest"),
             (self.is_paused, "the planner is paused"),
+            (!self.restoring.is_empty(), "a restore is unfinished"),
             (!self.is_current, "the catalog does not answer"),
         ];
         write!(f, "{} groups{}", self.groups.len(), remarks(state))?;
@@ -228,6 +235,7 @@ impl fmt::Display for PlacementReport {
                 (it.leader.is_none(), "no leader"),
                 (it.missing > 0, &missing),
                 (it.is_splitting, "splits"),
+                (it.is_inert, "inert"),
                 (moving.is_some(), &moving.unwrap_or_default()),
             ]);
             if !state.is_empty() {

@@ -57,6 +57,8 @@ pub(crate) enum PlacementRequest {
         Sender<String>,
         Orderer,
     ),
+    /// Returns whether all members know reservations.
+    CanReserve(Sender<bool>),
     Adopt(Description, GroupId, Orderer),
     /// These two concern one placed group, or all for the catalog. The flag is true if the copy of the catalog is current.
     Survey(GroupId, Sender<Findings>),

@@ -183,6 +183,7 @@ impl Disk {
         let stored = Stored {
             host: self.me,
             replica: mark.as_ref().map_or(self.me, |it| it.replica),
+            is_inert: mark.as_ref().is_some_and(|it| it.is_inert),
             mark: mark.map(|it| (it.name, it.kind)),
             first_voters: ids(&first.voters),
             reach,

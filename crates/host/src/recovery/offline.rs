@@ -261,6 +261,7 @@ impl Offline<'_, '_> {
                     replica,
                     name,
                     kind,
+                    is_inert: source.is_inert,
                 },
             );
         }

@@ -14,7 +14,9 @@ use crate::membership::{
     CATALOG, Census, FIRST_GROUP, Fence, RESERVED, ReplicaId, Reset, Target, next_era,
 };
 use crate::placement::machine::{encode, restore_catalog};
-use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Orphan, Policy};
+use crate::placement::{
+    Amendment, Catalog, Change, Continuation, Description, Origin, Orphan, Policy,
+};
 use crate::tuning::ELECTION_TICKS;
 
 /// The number of groups in one command for the catalog.
@@ -507,7 +509,17 @@ impl Case<'_> {
         // The policy is lost with the record.
         let voters = self.lineups().into_iter().map(|it| it.voters.len());
         let policy = Policy::replicas(voters.fold(self.copies.len(), usize::max));
-        Some(Description { name, kind, policy })
+        let origin = self
+            .copies
+            .iter()
+            .any(|it| it.is_inert)
+            .then_some(Origin::INERT);
+        Some(Description {
+            name,
+            kind,
+            policy,
+            origin,
+        })
     }
 
     fn continuation(&self, choice: &Choice, term: u64) -> Continuation {

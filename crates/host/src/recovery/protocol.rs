@@ -220,6 +220,8 @@ pub(crate) struct Stored {
     /// Whether another host can get the state. A closed state machine on a disk has no snapshot.
     pub(super) can_send: bool,
     pub(super) size_bytes: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_inert: bool,
 }
 
 impl Lineup {

@@ -17,6 +17,7 @@ fn copy(host: u64, term: u64, index: u64) -> Stored {
         host,
         replica: host,
         mark: None,
+        is_inert: false,
         first_voters: vec![1, 2, 3],
         reach: Reach {
             group: GROUP,
@@ -176,6 +177,7 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
         name: "group".to_owned(),
         kind: "kind".to_owned(),
         policy: Policy::replicas(3),
+        origin: None,
     };
     catalog.apply(Change::Amend(Amendment {
         groups: vec![Continuation {

@@ -203,6 +203,7 @@ struct Schedule {
     /// The tick since which this leader has asked the other replicas about their programs.
     inquiry: Option<u64>,
     lacks_clocks: bool,
+    holds_timers: bool,
 }
 
 pub(crate) struct Checks {

@@ -280,6 +280,18 @@ pub enum Problem {
         /// What is wrong with it.
         error: String,
     },
+    /// A [restore](crate::Admin::restore) runs, or was interrupted. Its missing groups are unavailable.
+    #[non_exhaustive]
+    RestoreUnfinished {
+        /// The number of these groups.
+        count: usize,
+        /// The names of the first of them.
+        names: Vec<String>,
+        /// The [moment](crate::BackupSummary::unix_millis) of the backup that has the first one.
+        backup_unix_millis: u64,
+        /// The members that cannot receive data now. The restore waits for them only if a group would have no majority.
+        absent_members: Vec<String>,
+    },
 }
 
 /// An operation of a state machine.
@@ -325,6 +337,9 @@ impl Problem {
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::DiskFull | Self::DiskNearlyFull => "Free some space on the disk",
+            Self::RestoreUnfinished { .. } => {
+                "If the restore no longer runs, repeat it with the same backup on any host, or give it up with `abandon_restore`"
+            }
             Self::Isolated => {
                 "Check the network and the status of the other hosts. Call `plan_recovery` only if they are lost forever"
             }

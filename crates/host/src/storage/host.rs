@@ -60,6 +60,9 @@ pub(crate) struct About {
     /// The id of the backup from which this host has begun the cluster, until all its placed groups are restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restoring: Option<u64>,
+    /// Whether the catalog knows of that restore, so that it no longer depends on this host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_restore_shared: bool,
     /// The version above which an operator lets no service rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) held_version: Option<u32>,
@@ -114,6 +117,7 @@ impl HostDirectory {
                     is_alone: false,
                     former_clusters: Vec::new(),
                     restoring: None,
+                    is_restore_shared: false,
                     held_version: None,
                 },
             },

@@ -83,13 +83,19 @@ pub(super) enum Command {
     Upgrade(UpgradeCommand),
     /// Writes a backup of all groups into a file on this machine, and checks it
     Backup {
+        /// The file, a pipe, or - for the standard output
         file: PathBuf,
         /// Leaves out the groups that are unavailable
         #[arg(long)]
         partial: bool,
+        /// Replaces the file even if it has the backup of another cluster. --yes does not confirm this
+        #[arg(long)]
+        overwrite: bool,
     },
-    /// Creates the placed groups of a backup in a running cluster
+    /// Creates the placed groups of a backup in a running cluster, or continues this after an interruption
     Restore(Restore),
+    /// Gives up all unfinished restores. The groups that are complete stay
+    AbandonRestore,
     /// Lets the groups continue that have lost their majority. Shows the plan first
     Recover {
         /// The names of the hosts that are gone forever
@@ -204,6 +210,7 @@ pub(super) enum UpgradeCommand {
 
 #[derive(Args)]
 pub(super) struct Restore {
+    /// The file, a pipe, or - for the standard input
     pub(super) file: PathBuf,
     /// Restores only this group
     #[arg(long)]
@@ -214,7 +221,10 @@ pub(super) struct Restore {
     /// The number of replicas, in place of the saved one
     #[arg(long)]
     pub(super) replicas: Option<usize>,
-    /// Leaves the groups that exist as they are, for example after an interruption
+    /// Leaves the groups that exist as they are, and lists them
     #[arg(long)]
     pub(super) skip_existing: bool,
+    /// Lets the groups never run their timers and their effects, for a copy that you only inspect
+    #[arg(long)]
+    pub(super) inert: bool,
 }

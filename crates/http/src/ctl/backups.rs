@@ -1,32 +1,28 @@
 //! The commands that read or write files on this machine.
 
-use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
+use std::fs::{File, Permissions};
+use std::io::{self, IsTerminal, Read, Seek, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use almadia_host::{BackupFile, BackupSummary, GroupBackup, inspect_directory, log::sync_name};
-use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use http_body_util::{BodyExt, StreamBody};
+use almadia_host::{
+    BackupError, BackupFile, BackupSummary, GroupBackup, NewBackup, inspect_directory,
+};
+use http_body_util::BodyExt;
 use hyper::Method;
-use hyper::body::Frame;
 use serde_json::json;
-use tempfile::NamedTempFile;
 
 use super::arguments::{Policy, Restore};
 use super::session::{Call, Reply, Session};
-use super::terminal::remark;
-use crate::client::connection::{broken, escape, read_all};
+use super::terminal::{ask, remark};
+use crate::client::connection::{broken, escape};
 use crate::error::{Error, ErrorKind};
 use crate::files::failure;
 
-/// The number of groups that are restored at the same time.
-const RESTORED: usize = 16;
 const FIRST_BYTES: &[u8] = b"almadia cluster backup";
-const PIECE_BYTES: u64 = 256 << 10;
-/// The maximum length of a chain of symbolic links.
-const MAX_LINKS: usize = 40;
 /// A host gives up a backup much earlier if it makes no progress.
 const SILENCE: Duration = Duration::from_secs(600);
 
@@ -50,44 +46,44 @@ fn describe(session: &Session, first: &str, summary: &BackupSummary) -> Reply {
     }
 }
 
-/// Returns the file that a backup to `path` creates or replaces. A rename would replace a symbolic link or a device itself, so this
-/// follows the former, and refuses the latter.
-fn target_of(path: &Path) -> io::Result<PathBuf> {
-    let refuse = |kind| Err(io::Error::new(kind, "it is no regular file. Name a file"));
-    match path.metadata() {
-        Ok(found) if found.is_dir() => return refuse(io::ErrorKind::IsADirectory),
-        Ok(found) if !found.is_file() => return refuse(io::ErrorKind::InvalidInput),
-        // The system refuses to follow some links of other users, which `read_link` would not notice.
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(_) | Err(_) => {}
+fn standard_output() -> io::Result<File> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from)
+}
+
+pub(super) fn is_standard_output(path: &Path) -> bool {
+    let both = path
+        .metadata()
+        .and_then(|named| Ok((named, standard_output()?.metadata()?)));
+    let is_same = both.is_ok_and(|(named, own)| {
+        (named.dev(), named.ino()) == (own.dev(), own.ino()) && !own.file_type().is_char_device()
+    });
+    path == Path::new("-") || is_same
+}
+
+/// Opens a pipe or the standard output. Returns `None` for all other paths.
+fn open_stream(path: &Path) -> io::Result<Option<File>> {
+    if is_standard_output(path) {
+        return match io::stdout().is_terminal() {
+            true => Err(io::Error::other(
+                "the output is a terminal. Redirect it, or name a file",
+            )),
+            false => standard_output().map(Some),
+        };
     }
-    let mut target = Path::new(".").join(path);
-    for _ in 0..=MAX_LINKS {
-        let folder = target.parent().unwrap_or(&target);
-        // These links stand for the open files of a process, such as its redirected output.
-        if folder
-            .canonicalize()
-            .is_ok_and(|it| it.starts_with("/proc") || it.starts_with("/dev/fd"))
-        {
-            break;
-        }
-        if !target.is_symlink() {
-            return Ok(target);
-        }
-        target = folder.join(target.read_link()?);
-    }
-    refuse(io::ErrorKind::InvalidInput)
+    let is_pipe = path.metadata().is_ok_and(|it| it.file_type().is_fifo());
+    is_pipe
+        .then(|| File::options().write(true).open(path))
+        .transpose()
 }
 
 /// Only a complete backup replaces a file, and only an earlier backup.
 fn check_target(path: &Path, is_partial: bool) -> Result<(), &'static str> {
     let is_backup = || {
         let mut first = [0; FIRST_BYTES.len()];
-        let read = std::fs::File::open(path).and_then(|mut it| it.read_exact(&mut first));
+        let read = File::open(path).and_then(|mut it| it.read_exact(&mut first));
         read.is_ok() && first == FIRST_BYTES
     };
     match path.metadata() {
-        _ if path == Path::new("-") => Err("the backup is checked, so it needs a file. Name one"),
         Ok(found) if found.len() == 0 => Ok(()),
         Ok(_) if is_partial => {
             Err("it may have groups that a partial backup lacks. Name a new file")
@@ -97,11 +93,56 @@ fn check_target(path: &Path, is_partial: bool) -> Result<(), &'static str> {
     }
 }
 
-pub(super) async fn save(session: &Session, path: &Path, is_partial: bool) -> Result<Reply, Error> {
+pub(super) async fn save(
+    session: &Session,
+    path: &Path,
+    is_partial: bool,
+    overwrites: bool,
+) -> Result<Reply, Error> {
     let unwritable = |it: io::Error| failure(path, it);
-    let target = target_of(path).map_err(unwritable)?;
+    if let Some(mut stream) = open_stream(path).map_err(unwritable)? {
+        // The receiver of a pipe cannot see an error, so it gets a checked backup or nothing.
+        let folder = std::env::temp_dir();
+        let mut file = tempfile::tempfile().map_err(|it| failure(&folder, it))?;
+        let summary = download(session, (&mut file, &folder), is_partial).await?;
+        file.rewind()
+            .and_then(|()| io::copy(&mut file, &mut stream))
+            .map_err(unwritable)?;
+        if stream.metadata().is_ok_and(|it| it.is_file()) {
+            stream.sync_all().map_err(unwritable)?;
+        }
+        return Ok(describe(session, "", &summary));
+    }
+    let mut new = NewBackup::create(path).map_err(Error::invalid)?;
     check_target(path, is_partial).map_err(|it| failure(path, it))?;
-    let mut file = NamedTempFile::new_in(target.parent().unwrap_or(&target)).map_err(unwritable)?;
+    if !path.exists() {
+        // Some file systems have no permissions.
+        drop(new.file().set_permissions(Permissions::from_mode(0o600)));
+    }
+    let summary = download(session, (new.file(), path), is_partial).await?;
+    match (!overwrites).then(|| summary.may_replace(path)) {
+        Some(Err(BackupError::Protected(reason))) => {
+            remark(&format!("{reason}. The new backup has {summary}."));
+            ask().map_err(|_| {
+                Error::new(
+                    ErrorKind::Conflict,
+                    format!("{reason}, and stays. Name another file, or pass --overwrite"),
+                )
+            })?;
+        }
+        checked => drop(checked.transpose().map_err(Error::invalid)?),
+    }
+    new.complete().map_err(unwritable)?;
+    Ok(describe(session, "", &summary))
+}
+
+/// Receives and checks a backup. Errors of the file name `path`.
+async fn download(
+    session: &Session,
+    (file, path): (&mut File, &Path),
+    is_partial: bool,
+) -> Result<BackupSummary, Error> {
+    let unwritable = |it: io::Error| failure(path, it);
     let call = Call::new(Method::GET, &format!("backup?partial={is_partial}"), None);
     let mut body = session
         .first_response(&call, || Ok(call.request(true)))
@@ -125,11 +166,8 @@ pub(super) async fn save(session: &Session, path: &Path, is_partial: bool) -> Re
         bytes += piece.len();
         progress.show(|| format!("{} MiB saved", bytes >> 20));
     }
-    file.as_file().sync_all().map_err(unwritable)?;
-    let backup = BackupFile::open(file.path()).map_err(|it| failure(path, it))?;
-    file.persist(&target).map_err(|it| unwritable(it.error))?;
-    sync_name(&target).map_err(unwritable)?;
-    Ok(describe(session, "", backup.summary()))
+    file.rewind().map_err(unwritable)?;
+    BackupSummary::check(file).map_err(|it| failure(path, it))
 }
 
 pub(super) fn inspect(session: &Session, path: &Path) -> Result<Reply, Error> {
@@ -155,93 +193,65 @@ pub(super) fn inspect(session: &Session, path: &Path) -> Result<Reply, Error> {
     })
 }
 
-async fn existing_names(session: &Session) -> Result<BTreeSet<String>, Error> {
-    let report = match session.value(&Call::new(Method::GET, "groups", None)).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
-        report => report?,
-    };
-    let groups = report["groups"].as_array().into_iter().flatten();
-    Ok(groups
-        .filter_map(|it| Some(it["name"].as_str()?.to_owned()))
-        .collect())
-}
-
 pub(super) async fn restore(session: &Session, given: Restore) -> Result<Reply, Error> {
-    let backup = BackupFile::open(&given.file).map_err(Error::invalid)?;
-    let (saved, existing) = (
-        backup.summary().groups.iter(),
-        existing_names(session).await?,
-    );
-    let wanted = saved.filter(|it| given.group.is_none() || it.name == given.group);
-    let (placed, others): (Vec<_>, Vec<_>) = wanted.partition(|it| it.name.is_some());
-    if placed.is_empty() {
-        return Err(failure(
+    let backup = Arc::new(BackupFile::open(&given.file).map_err(Error::invalid)?);
+    let unknown = || {
+        failure(
             &given.file,
             "it has no such placed group. `inspect` lists its groups",
-        ));
-    }
-    let named = placed
-        .into_iter()
-        .filter_map(|it| Some((given.new_name.as_ref().or(it.name.as_ref())?, it)));
-    let (skipped, groups): (Vec<_>, Vec<_>) = named.partition(|it| existing.contains(it.0));
-    if let Some((name, _)) = skipped.first().filter(|_| !given.skip_existing) {
-        let text = format!(
-            "the group {name:?} exists, so nothing was restored. Delete it, or pass --skip-existing or --as"
-        );
-        return Err(Error::new(ErrorKind::Conflict, text));
-    }
-    if !others.is_empty() {
+        )
+    };
+    let only = given
+        .group
+        .as_ref()
+        .map(|it| backup.summary().group(it).ok_or_else(unknown));
+    let only = only.transpose()?.map(|it| it.id);
+    if only.is_none() {
         remark(
-            "Only placed groups are restored. If other groups have data, start a new cluster with `PROGRAM SETTINGS --restore FILE`, or with `HostBuilder::cluster_restore`.",
+            "Only placed groups are restored. If other groups have data, start a new cluster with `PROGRAM SETTINGS --restore FILE`.",
         );
     }
-    let (count, mut done, mut progress) = (groups.len(), 0, Progress(Instant::now()));
-    let restore = |(name, group)| restore_group(session, (&backup, group), name, given.replicas);
-    let mut restores = stream::iter(groups).map(restore).buffer_unordered(RESTORED);
-    while restores.try_next().await?.is_some() {
-        done += 1;
-        progress.show(|| format!("{done} of {count} groups restored"));
+    if !given.inert {
+        remark(
+            "Restored groups run their timers and their pending effects, even those that have run since the backup. A copy for inspection needs --inert.",
+        );
     }
-    let missing = backup.summary().missing.iter();
-    let missing = Vec::from_iter(missing.filter(|_| given.group.is_none()));
-    let mut text = format!("{count} groups restored, {} skipped", skipped.len());
-    text.extend(
-        missing
-            .iter()
-            .map(|it| format!("\nMISSING in this partial backup: {it}")),
+    let mut path = format!(
+        "restore?skip_existing={}&inert={}",
+        given.skip_existing, given.inert
     );
-    let result = json!({ "restored": count, "skipped": skipped.len(), "missing": missing });
-    Ok(Reply {
-        has_failed: !missing.is_empty(),
-        ..session.reply(&result, text)
+    path.extend(given.group.map(|it| format!("&group={}", escape(&it))));
+    path.extend(given.new_name.map(|it| format!("&as={}", escape(&it))));
+    path.extend(given.replicas.map(|it| format!("&replicas={it}")));
+    let call = Call::new(Method::POST, &path, None).once();
+    let restored = session
+        .upload(&call, move |out| {
+            backup.copy_to(only, out).map_err(io::Error::other)
+        })
+        .await;
+    restored.map_err(|error| match error.kind() == ErrorKind::NotFound {
+        true => Error::new(ErrorKind::Conflict, "the host lacks this route. Check --url. Upgrade the hosts, or use the almadiactl of their release"),
+        false => error,
     })
 }
 
-async fn restore_group(
-    session: &Session,
-    (backup, group): (&BackupFile, &GroupBackup),
-    name: &String,
-    replicas: Option<usize>,
-) -> Result<(), Error> {
-    let failed = |error: &dyn std::fmt::Display| {
-        Error::new(ErrorKind::Failed, format!("group {name:?}: {error}"))
-    };
-    let file = NamedTempFile::new()
-        .map_err(|it| failed(&it))?
-        .into_temp_path();
-    backup.extract(group.id, &file).map_err(|it| failed(&it))?;
-    let saved = group.policy.as_ref();
-    let policy = Policy {
-        replicas: replicas.or(saved.map(|it| it.replicas)).unwrap_or(1),
-        leader_zone: saved.and_then(|it| it.leader_zone.clone()),
-    };
-    let named = |it: Error| {
-        let text = format!("group {name:?}: {it}. To continue, pass --skip-existing");
-        Error::new(it.kind(), text)
-    };
-    let kind = group.kind.as_deref().unwrap_or_default();
-    let restored = upload(session, &file, (kind, name), &policy).await;
-    restored.map(drop).map_err(named)
+pub(super) async fn abandon(session: &Session) -> Result<Reply, Error> {
+    let report = session
+        .value(&Call::new(Method::GET, "groups", None))
+        .await?;
+    let names = report["restoring"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
+    if names.is_empty() && report["is_current"] == true {
+        return Ok(session.reply(&json!({ "abandoned": 0 }), "no restore is unfinished"));
+    }
+    let (count, first) = (names.len(), json!(names[..names.len().min(10)]));
+    session.confirm(&format!(
+        "{count} groups will be missing, beginning with {first}. The complete ones stay."
+    ))?;
+    session
+        .on_any(&Call::new(Method::POST, "restore/abandon", Some(json!({}))))
+        .await
 }
 
 /// Creates a group from the backup of one group.
@@ -260,21 +270,11 @@ pub(super) async fn upload(
             .map(|it| format!("&leader_zone={}", escape(it))),
     );
     let call = Call::new(Method::POST, &path, None).once();
-    let request = || {
-        let mut content = std::fs::File::open(file).map_err(|it| failure(file, it))?;
-        let pieces = std::iter::from_fn(move || {
-            let mut piece = Vec::new();
-            let read = Read::by_ref(&mut content)
-                .take(PIECE_BYTES)
-                .read_to_end(&mut piece);
-            read.map(|length| (length > 0).then(|| Frame::data(Bytes::from(piece))))
-                .transpose()
-        });
-        let mut request = call.request(true);
-        request.body = StreamBody::new(stream::iter(pieces)).boxed_unsync();
-        Ok(request)
-    };
-    read_all(session.first_response(&call, request).await?).await?;
-    let text = format!("{name:?} is restored");
-    Ok(session.reply(&json!({ "done": text }), text))
+    file.metadata().map_err(|it| failure(file, it))?;
+    let file = file.to_owned();
+    session
+        .upload(&call, move |out| {
+            io::copy(&mut File::open(file)?, out).map(drop)
+        })
+        .await
 }

@@ -1,10 +1,13 @@
 //! The requests of one command: which hosts get them, and what the operator sees meanwhile.
 
+use std::io::{self, Write};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use futures_util::TryStreamExt;
 use futures_util::future::{Either, select};
-use hyper::body::Incoming;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Frame, Incoming};
 use hyper::{Method, Response};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -15,6 +18,7 @@ use super::terminal;
 use crate::client::connection::{Connector, Request, read_all};
 use crate::error::{Error, ErrorKind};
 use crate::files::read_tokens;
+use crate::pieces;
 use crate::protocol::{FAILED, JSON};
 
 const PROGRESS_TIME: Duration = Duration::from_secs(2);
@@ -188,6 +192,21 @@ impl Session {
                 .await?,
         )
         .await
+    }
+
+    /// Like [`on_any`](Self::on_any), with a large body. `write` can run once for each host.
+    pub(super) async fn upload(
+        &self,
+        call: &Call,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Clone + Send + 'static,
+    ) -> Result<Reply, Error> {
+        let request = || {
+            let mut request = call.request(self.options.json);
+            request.body =
+                StreamBody::new(pieces::of(write.clone()).map_ok(Frame::data)).boxed_unsync();
+            Ok(request)
+        };
+        Reply::read(self.first_response(call, request).await?).await
     }
 
     pub(super) async fn value(&self, call: &Call) -> Result<Value, Error> {

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
 
@@ -19,9 +20,20 @@ fn harmless(text: &str, is_json: bool) -> String {
     out
 }
 
+static IS_OUTPUT_RESERVED: AtomicBool = AtomicBool::new(false);
+
+/// Leaves the standard output to a backup. Results then go to the standard error output.
+pub(super) fn reserve_output() {
+    IS_OUTPUT_RESERVED.store(true, Ordering::Relaxed);
+}
+
 /// A closed pipe is no error of the command.
 pub(super) fn print(result: &str, is_json: bool) {
-    drop(writeln!(io::stdout(), "{}", harmless(result, is_json)));
+    let text = harmless(result, is_json);
+    drop(match IS_OUTPUT_RESERVED.load(Ordering::Relaxed) {
+        true => writeln!(io::stderr(), "{text}"),
+        false => writeln!(io::stdout(), "{text}"),
+    });
 }
 
 pub(super) fn remark(text: &str) {

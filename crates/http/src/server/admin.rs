@@ -1,20 +1,23 @@
 //! The routes for operators. Each one makes a call of the host, and returns its result as JSON, or as text for `Accept: text/plain`.
 //!
-//! `hosts` has those about members and their condition, `groups` those about placed groups, and `disasters` backups and recoveries.
+//! `hosts` has those about members and their condition, `groups` those about placed groups, `disasters` backups and recoveries,
+//! and `restores` the uploads.
 
 mod disasters;
 mod groups;
 mod hosts;
+mod restores;
 
 use std::fmt::Display;
 use std::sync::Arc;
 
-use almadia_host::{Machine, Placement, Replicated};
+use almadia_host::{Machine, Placement, Replicated, WriteError};
 use axum::body::Body;
 use axum::http::Method;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::response::{AppendHeaders, IntoResponse};
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -30,8 +33,10 @@ use crate::protocol::{FAILED, JSON};
 /// A plan for the recovery of 100,000 groups has less than this.
 const MAX_BODY_BYTES: usize = 64 << 20;
 
-struct Admin<M> {
-    host: Replicated<M>,
+struct Admin {
+    host: almadia_host::Admin,
+    /// Lets the member with this name lead the first group.
+    transfer: Box<dyn Fn(String) -> BoxFuture<'static, Result<(), WriteError>> + Send + Sync>,
     placement: Placement,
     services: Services,
     limits: Limits,
@@ -156,7 +161,7 @@ fn object_schema(fields: &[(&str, bool, Value)]) -> Value {
     schema
 }
 
-impl<M: Machine> Admin<M> {
+impl Admin {
     /// `work` gets the name of the group in the path, if there is one, and the body.
     fn route<I: Input, F: Future<Output = Replied> + Send + 'static>(
         self: &Arc<Self>,
@@ -191,7 +196,7 @@ impl<M: Machine> Admin<M> {
     }
 
     /// Returns the handle for calls that only look, and so must not wait for long.
-    fn hasty(&self) -> Replicated<M> {
+    fn hasty(&self) -> almadia_host::Admin {
         self.host.with_timeout(self.limits.timeout)
     }
 }
@@ -203,7 +208,11 @@ pub(super) fn routes<M: Machine>(
 ) -> Vec<Route> {
     let admin = Arc::new(Admin {
         placement: host.placement(),
-        host,
+        host: host.admin(),
+        transfer: Box::new(move |name| {
+            let first = host.clone();
+            Box::pin(async move { first.transfer_leader(name).await })
+        }),
         services,
         limits: *limits,
     });
@@ -214,6 +223,7 @@ pub(super) fn routes<M: Machine>(
         groups::checks,
         groups::changes,
         disasters::backups,
+        restores::routes,
         disasters::recoveries,
     ];
     parts.into_iter().flat_map(|it| it(&admin)).collect()

@@ -11,7 +11,9 @@ use crate::error::{Error, ErrorKind};
 pub(super) const PROBLEM: &str = "application/problem+json";
 
 /// The calls that the messages of the host recommend, and what an operator has in their place.
-const COMMANDS: [(&str, &str); 12] = [
+const COMMANDS: &[(&str, &str)] = &[
+    ("`abandon_restore`", "`almadiactl abandon-restore`"),
+    ("`skip_existing` or `group_as`", "--skip-existing or --as"),
     ("`Placement::report`", "`almadiactl groups`"),
     ("`Placement::names`", "`almadiactl groups --json`"),
     ("`Placement::group`", "`almadiactl group show`"),
@@ -141,7 +143,9 @@ impl From<PlacementError> for Error {
             }
             PlacementError::Name | PlacementError::Backup(_) => (ErrorKind::Invalid, false),
             PlacementError::Stopped | PlacementError::TimedOut => (ErrorKind::Unavailable, true),
-            PlacementError::Read(_) => (ErrorKind::Unavailable, false),
+            PlacementError::Read(_) | PlacementError::Restoring(_) | PlacementError::NoMajority => {
+                (ErrorKind::Unavailable, false)
+            }
             PlacementError::Machine(_) => (ErrorKind::Failed, false),
             PlacementError::Superseded => (ErrorKind::Conflict, true),
             _ => (ErrorKind::Conflict, false),

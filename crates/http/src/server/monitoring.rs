@@ -3,7 +3,7 @@
 use std::future::ready;
 use std::time::Duration;
 
-use almadia_host::{Machine, Replicated, State, Status};
+use almadia_host::{Machine, Replicated};
 use axum::http::Method;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::response::IntoResponse;
@@ -21,19 +21,6 @@ const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 const READY_TIME: Duration = Duration::from_secs(2);
-/// A host updates its status 20 times in each election timeout.
-const STALE_TIME: Duration = Duration::from_secs(30);
-
-/// Returns why only a restart can help a host.
-pub(super) fn why_dead(status: &Status) -> Option<String> {
-    match matches!(
-        status.state,
-        State::Waiting(_) | State::Running | State::Paused(_)
-    ) {
-        true => (status.updated.elapsed() > STALE_TIME).then(|| "the host is stuck".to_owned()),
-        false => Some(status.state.to_string()),
-    }
-}
 
 /// A probe can be open to all, so it does not name its reasons.
 fn verdict(is_good: bool) -> Outcome {
@@ -44,12 +31,12 @@ fn verdict(is_good: bool) -> Outcome {
 }
 
 pub(super) fn probes<M: Machine>(host: &Replicated<M>) -> Vec<Route> {
-    let (live, host) = (host.clone(), host.with_timeout(READY_TIME));
+    let (live, host) = (host.admin(), host.with_timeout(READY_TIME));
     vec![
         Route::new(
             (Method::GET, "/live", Role::Probe),
             ("live", "Fails if this host has stopped, or is stuck"),
-            move |_, _| ready(verdict(why_dead(&live.status()).is_none())),
+            move |_, _| ready(verdict(live.is_alive())),
         )
         .returns(TEXT),
         Route::new(

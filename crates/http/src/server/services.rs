@@ -238,11 +238,7 @@ impl Services {
                 "the API has no kind {kind:?}, but only {known:?}"
             )));
         };
-        if name == "." || name == ".." {
-            return Err(Error::invalid(
-                "clients remove this name from a path. Choose another one",
-            ));
-        }
+        check_name(&name)?;
         self.placement.enable().await?;
         let task = match backup {
             Some(file) => Task::Restore(policy, file),
@@ -250,4 +246,13 @@ impl Services {
         };
         Ok(kind(task, name).await.map(drop)?)
     }
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Error> {
+    if name == "." || name == ".." {
+        return Err(Error::invalid(
+            "clients remove this name from a path. Choose another one",
+        ));
+    }
+    Ok(())
 }

@@ -147,7 +147,9 @@ impl Settings {
             Start::Usual => builder.open(machine).map_err(failed),
             Start::Restore(file, members) => {
                 let backup = BackupFile::open(file).map_err(failed)?;
-                eprintln!("the restore begins when these hosts have joined: {members:?}");
+                eprintln!(
+                    "the restore begins when these hosts have joined, or soon after a majority has: {members:?}"
+                );
                 let restore = builder.cluster_restore(&backup).members(members);
                 restore.on_progress(show).open(machine).map_err(failed)
             }

@@ -5,14 +5,16 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _, Write as _};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use almadia_host::snapshots::Checked;
-use almadia_host::{BackupFile, BackupSummary};
+use almadia_host::{BackupError, BackupFile, BackupSummary};
 use serde_json::json;
+use tempfile::NamedTempFile;
 
-use super::output::replace;
+use super::output::{self, replace};
 use super::{Nodes, decode};
 use crate::Failure;
 use crate::state::{State, Unpacked};
@@ -24,14 +26,14 @@ const PART: Duration = Duration::from_secs(120);
 const STREAM: &[u8] = b"almadia cluster backup";
 
 /// Writes a backup of all regions into a file.
-pub(super) async fn back_up(nodes: Nodes, file: &Path) -> Result<(), Failure> {
+pub(super) async fn back_up(nodes: Nodes, path: &Path, overwrites: bool) -> Result<(), Failure> {
     let mut nodes = nodes.again(PART);
     let begun = nodes
         .call("cluster.backup", &json!({ "stream": true }))
         .await?;
     // An earlier release sends the records of the regions.
     let (backup, is_stream) = (&begun["backup"], begun["stream"] == true);
-    let checked = replace(file, async |file| {
+    let checked = replace(path, async |file| {
         let written = write(&mut nodes, backup, file).await;
         // The node forgets the backup later anyway.
         let end = json!({ "backup": backup });
@@ -40,7 +42,8 @@ pub(super) async fn back_up(nodes: Nodes, file: &Path) -> Result<(), Failure> {
         if !is_stream {
             file.write_all(&checksum.to_le_bytes())?;
         }
-        Ok((bytes, check(file.try_clone()?, is_stream)?))
+        let replaced = Some(path).filter(|it| !overwrites && !output::is_stream(it));
+        Ok((bytes, check(file.try_clone()?, is_stream, replaced)?))
     });
     let (bytes, regions) = checked.await?;
     eprintln!("{bytes} bytes from {regions} regions written and checked");
@@ -81,8 +84,21 @@ async fn write(
 }
 
 /// Opens a backup, and returns a reader for its records. If the file is damaged, this call or the reader returns an error. `folder` gets
-/// temporary files.
+/// temporary files, and the copy of a pipe.
 pub(crate) fn open_backup(path: &Path, folder: &Path) -> io::Result<Box<dyn Read>> {
+    if !path.is_file() {
+        std::fs::create_dir_all(folder)?;
+        // The open file outlasts its name.
+        let mut stored = NamedTempFile::new_in(folder)?;
+        match path == Path::new("-") {
+            true => io::copy(&mut io::stdin(), &mut stored)?,
+            false if path.metadata()?.file_type().is_fifo() => {
+                io::copy(&mut File::open(path)?, &mut stored)?
+            }
+            false => return Err(io::Error::other("this is neither a file nor a pipe")),
+        };
+        return open_backup(stored.path(), folder);
+    }
     let (mut file, mut beginning) = (File::open(path)?, Vec::new());
     (&file)
         .take(STREAM.len() as u64)
@@ -106,13 +122,20 @@ fn content_of(file: File) -> io::Result<Checked<BufReader<File>>> {
     Ok(Checked::new(BufReader::new(file), content))
 }
 
-/// Reads the whole backup to check it. Returns the number of regions in it.
-fn check(mut file: File, is_stream: bool) -> Result<usize, Failure> {
+/// Reads the whole backup to check it, and that it may take the place of the file `replaced`. Returns the number of regions in it.
+fn check(mut file: File, is_stream: bool, replaced: Option<&Path>) -> Result<usize, Failure> {
     file.rewind()?;
     if !is_stream {
         return Ok(State::count_regions(&mut content_of(file)?)?);
     }
-    let groups = BackupSummary::check(file)?.groups;
+    let summary = BackupSummary::check(file)?;
+    match replaced.map_or(Ok(()), |it| summary.may_replace(it)) {
+        Err(BackupError::Protected(reason)) => {
+            return Err(format!("{reason}; name another file, or add `--overwrite`").into());
+        }
+        checked => checked?,
+    }
+    let groups = summary.groups;
     match groups.iter().filter(|it| it.name.is_some()).count() {
         0 => Ok(groups.len()),
         placed => Ok(placed),

@@ -130,7 +130,7 @@ impl Database {
             );
             return Err(ServiceError::Unavailable(reason));
         }
-        let (backup, folder) = (self.first.cluster_backup(), self.backups.folder.clone());
+        let (backup, folder) = (self.admin.backup(), self.backups.folder.clone());
         let backup = self.run_backup(move || {
             let mut backup = Backup {
                 content: match is_stream {

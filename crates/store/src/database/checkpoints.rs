@@ -86,7 +86,7 @@ impl Database {
 
     /// Transfers leadership to other nodes, and makes all data durable. Call this before the node stops.
     pub(crate) async fn stop(&self) {
-        self.first.hand_over().await;
+        self.admin.hand_over().await;
         if let Err(error) = self.checkpoint().await {
             tracing::warn!(%error, "cannot write the state; the node reads the changes from the log at its next start");
         }

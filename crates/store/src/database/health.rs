@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use almadia_host::{Problem, State, Status};
+use almadia_host::{Finding, Problem, State, Status};
 use serde::Serialize;
 
 use super::Database;
@@ -17,8 +17,6 @@ use crate::kv::{CLOSED, REPAIR};
 const MAX_AGE: Duration = Duration::from_secs(2);
 /// A ready node applies all committed entries within this time.
 const CATCH_UP: Duration = Duration::from_secs(2);
-/// The number of regions that one problem names.
-const MAX_NAMED: usize = 16;
 
 const GAP: &str = "this node has not received all regions yet";
 const REPLACEMENT: &str = "the cluster replaces this replica after `--repair-after`, if a majority works; otherwise use `cli recover`";
@@ -70,24 +68,19 @@ impl Database {
         let damaged = self.placing.files.damaged();
         problems.extend(damaged.values().map(|it| format!("{it}; {REPLACEMENT}")));
         problems.extend(self.file_errors.all());
-        let is_new = |problem: &&Problem| !matches!(problem, Problem::Machine { group, .. } | Problem::ReplicaFailed { group, .. } if damaged.contains_key(group));
-        let of_host = status.problems.iter().filter(is_new);
-        problems.extend(of_host.filter_map(|it| self.describe(it)));
-        problems.extend(self.stalled_replicas(&status));
-        let sick = status.replicas.values().filter(|it| it.is_sick);
-        problems.extend(sick.map(|it| {
-            format!(
-                "node {} stores nothing, or is stopping; `cli health` on that node shows why",
-                it.name
-            )
-        }));
-        problems.extend(status.pending_changes.iter().map(|it| {
-            let change = if it.is_addition { "added" } else { "removed" };
-            format!(
-                "node {} is still being {change}; stop no other node until `cli member list` shows the result",
-                it.name
-            )
-        }));
+        let mut health = self.admin.health();
+        self.placing
+            .report()
+            .iter()
+            .for_each(|it| health.add_report(it));
+        let is_new = |it: &&Finding| !matches!(it, Finding::Problem(Problem::Machine { group, .. } | Problem::ReplicaFailed { group, .. }) if damaged.contains_key(group));
+        problems.extend(
+            health
+                .findings
+                .iter()
+                .filter(is_new)
+                .filter_map(|it| self.translate(it)),
+        );
         problems
     }
 
@@ -215,14 +208,24 @@ impl Database {
         shared.chain(placed).chain(cluster).collect()
     }
 
-    /// Describes the groups that lack replicas according to the report. The status lists them too, but only after `--repair-after`.
-    fn stalled_replicas(&self, status: &Status) -> Option<String> {
-        let is_known = |it: &Problem| matches!(it, Problem::ReplicasMissing { .. });
-        let report = self.placing.report()?;
-        let lacking = report.groups.iter().filter(|it| it.missing > 0);
-        let names = Vec::from_iter(lacking.clone().take(MAX_NAMED).map(|it| it.name.clone()));
-        (!names.is_empty() && !status.problems.iter().any(is_known))
-            .then(|| lacking_replicas(lacking.count(), &names))
+    /// Returns `None` for the findings that [`problems`](Self::problems) has already described with their regions or their disk.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other texts fit")]
+    fn translate(&self, finding: &Finding) -> Option<String> {
+        match finding {
+            Finding::NotRunning(_) | Finding::Stuck | Finding::NoLeader(_) => None,
+            Finding::Problem(problem) => self.describe(problem),
+            Finding::SickMember(name) => Some(format!(
+                "node {name} stores nothing, or is stopping; `cli health` on that node shows why"
+            )),
+            Finding::PendingChange(it) => {
+                let change = if it.is_addition { "added" } else { "removed" };
+                Some(format!(
+                    "node {} is still being {change}; stop no other node until `cli member list` shows the result",
+                    it.name
+                ))
+            }
+            _ => Some(finding.to_string()),
+        }
     }
 
     /// Describes a problem for an operator, who has `cli` instead of the calls that `almadia-host` recommends. Returns `None` for

@@ -1,6 +1,5 @@
 //! The requests of operators: to change members and leaders.
 
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use crate::region::RegionId;
 /// The maximum time for which a request to add a node waits until this node has all data. After this time, the request fails with
 /// an error, but the node is still being added.
 const CATCH_UP: Duration = Duration::from_secs(120);
-/// The time between two attempts to connect to a new node that does not know the other nodes.
+/// The time between two requests for the leader of a placed region.
 const CALL: Duration = Duration::from_secs(1);
 
 impl Database {
@@ -40,16 +39,13 @@ impl Database {
         let [new, old] = [add, remove].map(|id| id.map(|id| id.to_string()));
         let change = async {
             match (new, old.clone()) {
-                (Some(new), Some(old)) => self.first.replace_member(old, new).await,
-                (Some(new), None) => self.first.add_member(new).await,
-                (None, Some(old)) => self.first.remove_member(old).await,
+                (Some(new), Some(old)) => self.admin.replace_member(old, new).await,
+                (Some(new), None) => self.admin.add_member(new).await,
+                (None, Some(old)) => self.admin.remove_member(old).await,
                 (None, None) => Ok(()),
             }
         };
-        let changed = tokio::select! {
-            changed = timeout(CATCH_UP, change) => changed,
-            never = self.call(peer) => match never {},
-        };
+        let changed = timeout(CATCH_UP, self.admin.calling(peer, change)).await;
         let regions = self.routes().len();
         let status = self.first.status();
         match changed {
@@ -72,7 +68,7 @@ impl Database {
 
     /// Returns which groups would lose their working majority if these nodes stopped now.
     pub(crate) async fn can_stop(&self, nodes: &[u64]) -> Result<StopCheck, ServiceError> {
-        let host = self.first.with_timeout(PATIENCE);
+        let host = self.admin.with_timeout(PATIENCE);
         let check = host.can_stop(nodes.iter().map(u64::to_string)).await;
         check.map_err(|error| match error == WriteError::NoSuchMember {
             true => ServiceError::Invalid("a node is no member; see `cli member list`".to_owned()),
@@ -91,16 +87,6 @@ impl Database {
             .into_keys()
             .chain(known)
             .all(|id| open.contains_key(&id)))
-    }
-
-    /// Tries to connect to the new node at this address, until the future is dropped.
-    async fn call(&self, peer: Option<&str>) -> Infallible {
-        loop {
-            if let Some(peer) = peer {
-                self.first.call_host(peer);
-            }
-            sleep(CALL).await;
-        }
     }
 
     /// Transfers leadership to the node with the id `to`. If `region` is `None`, transfers it for all regions. Returns the number

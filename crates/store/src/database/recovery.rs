@@ -75,7 +75,7 @@ impl Database {
                 .any(|it| it.name.is_none() && it.outcome == RecoveryOutcome::NoCopy)
         };
         match self
-            .first
+            .admin
             .plan_recovery(lost.iter().map(u64::to_string))
             .await
         {
@@ -110,7 +110,7 @@ impl Database {
             recovered = regions
                 .filter(|it| matches!(it.outcome, RecoveryOutcome::Continues { .. }))
                 .count();
-            self.first.apply_recovery(plan).await.map_err(refusal)?;
+            self.admin.apply_recovery(plan).await.map_err(refusal)?;
         }
         let mut result = Recovered::default();
         if is_placed {

@@ -77,10 +77,11 @@ pub(super) fn check_left_out(view: View<'_, '_>, group: u64, had_data: bool) {
     );
 }
 
-pub(super) fn check_failure(error: &BackupError) {
+pub(super) fn check_failure(view: View<'_, '_>, error: &BackupError) {
     let is_possible = matches!(
         error,
         BackupError::Unavailable(_) | BackupError::Overloaded | BackupError::Stopped
-    );
+    ) || matches!(error, BackupError::Restoring(_))
+        && view.operator.is_rebuilding();
     assert!(is_possible, "a backup has failed without a cause: {error}");
 }

@@ -56,7 +56,17 @@ impl Replicas {
     }
 
     pub(super) fn id_of(&self, name: &str) -> Option<u64> {
-        self.names.iter().find(|it| it.1 == name).map(|it| *it.0)
+        self.names.iter().rfind(|it| it.1 == name).map(|it| *it.0)
+    }
+
+    /// Returns the number of replicas that have stored the state of the last group with this name, and the number of its voters.
+    pub(super) fn holders(&self, name: &str) -> (usize, usize) {
+        let group = self.id_of(name).unwrap_or(0);
+        let stored = self.stored.range((group, 0)..(group + 1, 0));
+        (
+            stored.filter(|it| it.1.commit_index.0 > 0).count(),
+            self.newest.get(&group).map_or(0, |it| it.1.voters.len()),
+        )
     }
 
     pub(super) fn forget(&mut self, group: u64) {

@@ -2,7 +2,7 @@
 //!
 //! A [`Console`] hides the cluster, so these parts can see neither disks nor engines nor faults.
 
-use almadia_host::host_engine::Archive;
+use almadia_host::BackupFile;
 use std::any::Any;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,9 +51,9 @@ pub(crate) enum Errand {
     /// `HostBuilder::restore` with this backup.
     Restore(Vec<u8>),
     /// The first part of `HostBuilder::cluster_restore`.
-    RestoreCluster(Rc<Archive>),
+    RestoreCluster(Rc<BackupFile>),
     /// Its repetition after a crash.
-    RepeatRestore(Rc<Archive>),
+    RepeatRestore(Rc<BackupFile>),
 }
 
 /// The state of a further group in a process.

@@ -1,11 +1,10 @@
 //! The handles of groups, for state machines with and without a disk.
 
-use almadia_host::host_engine::Archive;
 use std::io::{self, Cursor, Read};
 
 use almadia_host::host_engine::Backup;
 use almadia_host::{
-    BackupError, BackupSummary, GroupReport, HostVerification, NotReady, OpenError, Placed,
+    Admin, BackupError, BackupSummary, GroupReport, HostVerification, NotReady, OpenError, Placed,
     Placement, PlacementError, ReadError, RecoveryError, RecoveryPlan, Replicated, Status,
     StopCheck, Verification, Watch, WriteError,
 };
@@ -65,6 +64,11 @@ macro_rules! forward {
             either!(self, it => it.$name($($argument),*).await)
         }
     )*};
+    (admin: $(async fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        pub(crate) async fn $name(&self, $($argument: $type),*) -> $result {
+            self.admin().$name($($argument),*).await
+        }
+    )*};
 }
 
 pub(crate) fn backup_reader(content: Vec<u8>) -> Backup {
@@ -77,6 +81,7 @@ impl Handle {
         fn groups() -> Vec<u64>;
         fn is_leader() -> bool;
         fn has_leader() -> bool;
+        fn admin() -> Admin;
         fn placement() -> Placement;
         fn call_host(address: String) -> ();
     }
@@ -87,15 +92,19 @@ impl Handle {
         async fn ready() -> Result<(), ReadError>;
         async fn verify() -> Result<Verification, WriteError>;
         async fn backup_content() -> io::Result<Box<dyn Read + Send>>;
+        async fn transfer_leader(to: String) -> Result<(), WriteError>;
+        async fn close_group(id: u64) -> Result<(), WriteError>;
+        async fn delete_group(id: u64) -> Result<(), WriteError>;
+    }
+
+    forward! {
+        admin:
         async fn add_member(name: String) -> Result<(), WriteError>;
         async fn add_learner(name: String) -> Result<(), WriteError>;
         async fn promote_member(name: String) -> Result<(), WriteError>;
         async fn demote_member(name: String) -> Result<(), WriteError>;
         async fn remove_member(name: String) -> Result<(), WriteError>;
         async fn replace_member(old: String, new: String) -> Result<(), WriteError>;
-        async fn transfer_leader(to: String) -> Result<(), WriteError>;
-        async fn close_group(id: u64) -> Result<(), WriteError>;
-        async fn delete_group(id: u64) -> Result<(), WriteError>;
         async fn hand_over() -> ();
         async fn shutdown() -> ();
         async fn plan_recovery(lost: Vec<String>) -> Result<RecoveryPlan, RecoveryError>;
@@ -112,7 +121,7 @@ impl Handle {
         out: &mut Vec<u8>,
         is_partial: bool,
     ) -> Result<BackupSummary, BackupError> {
-        let backup = either!(self, it => it.cluster_backup());
+        let backup = self.admin().backup();
         if is_partial {
             backup.allow_partial()
         } else {
@@ -120,14 +129,6 @@ impl Handle {
         }
         .write_async(out)
         .await
-    }
-
-    pub(crate) async fn complete_restore(
-        &self,
-        archive: &Archive,
-        members: &[(String, bool)],
-    ) -> Result<(), BackupError> {
-        either!(self, it => it.complete_restore(archive, members, &mut drop).await)
     }
 
     pub(crate) fn watch(&self) -> WatchHandle {

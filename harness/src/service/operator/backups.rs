@@ -1,43 +1,26 @@
-//! The backup of the whole cluster, and the start of a new cluster from it.
+//! The backup of the whole cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
 use std::rc::Rc;
 
 use almadia_host::host_engine::{Archive, Source};
-use almadia_host::{BackupSummary, GroupBackup, PlacementReport, ReplicaError};
+use almadia_host::{BackupFile, BackupSummary, GroupBackup, ReplicaError};
 
-use super::groups::Group;
-use super::placed::Known;
-use super::procedures::Procedure;
-use super::{Operator, Rollout};
+use super::Operator;
 use crate::service::checks::{Record, Ticket};
-use crate::service::cluster::{Console, Errand, FIRST, Signal, name};
+use crate::service::cluster::{Console, FIRST, Signal, name};
 use crate::service::code::Sort;
 use crate::service::history::Point;
 
 /// A complete backup, with the sort and the state of each group.
 pub(crate) struct ClusterBackup {
-    archive: Rc<Archive>,
-    summary: BackupSummary,
-    groups: BTreeMap<u64, (Sort, Point)>,
+    pub(crate) file: Rc<BackupFile>,
+    pub(super) summary: BackupSummary,
+    pub(crate) groups: BTreeMap<u64, (Sort, Point)>,
 }
 
-/// The restore of a backup on a machine.
-pub(super) struct Restore {
-    at: usize,
-    backup: ClusterBackup,
-    has_directory: bool,
-}
-
-impl Restore {
-    pub(super) fn placed_sorts(&self) -> impl Iterator<Item = Sort> {
-        let groups = self.backup.summary.groups.iter();
-        groups.filter_map(|it| sort_of_kind(it.kind.as_deref()?))
-    }
-}
-
-fn sort_of_kind(kind: &str) -> Option<Sort> {
+pub(super) fn sort_of_kind(kind: &str) -> Option<Sort> {
     [Sort::Memory, Sort::Disk, Sort::Service]
         .into_iter()
         .find(|it| it.kind() == kind)
@@ -91,7 +74,7 @@ impl Operator {
             match Archive::new(
                 move || Ok(Box::new(Cursor::new(content.clone())) as Box<dyn Source>),
             ) {
-                Ok(archive) => Rc::new(archive),
+                Ok(archive) => archive,
                 Err(error) => return console.record(Record::UnreadableBackup(error.to_string())),
             };
         let mut groups = BTreeMap::new();
@@ -131,141 +114,10 @@ impl Operator {
             && self.procedure.is_none()
         {
             self.cluster_backup = Some(ClusterBackup {
-                archive,
+                file: Rc::new(archive.into()),
                 summary,
                 groups,
             });
-        }
-    }
-
-    /// Begins a new cluster of another size with the last backup of the cluster. All hosts are lost.
-    pub(crate) fn restore_cluster(&mut self, console: &mut Console<'_, '_>) {
-        let Some(backup) = self.cluster_backup.take() else {
-            return;
-        };
-        let policies = backup
-            .summary
-            .groups
-            .iter()
-            .filter_map(|it| it.policy.as_ref());
-        let least = policies
-            .map(|it| it.replicas)
-            .chain(self.placed.replicas.map(|it| it.0))
-            .max()
-            .unwrap_or(1);
-        let size = (least + self.dice.position(3)).min(console.machines().end);
-        let at = self.dice.position(size);
-        console.note(format_args!(
-            "{} restores the backup of the cluster on {size} hosts",
-            name(at)
-        ));
-        console.machines().for_each(|it| console.erase(it));
-        let point = |it: &GroupBackup| (it.id, it.name.clone(), backup.groups[&it.id].1);
-        console.record(Record::Restoring(
-            backup.summary.groups.iter().map(point).collect(),
-        ));
-        let further = backup
-            .summary
-            .groups
-            .iter()
-            .filter(|it| it.id != FIRST && it.name.is_none());
-        self.groups = further
-            .map(|it| (it.id, Group::new(backup.groups[&it.id].0)))
-            .collect();
-        self.members = (0..size).collect();
-        self.learners = (0..size)
-            .filter(|&it| it != at && self.dice.chance(250))
-            .collect();
-        (self.deleted, self.rollout) = (BTreeSet::new(), Rollout::Forward);
-        self.forget_backups();
-        self.placed.begin_again();
-        self.procedure = Some(Procedure::RestoreCluster(Box::new(Restore {
-            at,
-            backup,
-            has_directory: false,
-        })));
-    }
-
-    /// Repeats the call after each crash and each error.
-    pub(super) fn continue_cluster_restore(&mut self, console: &mut Console<'_, '_>) {
-        let Some(Procedure::RestoreCluster(restore)) = &mut self.procedure else {
-            return;
-        };
-        let (at, archive) = (restore.at, Rc::clone(&restore.backup.archive));
-        if !std::mem::replace(&mut restore.has_directory, true) {
-            self.rollout.install(console, &mut self.dice, at);
-            return console.signal(Signal::Errand(at, Errand::RestoreCluster(archive)));
-        }
-        let has_placement = restore.backup.summary.has_placement;
-        self.members
-            .iter()
-            .for_each(|&it| console.put_into_service(it));
-        let Some(host) = console
-            .handle(at, FIRST)
-            .cloned()
-            .filter(|_| !console.is_calling("restore cluster"))
-        else {
-            return;
-        };
-        let others = self.members.iter().filter(|&&it| it != at);
-        let members = Vec::from_iter(others.map(|it| (name(*it), self.learners.contains(it))));
-        console.call(at, ("restore cluster", 0), async move {
-            let report = match host.complete_restore(&archive, &members).await {
-                Ok(()) if has_placement => host
-                    .placement()
-                    .report()
-                    .await
-                    .map(Some)
-                    .map_err(|it| it.to_string()),
-                result => result.map(|()| None).map_err(|it| it.to_string()),
-            };
-            Signal::then(move |operator, console| match report {
-                Ok(report) if report.as_ref().is_none_or(|it| it.is_current) => {
-                    operator.cluster_restored(console, report)
-                }
-                Ok(_) => {}
-                Err(error) => console.note(format_args!("the restore fails: {error}")),
-            })
-        });
-    }
-
-    /// Follows the remedy of `OpenError::IncompleteRestore`.
-    pub(super) fn repeat_restore(&self, console: &mut Console<'_, '_>, at: usize) {
-        let Some(Procedure::RestoreCluster(restore)) = &self.procedure else {
-            panic!(
-                "{} takes a restore that has returned for incomplete",
-                name(at)
-            );
-        };
-        let archive = Rc::clone(&restore.backup.archive);
-        console.signal(Signal::Errand(at, Errand::RepeatRestore(archive)));
-    }
-
-    fn cluster_restored(&mut self, console: &mut Console<'_, '_>, report: Option<PlacementReport>) {
-        let Some(Procedure::RestoreCluster(restore)) = self.procedure.take() else {
-            return;
-        };
-        console.totals().restored += 1;
-        let groups = report.map(|it| it.groups).unwrap_or_default();
-        for saved in restore.backup.summary.groups {
-            let Some(name) = saved.name else {
-                continue;
-            };
-            match groups
-                .iter()
-                .find(|it| it.name == name && Some(&it.policy) == saved.policy.as_ref())
-            {
-                Some(group) => drop(self.placed.known.insert(
-                    group.id,
-                    Known {
-                        name,
-                        sort: restore.backup.groups[&saved.id].0,
-                    },
-                )),
-                None => console.record(Record::UnreadableBackup(format!(
-                    "{name} is not restored with its policy"
-                ))),
-            }
         }
     }
 }

@@ -114,7 +114,7 @@ pub(crate) fn find_placed(
 }
 
 /// Returns the reaction to a call that changes the catalog.
-fn on_success<T: 'static>(
+pub(super) fn on_success<T: 'static>(
     (what, group): (&'static str, String),
     result: Result<T, PlacementError>,
     then: impl FnOnce(&mut Operator, &mut Console<'_, '_>, T) + 'static,
@@ -228,6 +228,7 @@ impl Operator {
         match task {
             Task::Create if may_add => self.create_something(console, at),
             Task::Split if may_add => self.split_placed(console, at, id),
+            Task::Copy if may_add && self.restore_copy(console, at, id) => {}
             Task::Copy if may_add => self.copy_placed(console, at, id),
             Task::Delete => {
                 self.delete_placed(console, at, id, self.placed.known[&id].name.clone())
@@ -262,7 +263,12 @@ impl Operator {
         }
     }
 
-    fn remember(&mut self, console: &mut Console<'_, '_>, group: &PlacedHandle, sort: Sort) {
+    pub(crate) fn remember(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        group: &PlacedHandle,
+        sort: Sort,
+    ) {
         let (id, name) = (group.id(), group.name().to_owned());
         console.note(format_args!("{name} exists with the id {id}: {sort:?}"));
         self.placed.known.insert(id, Known { name, sort });

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use almadia_host::{OpenError, State, Status};
 
-use super::backups::Restore;
 use super::groups::Group;
 use super::recovery::Recovery;
+use super::restores::Restore;
 use super::{Operator, Task};
 use crate::service::checks::Record;
 use crate::service::cluster::{Console, Errand, FIRST, Presence, SECOND, Signal, Time, name};

@@ -42,6 +42,11 @@ scenarios! {
     members::names_stay_consistent: Hosts(3), BOTH;
     members::an_outdated_list_refuses_no_replacement: Hosts(3), BOTH;
     members::an_incomplete_replacement_is_reported: Hosts(3), BOTH;
+    restores::another_host_continues_a_restore: Placement, ALL;
+    restores::a_restore_needs_only_a_majority: Placement, BOTH;
+    restores::giving_up_keeps_the_complete_groups: Placement, MEMORY;
+    restores::an_inert_copy_runs_no_timers_and_no_effects: Placement, SERVICE;
+    restores::a_new_cluster_serves_only_after_its_restore: Placement, MEMORY;
     sleep::sleeping_groups_send_nothing: Hosts(3), ALL;
     sleep::a_single_write_costs_few_messages: Hosts(3), SERVICE;
     sleep::sleeping_groups_miss_no_failure: Hosts(3), BOTH;

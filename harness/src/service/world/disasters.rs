@@ -10,12 +10,15 @@ use crate::service::checks::{self, running_replicas};
 use crate::service::cluster::{EQUAL_TIMERS, FIRST, Machine, SECOND, Time, name};
 use crate::service::code::{Observed, Skew, Sort};
 use crate::service::faults::{Fault, Hit};
-use crate::service::operator::{Operator, Task};
+use crate::service::operator::{Operator, Rollout, Task};
 
 /// Draws a disaster, or none. Returns whether one has happened.
 pub(super) fn cause_one(world: &mut World<'_>) -> bool {
     if world.plan.has_recovery {
         return lose_majority(world);
+    } else if world.plan.has_restore {
+        back_up(world);
+        return lose_cluster(world);
     }
     let disasters = [
         (Fault::LostMajority, 9),
@@ -220,12 +223,28 @@ pub(super) fn begin_restore(world: &mut World<'_>) -> bool {
     true
 }
 
+/// Completes an upgrade, and makes a backup of the cluster unless there is one.
+fn back_up(world: &mut World<'_>) {
+    world.operator.rollout = Rollout::Forward;
+    let limit = world.now() + 120 * SECOND;
+    while world.operator.cluster_backup.is_none() {
+        assert!(
+            world.now() < limit,
+            "no backup succeeds{}",
+            checks::describe(world.view())
+        );
+        world.operate(|operator, console| operator.begin(console, Task::BackUpCluster));
+        world.wait_for_calls("back up cluster");
+        world.pass(SECOND / 4);
+    }
+}
+
 fn lose_cluster(world: &mut World<'_>) -> bool {
     let has_whole = world.operator.cluster_backup.is_some();
     if !begin_restore(world) {
         return false;
     }
-    if has_whole && world.dice.chance(500) {
+    if has_whole && (world.plan.has_restore || world.dice.chance(500)) {
         world.pass(SECOND / 2);
         storm(world, 2 * SECOND);
         world.faults.end_all(&mut world.cluster);

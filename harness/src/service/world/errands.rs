@@ -102,15 +102,15 @@ pub(super) fn run(world: &mut World<'_>, at: usize, errand: Errand) {
             let result = recover(world, at, names);
             world.operate(|operator, console| operator.recovery_returned(console, result));
         }
-        Errand::RestoreCluster(archive) => {
-            while let Err(error) = restore_cluster(world, at, &archive) {
+        Errand::RestoreCluster(file) => {
+            while let Err(error) = restore_cluster(world, at, file.archive()) {
                 assert!(
                     has_outside_cause(&error.to_string()),
                     "a backup cannot be restored: {error}"
                 );
             }
         }
-        Errand::RepeatRestore(archive) => match restore_cluster(world, at, &archive) {
+        Errand::RepeatRestore(file) => match restore_cluster(world, at, file.archive()) {
             Ok(()) => {}
             Err(BackupError::Open(error)) => {
                 world.operate(|_, console| Operator::cannot_open(console, at, error))

@@ -78,6 +78,18 @@ impl Groups {
         Some(())
     }
 
+    /// Lets a group run its timers and its effects. Returns whether it was inert.
+    pub(crate) fn activate(&mut self, id: GroupId) -> bool {
+        let Some(group) = current(&mut self.running, id, self.now).filter(|it| it.is_inert())
+        else {
+            return false;
+        };
+        group.set_inert(false);
+        self.timetable.set_timer(group, self.clocks.horizon());
+        self.touched.insert(id);
+        true
+    }
+
     /// Asks the other replicas of a service about their programs and their losses. Repeat the call until it returns true.
     pub(crate) fn inquire(&mut self, id: GroupId) -> bool {
         let service = current(&mut self.running, id, self.now).filter(|it| it.is_service);

@@ -108,6 +108,18 @@ impl RunningGroup {
             .collect()
     }
 
+    /// Returns whether the group runs no timers and no effects.
+    pub(crate) const fn is_inert(&self) -> bool {
+        self.is_inert
+    }
+
+    pub(crate) fn set_inert(&mut self, is_inert: bool) {
+        self.is_inert = is_inert;
+        self.checks
+            .iter_mut()
+            .for_each(|it| it.hold_timers(is_inert));
+    }
+
     /// Gives a leader the stamp for its next writes, and the commands that are its own duty.
     pub(crate) fn stamp(&mut self, settings: &Settings, clocks: &Clocks, now: Instant) {
         if self.is_service && !self.is_leader() {

@@ -46,6 +46,7 @@ impl Catalog {
             Arc::make_mut(&mut self.head.roster).version = (0, 0);
             for id in unaffected {
                 self.realign(id);
+                self.keep_restored(id);
             }
         }
         for group in amendment.groups {
@@ -61,7 +62,7 @@ impl Catalog {
 
     fn add_orphan(&mut self, Orphan { id, about, host }: Orphan) -> Option<()> {
         let name = substitute_name(id);
-        let mut record = Record::new(Description { name, ..about }, &[host], false)?;
+        let mut record = Record::new(about.of_child(name), &[host], false)?;
         record.seed = Some(Box::new(Seed::LostSplit));
         self.skip_ids_until(id);
         self.set(id, Some(Arc::new(record)));
@@ -107,6 +108,7 @@ impl Catalog {
         }
         record.continue_as(group)?;
         self.set(id, Some(Arc::new(record)));
+        self.keep_restored(id);
         Some(())
     }
 }

@@ -31,6 +31,7 @@ fn cluster(zones: &str, groups: usize) -> ClusterView {
             name: name.to_string(),
             kind: "kind".to_owned(),
             policy: Policy::replicas(3),
+            origin: None,
         };
         changes.push(Change::Create(about, vec![1, 2, 3], None));
     }

@@ -24,6 +24,9 @@ impl Reconciler {
         local: &mut Local<'_>,
     ) -> bool {
         self.pass_version(id, local.groups);
+        if !local.catalog.catalog().is_inert(record) && local.groups.activate(id) {
+            self.activated.push(id);
+        }
         let Some(group) = local.groups.get_mut(id) else {
             return true;
         };

@@ -84,6 +84,7 @@ impl Reconciler {
             create,
             copy,
             is_child: attempt.parent.is_some(),
+            is_inert: local.catalog.catalog().is_inert(record),
             campaigns: record.leader == local.storage.me(),
         }));
         self.enter(id, Stage::Opening(attempt));

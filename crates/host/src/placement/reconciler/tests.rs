@@ -82,6 +82,7 @@ impl Subject {
             name: "group".to_owned(),
             kind: "kind".to_owned(),
             policy: Policy::replicas(1),
+            origin: None,
         };
         self.apply(Change::Create(about, vec![self.parts.storage.me()], None))
     }

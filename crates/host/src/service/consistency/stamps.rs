@@ -40,9 +40,20 @@ impl Checks {
             (due.map(|time| Box::new((time, since, tick))), agenda);
     }
 
+    pub(crate) fn hold_timers(&mut self, holds: bool) {
+        if self.is_service() && holds != self.holds_timers() {
+            let schedule = self.schedule.get_or_insert_default();
+            (schedule.holds_timers, schedule.overdue) = (holds, None);
+        }
+    }
+
+    fn holds_timers(&self) -> bool {
+        self.schedule.as_ref().is_some_and(|it| it.holds_timers)
+    }
+
     /// Returns what is wrong with the next timer.
     pub(crate) fn timer_fault(&self) -> Option<String> {
-        let schedule = self.schedule.as_ref()?;
+        let schedule = self.schedule.as_ref().filter(|it| !it.holds_timers)?;
         match (&schedule.agenda.timer, schedule.overdue.as_deref()) {
             (Some((_, Err(error))), _) => Some(format!("the command of its timer is {error}")),
             (_, Some((_, first, last))) if last - first > OVERDUE_TICKS => {
@@ -55,7 +66,7 @@ impl Checks {
     /// Returns the time from which the next timer needs attention. A faulty one is reported at once.
     pub(crate) fn timer_time(&self) -> Option<u64> {
         let agenda = self.agenda();
-        let (time, command) = agenda.timer.as_ref()?;
+        let (time, command) = agenda.timer.as_ref().filter(|_| !self.holds_timers())?;
         Some(if command.is_err() || *time <= agenda.time {
             0
         } else {
@@ -112,7 +123,7 @@ impl Checks {
     /// Returns the command that a leader with this stamp has to append: a timer that is due, or one that only carries the stamp.
     pub(crate) fn duty(&self, stamp: Stamp) -> Option<Due> {
         let agenda = self.agenda();
-        let (command, overdue) = match &agenda.timer {
+        let (command, overdue) = match agenda.timer.as_ref().filter(|_| !self.holds_timers()) {
             Some((time, Ok(command))) if *time <= stamp.time.max(agenda.time) => {
                 (command, Some(*time).filter(|&it| it < agenda.time))
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{Operation, Problem};
+use crate::clock::calendar_time;
 use crate::membership::CATALOG;
 
 /// A group as texts name it: its id, and its name if it is placed.
@@ -33,6 +34,21 @@ fn list(groups: &[u64], names: &BTreeMap<u64, String>) -> String {
         None => id.to_string(),
     };
     format!("[{}]", Vec::from_iter(groups.iter().map(label)).join(", "))
+}
+
+fn unfinished_restore(
+    unix_millis: u64,
+    (count, names): (usize, &[String]),
+    absent: &[String],
+) -> String {
+    let (time, first) = (calendar_time(unix_millis), &names[..names.len().min(3)]);
+    let mut text = format!(
+        "the restore of the backup from {time} still lacks {count} groups, beginning with {first:?}"
+    );
+    text.extend(
+        (!absent.is_empty()).then(|| format!("; the members {absent:?} cannot receive data")),
+    );
+    text
 }
 
 fn place(member: &Option<String>, address: &str) -> String {
@@ -165,6 +181,16 @@ impl fmt::Display for Problem {
                 true => write!(f, "all replicas of group {name:?} have failed"),
                 false => write!(f, "group {name:?} has lost the majority of its replicas"),
             },
+            Self::RestoreUnfinished {
+                count,
+                names,
+                backup_unix_millis,
+                absent_members,
+            } => f.write_str(&unfinished_restore(
+                *backup_unix_millis,
+                (*count, names),
+                absent_members,
+            )),
             Self::Isolated => f.write_str("this host hears no majority of the voters"),
             Self::TooFewVoters {
                 working,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use almadia_host::{GroupReport, Machine, Policy};
+use almadia_host::{GroupReport, PlacementError, Policy};
 use axum::http::Method;
 
 use super::{Admin, Replied, Reply, inputs};
@@ -23,7 +23,7 @@ pub(super) fn policy(replicas: usize, leader_zone: Option<String>) -> Policy {
     policy
 }
 
-pub(super) fn checks<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
+pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
     vec![
         admin.route(
             (Method::GET, "/admin/groups"),
@@ -70,7 +70,7 @@ pub(super) fn checks<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
     ]
 }
 
-pub(super) fn changes<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
+pub(super) fn changes(admin: &Arc<Admin>) -> Vec<Route> {
     vec![
         admin.route(
             (Method::PUT, "/admin/groups/{name}"),
@@ -129,8 +129,11 @@ pub(super) fn changes<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
     ]
 }
 
-async fn describe<M: Machine>(admin: Arc<Admin<M>>, name: String) -> Replied {
+async fn describe(admin: Arc<Admin>, name: String) -> Replied {
     let report = admin.hasty().placement().report().await?;
+    if report.restoring.contains(&name) && report.groups.iter().all(|it| it.name != name) {
+        return Err(PlacementError::Restoring(name).into());
+    }
     let group = report.groups.into_iter().find(|it| it.name == name);
     let group = group.ok_or_else(|| no_group(&name))?;
     let GroupReport {
@@ -148,6 +151,11 @@ async fn describe<M: Machine>(admin: Arc<Admin<M>>, name: String) -> Replied {
     text.extend(
         (*missing > 0)
             .then(|| format!("\nit lacks {missing} of {} replicas", group.policy.replicas)),
+    );
+    text.extend(
+        group
+            .is_inert
+            .then_some("\nit runs no timers and no effects"),
     );
     text.extend(group.moving.iter().map(|it| {
         format!(

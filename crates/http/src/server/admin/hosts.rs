@@ -1,17 +1,13 @@
 //! The routes about the condition of the hosts, about the members, and about upgrades.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use almadia_host::{Machine, State};
 use axum::http::Method;
-use futures_util::future::{Either, select};
 use serde_json::json;
 
 use super::{Admin, Replied, Reply, inputs};
 use crate::error::Error;
 use crate::server::failure::with_commands;
-use crate::server::monitoring::why_dead;
 use crate::server::routes::Route;
 
 inputs! {
@@ -22,7 +18,7 @@ inputs! {
     Held { version: u32 }
 }
 
-pub(super) fn checks<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
+pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
     vec![
         admin.route(
             (Method::GET, "/admin/status"),
@@ -78,29 +74,17 @@ pub(super) fn checks<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
     ]
 }
 
-fn health<M: Machine>(admin: &Admin<M>) -> Replied {
-    let status = admin.host.status();
-    let state = (status.state != State::Running).then(|| status.state.to_string());
-    let mut problems = Vec::from_iter(state.or_else(|| why_dead(&status)));
-    problems.extend(status.no_leader.iter().map(|it| format!("no leader: {it}")));
-    problems.extend(
-        status
-            .problems
-            .iter()
-            .map(|it| format!("{it}. {}", with_commands(it.remedy()))),
-    );
-    let changes = status.pending_changes.iter();
-    problems
-        .extend(changes.map(|it| format!("the change of {:?} waits: {}", it.name, it.obstacle)));
-    let text = if problems.is_empty() {
-        "healthy".to_owned()
-    } else {
-        problems.join("\n")
-    };
-    Reply::check(problems.is_empty(), &json!({ "problems": problems }), text)
+fn health(admin: &Admin) -> Replied {
+    let health = admin.host.health();
+    let problems = Vec::from_iter(health.findings.iter().map(with_commands));
+    Reply::check(
+        health.is_healthy(),
+        &json!({ "problems": problems }),
+        with_commands(&health),
+    )
 }
 
-pub(super) fn members<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
+pub(super) fn members(admin: &Arc<Admin>) -> Vec<Route> {
     vec![
         admin.route(
             (Method::POST, "/admin/members/add"),
@@ -141,7 +125,7 @@ pub(super) fn members<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
             (Method::POST, "/admin/members/lead"),
             ("transferLeader", "Lets a member lead the first group"),
             |it, _, Member { name }| async move {
-                it.host.transfer_leader(&name).await?;
+                (it.transfer)(name.clone()).await?;
                 Reply::done(format!("{name:?} leads"))
             },
         ),
@@ -159,7 +143,7 @@ pub(super) fn members<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
     ]
 }
 
-async fn add<M: Machine>(admin: Arc<Admin<M>>, new: NewMember) -> Replied {
+async fn add(admin: Arc<Admin>, new: NewMember) -> Replied {
     let (host, name) = (&admin.host, &new.name);
     let added = async {
         match (&new.replaces, new.is_learner == Some(true)) {
@@ -171,19 +155,11 @@ async fn add<M: Machine>(admin: Arc<Admin<M>>, new: NewMember) -> Replied {
             )),
         }
     };
-    let call = async {
-        loop {
-            new.address.iter().for_each(|it| host.call_host(it));
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    };
-    let (Either::Left((result, _)) | Either::Right((result, _))) =
-        select(Box::pin(added), Box::pin(call)).await;
-    result?;
+    host.calling(new.address.as_deref(), added).await?;
     Reply::done(format!("{name:?} is a member"))
 }
 
-pub(super) fn upkeep<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
+pub(super) fn upkeep(admin: &Arc<Admin>) -> Vec<Route> {
     vec![
         admin.route(
             (Method::POST, "/admin/upgrade/hold"),

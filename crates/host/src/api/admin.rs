@@ -1,0 +1,65 @@
+//! How to get the handle of an operator, and what its calls share.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::Admin;
+use super::placement::Placement;
+use super::replicated::Replicated;
+use crate::machine::Machine;
+use crate::node::event::Request;
+use crate::status::Status;
+use crate::storage::About;
+
+impl<M: Machine> Replicated<M> {
+    /// Returns the handle for the work of an operator. It has the [time limit](Self::with_timeout) of this handle.
+    #[must_use]
+    pub fn admin(&self) -> Admin {
+        Admin(self.client())
+    }
+}
+
+impl Admin {
+    /// Returns a handle whose checks, backups, restores and recoveries end with an error after this time. Changes of the members have no limit.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self(self.0.with_timeout(timeout))
+    }
+
+    /// Returns the handle that creates, moves and deletes placed groups.
+    #[must_use]
+    pub fn placement(&self) -> Placement {
+        Placement(self.0.clone())
+    }
+
+    /// Returns the current status of this host and of its first group.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let published = &self.0.host.published;
+        let first = published.first.lock().clone();
+        published.complete(first)
+    }
+
+    /// Does not return if the host stops.
+    pub(super) async fn sleep(&self, ticks: u64) {
+        for _ in 0..ticks {
+            self.0.host.published.ticked.notified().await;
+        }
+    }
+
+    /// Reads or changes what the host stores about itself, and returns when this is durable. Returns `None` if the host stops.
+    pub(super) async fn store<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut About) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, result) = oneshot::channel();
+        let change = Box::new(|it: &mut About| drop(sender.send(change(it))));
+        self.0
+            .host
+            .ask(|it| Request::Store(change, it))
+            .await
+            .ok()?;
+        result.await.ok()
+    }
+}

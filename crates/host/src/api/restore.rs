@@ -1,0 +1,452 @@
+//! The procedure that restores placed groups from the backup of a cluster.
+//!
+//! It first reserves all names in the catalog, and then creates the groups. `placement/restoring.rs` chooses each step. The call keeps
+//! no state of its own, so a repetition on any host continues it.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use serde::Serialize;
+use tokio::sync::oneshot;
+
+use super::Admin;
+use super::backup_file::BackupFile;
+use super::client::{Client, Outcome};
+use super::cluster_backup::OnProgress;
+use super::timeout::within;
+use crate::backup::format::GroupBackup;
+use crate::backup::saving::BackupProgress;
+use crate::error::backup::BackupError;
+use crate::placement::{
+    Change, Description, Occupant, Order, Origin, PlacementError, PlacementRequest, Policy,
+    Purpose, Reservation, RestoreStep,
+};
+use crate::tuning::{RESERVED_NAMES, RESTORED_BYTES, RESTORED_GROUPS};
+
+/// A restore into a running cluster, before it has begun. See [`Admin::restore`].
+#[must_use = "nothing is restored before `run`"]
+pub struct Restore<'a> {
+    client: Client,
+    job: Job<'a>,
+    progress: OnProgress<'a>,
+}
+
+/// The groups that a restore has to create.
+#[derive(Debug)]
+pub(super) struct Job<'a> {
+    backup: &'a BackupFile,
+    /// The saved name and the new name of the only group.
+    only: Option<(String, String)>,
+    replicas: Option<usize>,
+    skips: bool,
+    is_inert: bool,
+}
+
+/// The result of a [`Restore`]. `Display` writes it for people.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The groups that came from this backup. Each one is durable on a majority of its replicas.
+    pub restored: Vec<String>,
+    /// The groups that existed, and were [left alone](Restore::skip_existing).
+    pub skipped: Vec<String>,
+    /// What a [partial](crate::BackupSummary::missing) backup lacks. Empty for the restore of one group.
+    pub missing: Vec<String>,
+}
+
+impl fmt::Display for Restored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.skipped
+            .iter()
+            .try_for_each(|it| writeln!(f, "{it:?} exists, and was left alone"))?;
+        write!(
+            f,
+            "{} groups restored, {} skipped",
+            self.restored.len(),
+            self.skipped.len()
+        )?;
+        self.missing
+            .iter()
+            .try_for_each(|it| write!(f, "\nMISSING in this partial backup: {it}"))
+    }
+}
+
+impl fmt::Debug for Restore<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Restore").field(&self.job).finish()
+    }
+}
+
+impl Admin {
+    /// Prepares the restore of the placed groups of a [backup](Self::backup) into this cluster. For the groups on all hosts too, see
+    /// [`HostBuilder::cluster_restore`](crate::HostBuilder::cluster_restore).
+    ///
+    /// Until a group is complete, its name is reserved, and its callers get [`PlacementError::Restoring`]. All hosts report
+    /// [`Problem::RestoreUnfinished`](crate::Problem::RestoreUnfinished), and refuse a complete backup. After an interruption, repeat the
+    /// call on any host, or call [`abandon_restore`](Self::abandon_restore).
+    ///
+    /// ```no_run
+    /// # async fn restore(admin: almadia_host::Admin) -> Result<(), almadia_host::BackupError> {
+    /// let backup = almadia_host::BackupFile::open("monday.backup")?;
+    /// admin.restore(&backup).group_as("acme", "acme-monday").inert().run().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn restore<'a>(&self, backup: &'a BackupFile) -> Restore<'a> {
+        Restore {
+            client: self.0.clone(),
+            job: Job::new(backup),
+            progress: Box::new(drop),
+        }
+    }
+
+    /// Gives up all unfinished restores, and returns the number of the groups that they have not completed. This removes only those
+    /// groups, and frees their names.
+    ///
+    /// # Errors
+    ///
+    /// If this host stops, or the time limit passes.
+    pub async fn abandon_restore(&self) -> Result<usize, PlacementError> {
+        let abandon = async {
+            match self.0.read().await {
+                Err(PlacementError::NotEnabled) => return Ok(0),
+                read => read?,
+            }
+            // Earlier releases do not know the command.
+            if self
+                .0
+                .watch(|it| Some(it.view.catalog.reserved.is_empty()))
+                .await?
+            {
+                return Ok(0);
+            }
+            self.0.order(Order::Decided(Change::Abandon)).await
+        };
+        self.0.in_time(abandon).await.map(|it| it as usize)
+    }
+}
+
+impl<'a> Restore<'a> {
+    /// Restores only the group with this name.
+    pub fn group(self, name: &str) -> Self {
+        self.group_as(name, name)
+    }
+
+    /// Restores only the group with this name, under another one. The copy runs its timers and its effects, unless it is [inert](Self::inert).
+    pub fn group_as(mut self, name: &str, new_name: &str) -> Self {
+        self.job.only = Some((name.to_owned(), new_name.to_owned()));
+        self
+    }
+
+    /// Gives the groups this number of replicas, in place of the saved one.
+    pub const fn replicas(mut self, count: usize) -> Self {
+        self.job.replicas = Some(count);
+        self
+    }
+
+    /// Leaves the groups alone that exist and are complete. Otherwise they are an error, unless this call continues their restore.
+    pub const fn skip_existing(mut self) -> Self {
+        self.job.skips = true;
+        self
+    }
+
+    /// Lets the groups never run their timers and their effects. They still serve calls. Use this for a copy that you only inspect.
+    pub const fn inert(mut self) -> Self {
+        self.job.is_inert = true;
+        self
+    }
+
+    /// Calls `report` after each group.
+    pub fn on_progress(mut self, report: impl FnMut(BackupProgress) + Send + 'a) -> Self {
+        self.progress = Box::new(report);
+        self
+    }
+
+    /// Enables placement, and restores the groups. Returns when each of them is durable on a majority of its replicas. The planner adds
+    /// the other replicas when their hosts work. Afterwards, no host can go back to a release without this call.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Refused`] if a name is in use, if this host lacks a kind, or during an upgrade. No group has changed then. After
+    /// any other error, the restore can be unfinished.
+    pub async fn run(mut self) -> Result<Restored, BackupError> {
+        let timeout = self.client.timeout.take();
+        let restore = async { Ok(self.job.run(&self.client, &mut self.progress).await) };
+        within(timeout, pin!(restore), ())
+            .await
+            .unwrap_or(Err(BackupError::TimedOut))
+    }
+}
+
+pub(super) fn failed(error: PlacementError) -> BackupError {
+    match error == PlacementError::Stopped {
+        true => BackupError::Stopped,
+        false => BackupError::Restore(error.to_string()),
+    }
+}
+
+fn refused(error: PlacementError) -> BackupError {
+    if let PlacementError::Exists(name) = &error {
+        return BackupError::Refused(format!(
+            "the group {name:?} exists. Delete it, or use `skip_existing` or `group_as`"
+        ));
+    }
+    match error == PlacementError::Stopped {
+        true => BackupError::Stopped,
+        false => BackupError::Refused(error.to_string()),
+    }
+}
+
+impl<'a> Job<'a> {
+    pub(super) const fn new(backup: &'a BackupFile) -> Self {
+        Self {
+            backup,
+            only: None,
+            replicas: None,
+            skips: false,
+            is_inert: false,
+        }
+    }
+
+    fn describe(&self, saved: &GroupBackup) -> Option<Description> {
+        let name = match (&self.only, saved.name.as_ref()?) {
+            (Some((old, new)), name) => (old == name).then_some(new)?,
+            (None, name) => name,
+        };
+        let mut policy = saved.policy.clone().unwrap_or(Policy::replicas(1));
+        policy.replicas = self.replicas.unwrap_or(policy.replicas);
+        let origin = Origin {
+            backup: self.backup.summary().id,
+            group: saved.id,
+            is_inert: self.is_inert || saved.is_inert,
+        };
+        Some(Description {
+            name: name.clone(),
+            kind: saved.kind.clone()?,
+            policy,
+            origin: Some(origin),
+        })
+    }
+
+    pub(super) fn groups(&self) -> Arc<[Description]> {
+        self.backup
+            .summary()
+            .groups
+            .iter()
+            .filter_map(|it| self.describe(it))
+            .collect()
+    }
+
+    async fn run(
+        &self,
+        client: &Client,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Restored, BackupError> {
+        let groups = self.groups();
+        if groups.is_empty() {
+            let name = self
+                .only
+                .as_ref()
+                .map(|it| format!(" {:?}", it.0))
+                .unwrap_or_default();
+            return Err(BackupError::Refused(format!(
+                "the backup has no placed group{name}"
+            )));
+        }
+        if !client
+            .ask(PlacementRequest::CanReserve)
+            .await
+            .map_err(refused)?
+        {
+            return Err(BackupError::Refused("a member runs an earlier release, or has not answered yet. Upgrade all hosts first".to_owned()));
+        }
+        let purpose = self.prepare(client, &groups).await.map_err(refused)?;
+        let skipped = self.reserve(client, purpose).await?;
+        self.fill(client, &skipped, progress).await?;
+        let names = groups.iter().map(|it| it.name.clone());
+        let (skipped, restored) = names.partition(|it| skipped.contains(it));
+        let missing = self
+            .backup
+            .summary()
+            .missing
+            .iter()
+            .filter(|_| self.only.is_none());
+        Ok(Restored {
+            restored,
+            skipped,
+            missing: missing.cloned().collect(),
+        })
+    }
+
+    /// Checks the kinds, and enables placement.
+    async fn prepare(&self, client: &Client, groups: &[Description]) -> Outcome<Purpose> {
+        if let Some(about) = groups
+            .iter()
+            .find(|it| !client.host.kinds.0.contains_key(&it.kind))
+        {
+            return Err(PlacementError::UnknownKind(about.kind.clone()));
+        }
+        client.enable().await?;
+        client.read().await?;
+        let found = client.watch(|it| {
+            it.view
+                .has_profiles()
+                .then(|| (it.view.catalog.is_unused(), it.view.catalog.is_rebuilding()))
+        });
+        let (is_unused, is_rebuilding) = found.await?;
+        let mut kinds = BTreeSet::new();
+        for about in groups {
+            if !kinds.insert(&about.kind) {
+                continue;
+            }
+            // A new cluster has no old program to which it could go back.
+            if !is_rebuilding {
+                client.wait_for_version(about).await?;
+            }
+            let kind = about.kind.clone();
+            let usable = client
+                .watch(move |it| Some(it.view.members_with(&kind)))
+                .await?;
+            if let Some(wanted) = self.replicas.filter(|&it| it > usable) {
+                return Err(PlacementError::Replicas { wanted, usable });
+            }
+        }
+        Ok(match &self.only {
+            Some((old, new)) if old != new => Purpose::Copy,
+            None if is_rebuilding || is_unused && client.host.has_only_placed_groups() => {
+                Purpose::Cluster
+            }
+            Some(_) | None => Purpose::Groups,
+        })
+    }
+
+    /// Reserves the names that are still free. Returns those of the groups that are left alone.
+    pub(super) async fn reserve(
+        &self,
+        client: &Client,
+        purpose: Purpose,
+    ) -> Result<BTreeSet<String>, BackupError> {
+        let (groups, skips, time) = (self.groups(), self.skips, self.backup.summary().unix_millis);
+        let mut explain: fn(_) -> _ = refused;
+        loop {
+            client.read().await.map_err(explain)?;
+            let wanted = Arc::clone(&groups);
+            let found = client
+                .watch(move |it| {
+                    it.view
+                        .has_profiles()
+                        .then(|| it.view.occupants(&wanted, skips))
+                })
+                .await;
+            let found = found.and_then(|it| it).map_err(explain)?;
+            let with = |occupant| {
+                groups
+                    .iter()
+                    .zip(&found)
+                    .filter(move |it| *it.1 == occupant)
+                    .map(|it| it.0)
+            };
+            let reservation = |it: &Description| {
+                Some((it.name.clone(), Reservation::new(it.origin?, time, purpose)))
+            };
+            let free = Vec::from_iter(
+                with(Occupant::Nothing)
+                    .filter_map(reservation)
+                    .take(RESERVED_NAMES),
+            );
+            let count = free.len();
+            let reserve = |it| PlacementRequest::Order(Order::Decided(Change::Reserve(free)), it);
+            if count == 0 || client.attempt(reserve).await.map_err(failed)?.is_some() {
+                if count < RESERVED_NAMES {
+                    return Ok(with(Occupant::Skipped).map(|it| it.name.clone()).collect());
+                }
+                explain = failed;
+            }
+        }
+    }
+
+    /// Creates the groups whose names are reserved. The error of one group does not stop the others.
+    pub(super) async fn fill(
+        &self,
+        client: &Client,
+        skipped: &BTreeSet<String>,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<(), BackupError> {
+        let saved = self.backup.summary().groups.iter().rev();
+        let mut waiting = Vec::from_iter(saved.filter_map(|it| Some((it, self.describe(it)?))));
+        waiting.retain(|it| !skipped.contains(&it.1.name));
+        let mut state = BackupProgress {
+            groups: waiting.len(),
+            ..BackupProgress::default()
+        };
+        let (mut running, mut running_bytes, mut result) = (FuturesUnordered::new(), 0, Ok(()));
+        progress(state);
+        loop {
+            while running.len() < RESTORED_GROUPS && running_bytes < RESTORED_BYTES {
+                let Some((saved, about)) = waiting.pop() else {
+                    break;
+                };
+                running_bytes += saved.size_bytes;
+                running.push(async move {
+                    (
+                        saved.size_bytes,
+                        self.restore_group(client, saved.id, about).await,
+                    )
+                });
+            }
+            let Some((bytes, restored)) = running.next().await else {
+                return result;
+            };
+            running_bytes -= bytes;
+            if restored.is_ok() {
+                (state.groups_done, state.bytes) = (state.groups_done + 1, state.bytes + bytes);
+                progress(state);
+            }
+            result = result.and(restored);
+        }
+    }
+
+    async fn restore_group(
+        &self,
+        client: &Client,
+        saved: u64,
+        about: Description,
+    ) -> Result<(), BackupError> {
+        let me = client.host.published.hosts.lock().replica;
+        let (_, mut reason) = oneshot::channel();
+        loop {
+            let (own, about) = (about.clone(), about.clone());
+            let step = client
+                .watch(move |it| it.view.restore_step(&own, me).transpose())
+                .await;
+            let attempt = match step.and_then(|it| it).map_err(failed)? {
+                RestoreStep::Done => return Ok(()),
+                RestoreStep::Discard(change) => {
+                    client
+                        .attempt(|it| PlacementRequest::Order(Order::Decided(change), it))
+                        .await
+                }
+                RestoreStep::Create => {
+                    if let Ok(reason) = reason.try_recv() {
+                        return Err(BackupError::Restore(format!(
+                            "group {:?}: {reason}",
+                            about.name
+                        )));
+                    }
+                    let (backup, failure);
+                    (backup, (failure, reason)) =
+                        (self.backup.archive.backup(saved)?, oneshot::channel());
+                    let order = Box::new(|host, ticket| Order::RestoreSaved(about, host, ticket));
+                    client
+                        .attempt(|it| PlacementRequest::Restore(order, backup, failure, it))
+                        .await
+                }
+            };
+            attempt.map_err(failed)?;
+        }
+    }
+}

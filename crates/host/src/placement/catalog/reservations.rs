@@ -1,0 +1,163 @@
+//! The state of unfinished restores: the names that the catalog has reserved for the groups of a backup.
+//!
+//! Invariant: a group whose name is reserved has the origin of that reservation. It has served no caller, and has run no timer and no
+//! effect. So it can be deleted and restored again without a loss. The reservation ends when a majority of the replicas has the data.
+
+use serde::{Deserialize, Serialize};
+
+use super::Catalog;
+use crate::placement::record::{Description, Origin, Record};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// A group under another name. The cluster lacks nothing without it.
+    Copy,
+    /// Groups for a cluster that serves others meanwhile.
+    Groups,
+    /// All groups of a new cluster.
+    Cluster,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Reservation {
+    pub(crate) origin: Origin,
+    /// The moment that the backup shows, by which an operator finds its file.
+    pub(crate) unix_millis: u64,
+    pub(crate) purpose: Purpose,
+    /// The number of voters with which the group counts as restored.
+    least_voters: usize,
+    /// The exception to the invariant: a recovery may have brought back a reservation that had ended. No restore deletes such a group.
+    pub(crate) is_kept: bool,
+}
+
+impl Reservation {
+    pub(crate) const fn new(origin: Origin, unix_millis: u64, purpose: Purpose) -> Self {
+        Self {
+            origin,
+            unix_millis,
+            purpose,
+            least_voters: 1,
+            is_kept: false,
+        }
+    }
+}
+
+impl Catalog {
+    pub(crate) fn named(&self, name: &str) -> Option<(u64, &Record)> {
+        let id = *self.names.get(name)?;
+        Some((id, self.get(id)?))
+    }
+
+    pub(crate) fn is_unfinished(&self, record: &Record) -> bool {
+        record.about.origin.is_some() && self.reserved.contains_key(&record.about.name)
+    }
+
+    /// Returns whether a group must run no timers and no effects now.
+    pub(crate) fn is_inert(&self, record: &Record) -> bool {
+        record.about.is_inert() || self.is_unfinished(record)
+    }
+
+    /// Returns whether the cluster is new, and still lacks groups of its backup.
+    pub(crate) fn is_rebuilding(&self) -> bool {
+        self.reserved
+            .values()
+            .any(|it| it.purpose == Purpose::Cluster)
+    }
+
+    /// Returns the groups without which a backup would be incomplete.
+    pub(crate) fn unrestored(&self) -> Vec<String> {
+        let needed = self
+            .reserved
+            .iter()
+            .filter(|it| it.1.purpose != Purpose::Copy);
+        needed.map(|it| it.0.clone()).collect()
+    }
+
+    pub(in crate::placement) fn set_reservation(
+        &mut self,
+        name: String,
+        reservation: Option<Reservation>,
+    ) {
+        match reservation {
+            Some(reservation) => self.reserved.insert(name.clone(), reservation),
+            None => self.reserved.remove(&name),
+        };
+        self.changed.extend(self.names.get(&name));
+        self.changed_names.push(name);
+    }
+
+    /// Reserves all of these names, or none.
+    pub(super) fn reserve(&mut self, names: Vec<(String, Reservation)>) -> Option<()> {
+        let is_free = |name| !self.names.contains_key(name) && !self.reserved.contains_key(name);
+        names.iter().all(|it| is_free(&it.0)).then_some(())?;
+        for (name, reservation) in names {
+            self.set_reservation(name, Some(reservation));
+        }
+        Some(())
+    }
+
+    /// Returns whether a new group may take its name. A group from a backup needs its reservation.
+    pub(super) fn may_take_name(&self, about: &Description) -> bool {
+        let reserved = self.reserved.get(&about.name).map(|it| it.origin);
+        !self.names.contains_key(&about.name)
+            && reserved == about.origin.filter(|it| *it != Origin::INERT)
+    }
+
+    fn change_reservation(
+        &mut self,
+        id: u64,
+        change: impl FnOnce(Reservation, &Record) -> Option<Reservation>,
+    ) -> Option<()> {
+        let record = self.get(id)?;
+        let (name, old) = self.reserved.get_key_value(&record.about.name)?;
+        let new = Some(change(*old, record)).filter(|it| *it != Some(*old))?;
+        self.set_reservation(name.clone(), new);
+        Some(())
+    }
+
+    /// Notes that a group has begun on its founder.
+    pub(super) fn begin_restored(&mut self, id: u64) {
+        self.change_reservation(id, |it, record| {
+            let least_voters = record
+                .target()
+                .len()
+                .min(record.about.policy.replicas / 2 + 1);
+            Some(Reservation {
+                least_voters,
+                is_kept: false,
+                ..it
+            })
+            .filter(|_| !planted!(RestoreUnfinished))
+        });
+    }
+
+    /// Ends the reservation of a group that has its data on enough voters.
+    pub(super) fn finish_restored(&mut self, id: u64) {
+        self.change_reservation(id, |it, record| {
+            (!record.is_restored() || record.voters.len() < it.least_voters).then_some(it)
+        });
+    }
+
+    /// Protects a group that has outlasted a recovery. If the recovery has lost its record, its origin is unknown.
+    pub(super) fn keep_restored(&mut self, id: u64) {
+        self.change_reservation(id, |it, record| {
+            (record.about.origin == Some(it.origin)).then_some(Reservation {
+                least_voters: 1,
+                is_kept: true,
+                ..it
+            })
+        });
+    }
+
+    /// Ends all reservations, and deletes their groups. Returns their number.
+    pub(super) fn abandon(&mut self) -> u64 {
+        let all = self.reserved.clone();
+        for (name, reservation) in &all {
+            if let Some(&id) = self.names.get(name).filter(|_| !reservation.is_kept) {
+                self.set(id, None);
+            }
+            self.set_reservation(name.clone(), None);
+        }
+        all.len() as u64
+    }
+}

@@ -1,0 +1,178 @@
+//! The decisions of a restore. They follow from the catalog, so any host can continue the restore of another one.
+
+use super::catalog::{Change, GroupChange};
+use super::error::PlacementError;
+use super::record::{Description, Record};
+use super::view::ClusterView;
+use crate::membership::host_of;
+use crate::status::problem::Problem;
+use crate::tuning::MAX_NAMED;
+
+/// What a restore finds under the name of one of its groups.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occupant {
+    Nothing,
+    /// An earlier attempt has reserved the name, or has completed the group.
+    Own,
+    /// A group that the caller wants to leave alone.
+    Skipped,
+}
+
+/// The next step for one group whose name was reserved.
+pub(crate) enum RestoreStep {
+    Create,
+    /// The attempt waits for a host that does not work. This command deletes it.
+    Discard(Change),
+    Done,
+}
+
+impl ClusterView {
+    /// Checks all groups of a restore, before it changes anything.
+    pub(crate) fn occupants(
+        &self,
+        groups: &[Description],
+        skips: bool,
+    ) -> Result<Vec<Occupant>, PlacementError> {
+        let reserved =
+            |about: &Description| self.catalog.reserved.get(&about.name).map(|it| it.origin);
+        // The groups of a restore that has ended can have any later writes.
+        let continues = groups.iter().any(|it| reserved(it) == it.origin);
+        let occupant = |about: &Description| {
+            let refuse = |reason| Err(PlacementError::Group(about.name.clone(), reason));
+            match (reserved(about), self.catalog.named(&about.name)) {
+                (Some(origin), _) if Some(origin) == about.origin => Ok(Occupant::Own),
+                (Some(_), _) => refuse(
+                    "belongs to an unfinished restore with another backup or other options. Continue that one, or give it up",
+                ),
+                (None, Some((_, it)))
+                    if it.depends_on_founder() && !planted!(RestoreUnfinished) =>
+                {
+                    refuse(
+                        "is being restored from the backup of one group. Wait for that, or delete it",
+                    )
+                }
+                (None, Some(_)) if skips => Ok(Occupant::Skipped),
+                (None, Some((_, it))) if continues && it.about.origin == about.origin => {
+                    Ok(Occupant::Own)
+                }
+                (None, _) => {
+                    self.check_name(&about.name)?;
+                    self.needed_hosts(about).map(|_| Occupant::Nothing)
+                }
+            }
+        };
+        groups.iter().map(occupant).collect()
+    }
+
+    /// Returns the number of members that could have a replica of a kind, if all of them worked.
+    pub(crate) fn members_with(&self, kind: &str) -> usize {
+        let roster = &self.catalog.head.roster;
+        roster
+            .names
+            .keys()
+            .filter(|&&it| roster.stays(it) && !self.lacks_kind(it, kind))
+            .count()
+    }
+
+    /// Returns a majority of the replicas that a group can have in this cluster.
+    fn needed_hosts(&self, about: &Description) -> Result<usize, PlacementError> {
+        let (wanted, usable) = (about.policy.replicas, self.suitable(&about.kind).count());
+        let needed = wanted.min(self.members_with(&about.kind)) / 2 + 1;
+        let unknown = self
+            .catalog
+            .members()
+            .keys()
+            .filter(|&&it| self.profile(it).is_none());
+        match wanted > 0 && usable + unknown.count() >= needed {
+            true => Ok(needed),
+            false => Err(PlacementError::Replicas { wanted, usable }),
+        }
+    }
+
+    fn can_store(&self, host: u64) -> bool {
+        self.is_running(host) && !self.health.sick.contains(&host)
+    }
+
+    /// Chooses working hosts for a restored group. The planner adds the other replicas later. Returns `None` while no majority works.
+    pub(super) fn restoring_hosts(
+        &self,
+        about: &Description,
+        first: Option<u64>,
+    ) -> Result<Option<Vec<u64>>, PlacementError> {
+        let needed = self.needed_hosts(about)?;
+        let working = Vec::from_iter(self.usable(&about.kind).filter(|&it| self.can_store(it)));
+        let hosts = (working.len() >= needed && self.has_profiles())
+            .then(|| self.choose_hosts(about, first, &working));
+        Ok(hosts)
+    }
+
+    fn is_stuck(&self, record: &Record) -> bool {
+        let mut awaited = record.voters.iter().chain(record.target());
+        record.is_restored()
+            || !self.has_majority(record)
+            || awaited.any(|&it| !self.can_store(host_of(it)))
+    }
+
+    /// Returns `None` if the restore on the host `me` has to wait.
+    pub(crate) fn restore_step(
+        &self,
+        about: &Description,
+        me: u64,
+    ) -> Result<Option<RestoreStep>, PlacementError> {
+        let reserved = self
+            .catalog
+            .reserved
+            .get(&about.name)
+            .filter(|it| Some(it.origin) == about.origin);
+        let own = self
+            .catalog
+            .named(&about.name)
+            .filter(|it| it.1.about.origin == about.origin);
+        match (reserved, own) {
+            (None, Some((_, record))) => {
+                Ok((!record.depends_on_founder()).then_some(RestoreStep::Done))
+            }
+            (None, None) => Err(PlacementError::Group(
+                about.name.clone(),
+                "was deleted, or its restore was given up",
+            )),
+            (Some(_), _) if !self.can_store(me) => Ok(None),
+            (Some(_), None) if !self.catalog.head.roster.stays(me) => Err(PlacementError::Member(
+                self.name(me),
+                "is being removed, so it cannot restore groups",
+            )),
+            (Some(_), None) => Ok(self
+                .restoring_hosts(about, None)?
+                .map(|_| RestoreStep::Create)),
+            (Some(reservation), Some((id, record))) => {
+                // The epoch changes when the reservation ends.
+                let discard = || {
+                    RestoreStep::Discard(Change::Group(id, Some(record.epoch), GroupChange::Delete))
+                };
+                Ok((!reservation.is_kept && self.is_stuck(record)).then(discard))
+            }
+        }
+    }
+
+    /// Returns whether the member with this name can be chosen for a replica.
+    pub(crate) fn has_joined(&self, name: &str) -> bool {
+        let mut members = self.catalog.members().iter();
+        members
+            .any(|(&host, it)| it == name && self.can_store(host) && self.profile(host).is_some())
+    }
+
+    pub(super) fn restore_problem(&self) -> Option<Problem> {
+        let reserved = &self.catalog.reserved;
+        let absent = self
+            .catalog
+            .members()
+            .values()
+            .filter(|it| !self.has_joined(it));
+        Some(Problem::RestoreUnfinished {
+            backup_unix_millis: reserved.values().next()?.unix_millis,
+            count: reserved.len(),
+            names: reserved.keys().take(MAX_NAMED).cloned().collect(),
+            absent_members: absent.cloned().collect(),
+        })
+    }
+}

@@ -1,0 +1,375 @@
+//! The restores from the backup of a cluster: into a new cluster, and of one group as a copy.
+//!
+//! During the restore of a cluster, clients and scheduled jobs already reach its hosts. The operator can continue it on another host.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use almadia_host::{GroupBackup, PlacementReport, Policy};
+
+use super::backups::{ClusterBackup, sort_of_kind};
+use super::groups::Group;
+use super::placed::{Known, on_success};
+use super::procedures::Procedure;
+use super::{Operator, Rollout, Task};
+use crate::service::checks::Record;
+use crate::service::cluster::{Console, Errand, FIRST, PlacedHandle, Signal, name};
+use crate::service::code::{COPY, Sort, Wrapped};
+
+/// The restore of a backup on a machine.
+pub(super) struct Restore {
+    at: usize,
+    backup: ClusterBackup,
+    has_directory: bool,
+}
+
+impl Restore {
+    pub(super) fn placed_sorts(&self) -> impl Iterator<Item = Sort> {
+        let groups = self.backup.summary.groups.iter();
+        groups.filter_map(|it| sort_of_kind(it.kind.as_deref()?))
+    }
+}
+
+/// The kind of the calls that meet a restore.
+const VISIT: &str = "visit";
+
+fn policies(groups: &[GroupBackup]) -> Vec<(String, usize)> {
+    groups
+        .iter()
+        .filter_map(|it| Some((it.name.clone()?, it.policy.as_ref()?.replicas)))
+        .collect()
+}
+
+impl Operator {
+    /// Begins a new cluster of another size with the last backup of the cluster. All hosts are lost.
+    pub(crate) fn restore_cluster(&mut self, console: &mut Console<'_, '_>) {
+        let Some(backup) = self.cluster_backup.take() else {
+            return;
+        };
+        let policies = backup
+            .summary
+            .groups
+            .iter()
+            .filter_map(|it| it.policy.as_ref());
+        let least = policies
+            .map(|it| it.replicas)
+            .chain(self.placed.replicas.map(|it| it.0))
+            .max()
+            .unwrap_or(1);
+        let size = (least + self.dice.position(3)).min(console.machines().end);
+        let at = self.dice.position(size);
+        console.note(format_args!(
+            "{} restores the backup of the cluster on {size} hosts",
+            name(at)
+        ));
+        console.machines().for_each(|it| console.erase(it));
+        let point = |it: &GroupBackup| (it.id, it.name.clone(), backup.groups[&it.id].1);
+        console.record(Record::Restoring(
+            backup.summary.groups.iter().map(point).collect(),
+        ));
+        let further = backup
+            .summary
+            .groups
+            .iter()
+            .filter(|it| it.id != FIRST && it.name.is_none());
+        self.groups = further
+            .map(|it| (it.id, Group::new(backup.groups[&it.id].0)))
+            .collect();
+        self.members = (0..size).collect();
+        self.learners = (0..size)
+            .filter(|&it| it != at && self.dice.chance(250))
+            .collect();
+        (self.deleted, self.rollout) = (BTreeSet::new(), Rollout::Forward);
+        self.forget_backups();
+        self.placed.begin_again();
+        self.procedure = Some(Procedure::RestoreCluster(Box::new(Restore {
+            at,
+            backup,
+            has_directory: false,
+        })));
+    }
+
+    /// Prepares the restore of the placed groups of the last backup, after their deletion.
+    pub(crate) fn expect_placed_again(&mut self, console: &mut Console<'_, '_>) {
+        let backup = self.cluster_backup.as_ref().expect("there is a backup");
+        let placed = backup.summary.groups.iter().filter(|it| it.name.is_some());
+        console.record(Record::RestoringPlaced(
+            placed
+                .map(|it| (it.id, it.name.clone(), backup.groups[&it.id].1))
+                .collect(),
+        ));
+        (self.placed.doomed, self.placed.deleted) = Default::default();
+    }
+
+    /// Repeats the call after each crash and each error.
+    pub(super) fn continue_cluster_restore(&mut self, console: &mut Console<'_, '_>) {
+        let Some(Procedure::RestoreCluster(restore)) = &mut self.procedure else {
+            return;
+        };
+        let (at, archive) = (restore.at, Rc::clone(&restore.backup.file));
+        if !std::mem::replace(&mut restore.has_directory, true) {
+            self.rollout.install(console, &mut self.dice, at);
+            return console.signal(Signal::Errand(at, Errand::RestoreCluster(archive)));
+        }
+        let has_placement = restore.backup.summary.has_placement;
+        self.members
+            .iter()
+            .for_each(|&it| console.put_into_service(it));
+        self.visit_restore(console, at);
+        let Some(host) = console
+            .handle(at, FIRST)
+            .cloned()
+            .filter(|_| console.callers(("restore cluster", 0)).all(|it| it != at))
+        else {
+            return;
+        };
+        let others = self.members.iter().filter(|&&it| it != at);
+        let members = Vec::from_iter(others.map(|it| (name(*it), self.learners.contains(it))));
+        console.call(at, ("restore cluster", 0), async move {
+            let report = match host
+                .admin()
+                .complete_restore(&archive, &members, Box::new(drop))
+                .await
+            {
+                Ok(()) if has_placement => host
+                    .placement()
+                    .report()
+                    .await
+                    .map(Some)
+                    .map_err(|it| it.to_string()),
+                result => result.map(|()| None).map_err(|it| it.to_string()),
+            };
+            Signal::then(move |operator, console| match report {
+                Ok(report) if report.as_ref().is_none_or(|it| it.is_current) => {
+                    operator.cluster_restored(console, report)
+                }
+                Ok(_) => {}
+                Err(error) => console.note(format_args!("the restore fails: {error}")),
+            })
+        });
+    }
+
+    /// Lets a client, a program that creates groups, or a scheduled backup use a host that has joined the `first` one.
+    fn visit_restore(&mut self, console: &mut Console<'_, '_>, first: usize) {
+        let Some(Procedure::RestoreCluster(restore)) = &self.procedure else {
+            return;
+        };
+        let (file, placed) = (
+            Rc::clone(&restore.backup.file),
+            policies(&restore.backup.summary.groups),
+        );
+        let Some(at) = (!placed.is_empty())
+            .then(|| self.any_member(console))
+            .flatten()
+            .filter(|&it| it != first)
+        else {
+            return;
+        };
+        let group = placed[self.dice.position(placed.len())].0.clone();
+        let sort = file
+            .summary()
+            .group(&group)
+            .and_then(|it| sort_of_kind(it.kind.as_deref()?));
+        let Some((host, sort)) = console.handle(at, FIRST).cloned().zip(sort) else {
+            return;
+        };
+        if console.handle(first, FIRST).is_none() || self.dice.chance(100) {
+            self.take_over_restore(console, at);
+        }
+        let way = self.dice.below(4);
+        if console.callers((VISIT, 0)).count() > 3 {
+            return;
+        }
+        console.call(at, (VISIT, 0), async move {
+            let placement = host.placement();
+            let record = match way {
+                0 => match host.back_up_cluster(&mut Vec::new(), false).await {
+                    Ok(summary) => Record::MetRestore(
+                        group.clone(),
+                        summary
+                            .group(&group)
+                            .is_none()
+                            .then_some("is missing in a complete backup"),
+                    ),
+                    Err(error) => Record::BackupFailed(error),
+                },
+                1 => {
+                    let created = placement
+                        .create::<Wrapped<false>>(Sort::Memory.kind(), &group, Policy::replicas(1))
+                        .await;
+                    Record::MetRestore(
+                        group,
+                        created.ok().map(|_| "has lost its name to a new group"),
+                    )
+                }
+                _ => match PlacedHandle::find(&placement, &group, sort).await {
+                    Ok(found) => {
+                        return Signal::then(move |operator, console| {
+                            operator.remember(console, &found, sort)
+                        });
+                    }
+                    Err(error) => Record::NotFoundInRestore(group, error),
+                },
+            };
+            Signal::Record(record)
+        });
+    }
+
+    /// Continues the restore of the cluster on another host.
+    fn take_over_restore(&mut self, console: &mut Console<'_, '_>, at: usize) {
+        let (Some(Procedure::RestoreCluster(restore)), Some(host)) =
+            (&self.procedure, console.handle(at, FIRST))
+        else {
+            return;
+        };
+        let (admin, file, skips) = (
+            host.admin(),
+            Rc::clone(&restore.backup.file),
+            self.dice.chance(500),
+        );
+        if console.callers(("restore cluster", 0)).any(|it| it == at) {
+            return;
+        }
+        console.note(format_args!("{} continues the restore", name(at)));
+        console.call(at, ("restore cluster", 0), async move {
+            let restore = admin.restore(&file);
+            Signal::Record(
+                match if skips {
+                    restore.skip_existing()
+                } else {
+                    restore
+                }
+                .run()
+                .await
+                {
+                    Ok(_) => Record::Restored(policies(&file.summary().groups)),
+                    Err(error) => Record::RestoreFailed(error),
+                },
+            )
+        });
+    }
+
+    /// Restores a group of the last backup under another name. Returns false if there is none.
+    pub(super) fn restore_copy(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        id: u64,
+    ) -> bool {
+        let backup = self
+            .cluster_backup
+            .as_ref()
+            .filter(|it| it.groups.contains_key(&id));
+        let Some((file, host)) = backup
+            .map(|it| Rc::clone(&it.file))
+            .zip(console.handle(at, FIRST))
+        else {
+            return false;
+        };
+        let (
+            admin,
+            Known {
+                name: original,
+                sort,
+            },
+        ) = (host.admin(), self.placed.known[&id].clone());
+        let Some(replicas) = file
+            .summary()
+            .group(&original)
+            .and_then(|it| Some(it.policy.as_ref()?.replicas))
+        else {
+            return false;
+        };
+        let copy = format!("{COPY} {}", console.next_number());
+        console.note(format_args!("{} restores {original} as {copy}", name(at)));
+        console.call(at, ("restore", id), async move {
+            let restored = admin
+                .restore(&file)
+                .group_as(&original, &copy)
+                .replicas(replicas)
+                .run()
+                .await;
+            let found = match restored {
+                Ok(_) => PlacedHandle::find(&admin.placement(), &copy, sort).await,
+                Err(error) => return Signal::Record(Record::RestoreFailed(error)),
+            };
+            Signal::then(move |operator, console| {
+                operator.placed.expire_report(console.now());
+                console.record(Record::Restored(vec![(copy.clone(), replicas)]));
+                console.totals().groups_restored += 1;
+                match found {
+                    Ok(group) => operator.remember(console, &group, sort),
+                    Err(error) => console.signal(Record::refusal("find", &copy, error)),
+                }
+            })
+        });
+        true
+    }
+
+    /// Follows the remedy of `Problem::RestoreUnfinished` for a copy whose call has ended.
+    pub(super) fn abandon_copy(&self, console: &mut Console<'_, '_>, at: usize) {
+        let is_busy = self.procedure() == Some("restore cluster")
+            || console.is_calling("restore")
+            || console.callers(("abandon", 0)).any(|it| it == at);
+        let Some(admin) = console
+            .handle(at, FIRST)
+            .map(|it| it.admin())
+            .filter(|_| !is_busy && self.has_task(Task::Copy))
+        else {
+            return;
+        };
+        console.note(format_args!("{} gives up a restore", name(at)));
+        console.call(at, ("abandon", 0), async move {
+            on_success(
+                ("abandon", String::new()),
+                admin.abandon_restore().await,
+                |_, _, _| {},
+            )
+        });
+    }
+
+    /// Follows the remedy of `OpenError::IncompleteRestore`.
+    pub(super) fn repeat_restore(&self, console: &mut Console<'_, '_>, at: usize) {
+        let Some(Procedure::RestoreCluster(restore)) = &self.procedure else {
+            panic!(
+                "{} takes a restore that has returned for incomplete",
+                name(at)
+            );
+        };
+        let archive = Rc::clone(&restore.backup.file);
+        console.signal(Signal::Errand(at, Errand::RepeatRestore(archive)));
+    }
+
+    fn cluster_restored(&mut self, console: &mut Console<'_, '_>, report: Option<PlacementReport>) {
+        let Some(Procedure::RestoreCluster(restore)) = self.procedure.take() else {
+            return;
+        };
+        console.totals().restored += 1;
+        console.record(Record::Restored(policies(&restore.backup.summary.groups)));
+        // A late call could meet later deletions.
+        for at in console.machines() {
+            while console.give_up(at, &["restore cluster", VISIT]) {}
+        }
+        let groups = report.map(|it| it.groups).unwrap_or_default();
+        for saved in restore.backup.summary.groups {
+            let Some(name) = saved.name else {
+                continue;
+            };
+            match groups
+                .iter()
+                .find(|it| it.name == name && Some(&it.policy) == saved.policy.as_ref())
+            {
+                Some(group) => drop(self.placed.known.insert(
+                    group.id,
+                    Known {
+                        name,
+                        sort: restore.backup.groups[&saved.id].0,
+                    },
+                )),
+                None => console.record(Record::UnreadableBackup(format!(
+                    "{name} is not restored with its policy"
+                ))),
+            }
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! The scenarios about restores that are interrupted, lack a host, or only make a copy.
+
+use std::rc::Rc;
+
+use almadia_host::{BackupError, BackupFile, PlacementError, Policy, Problem, Restored};
+
+use super::placement::{create_with_data, use_group};
+use crate::service::checks::{Record, running_replicas};
+use crate::service::cluster::{FIRST, MILLISECOND, PlacedHandle, SECOND};
+use crate::service::code::{COPY, Sort, Wrapped};
+use crate::service::operator::Operator;
+use crate::service::world::World;
+
+fn begin(world: &mut World<'_>, hosts: usize, groups: usize) -> Vec<u64> {
+    world.prepare_placement(hosts, hosts, 3..=3);
+    world.begin_placement(hosts);
+    (0..groups).map(|_| create_with_data(world)).collect()
+}
+
+fn back_up(world: &mut World<'_>) -> Rc<BackupFile> {
+    world.operator.cluster_backup = None;
+    loop {
+        world.operate(|operator, console| operator.back_up_cluster(console, 0));
+        world.wait_for_calls("back up cluster");
+        if let Some(backup) = &world.operator.cluster_backup {
+            return Rc::clone(&backup.file);
+        }
+    }
+}
+
+/// Makes a backup, and deletes all placed groups. Returns their names.
+fn lose_groups(world: &mut World<'_>) -> (Rc<BackupFile>, Vec<String>) {
+    let (file, known) = (back_up(world), world.operator.placed.known.clone());
+    for (&id, it) in &known {
+        world.operate(|operator, console| operator.delete_placed(console, 0, id, it.name.clone()));
+    }
+    world.wait_for_calls("delete");
+    world.calm();
+    world.operate(Operator::expect_placed_again);
+    (file, known.into_values().map(|it| it.name).collect())
+}
+
+/// Repeats the call if the disk of a simulated state machine is full.
+fn restore(world: &mut World<'_>, at: usize, file: &Rc<BackupFile>) -> Restored {
+    loop {
+        let file = Rc::clone(file);
+        match world.complete_on(at, |it| async move {
+            it.admin().restore(&file).skip_existing().run().await
+        }) {
+            Err(BackupError::Restore(_)) if world.has_disk() => {}
+            result => return result.expect("a majority runs"),
+        }
+    }
+}
+
+fn find(world: &mut World<'_>, at: usize, name: &str) -> Result<PlacedHandle, PlacementError> {
+    let (name, sort) = (name.to_owned(), world.cluster.climate.first);
+    world.complete(at, |it| async move {
+        PlacedHandle::find(&it, &name, sort).await
+    })
+}
+
+fn check_restored(world: &mut World<'_>, at: usize, names: &[String]) {
+    let groups = names.iter().map(|it| (it.clone(), 3)).collect();
+    world.check(|checks, view| checks.process(view, Record::Restored(groups)));
+    for name in names {
+        let (group, sort) = (
+            find(world, at, name).expect("the group is restored"),
+            world.cluster.climate.first,
+        );
+        world.operate(|operator, console| operator.remember(console, &group, sort));
+        use_group(world, at, group.id());
+    }
+}
+
+/// Begins a restore on machine 0, which stops soon after it has opened the first new replica.
+fn interrupt(world: &mut World<'_>, file: &Rc<BackupFile>, delay: u64) {
+    let (file, count) = (
+        Rc::clone(file),
+        running_replicas(&world.cluster, None).len(),
+    );
+    world.call_on(0, "restore", |it| async move {
+        it.admin().restore(&file).skip_existing().run().await
+    });
+    let limit = world.now() + 10 * SECOND;
+    while running_replicas(&world.cluster, None).len() == count {
+        assert!(world.step(limit), "the restore does not begin");
+    }
+    world.pass(delay);
+    world.stop_for_long(0);
+}
+
+fn is_unfinished(world: &World<'_>, at: usize) -> bool {
+    world.has_problem(at, |it| matches!(it, Problem::RestoreUnfinished { .. }))
+}
+
+pub(super) fn another_host_continues_a_restore(world: &mut World<'_>) {
+    begin(world, 4, 4);
+    let (file, names) = lose_groups(world);
+    let delay = world.dice.below(100 * MILLISECOND);
+    interrupt(world, &file, delay);
+    let result = restore(world, 1, &file);
+    check_restored(world, 1, &names);
+    assert!(!result.restored.is_empty(), "nothing was interrupted");
+    world.heal();
+    let again = world.complete_on(0, |it| async move { it.admin().restore(&file).run().await });
+    assert!(
+        matches!(again, Err(BackupError::Refused(_))),
+        "groups with later writes count as restored: {again:?}"
+    );
+}
+
+pub(super) fn a_restore_needs_only_a_majority(world: &mut World<'_>) {
+    begin(world, 3, 3);
+    let (file, names) = lose_groups(world);
+    world.stop_for_long(2);
+    restore(world, 0, &file);
+    check_restored(world, 1, &names);
+}
+
+pub(super) fn giving_up_keeps_the_complete_groups(world: &mut World<'_>) {
+    begin(world, 4, 3);
+    let (file, names) = lose_groups(world);
+    let (one, first) = (Rc::clone(&file), names[0].clone());
+    let restored = world.complete_on(0, |it| async move {
+        it.admin().restore(&one).group(&first).run().await
+    });
+    assert_eq!(restored.expect("all hosts run").restored, names[..1]);
+    world.pass(3 * SECOND);
+    interrupt(world, &file, 0);
+    world.pass(4 * SECOND);
+
+    assert!(
+        (1..4).all(|it| is_unfinished(world, it)),
+        "a host does not report the restore"
+    );
+    let (name, reserved) = (
+        names[1].clone(),
+        Some(PlacementError::Restoring(names[1].clone())),
+    );
+    assert_eq!(find(world, 2, &name).err(), reserved);
+    let created = world.complete(2, |it| async move {
+        it.create::<Wrapped<false>>(Sort::Memory.kind(), &name, Policy::replicas(1))
+            .await
+    });
+    assert_eq!(created.err(), reserved);
+    let [complete, partial] = [false, true].map(|is_partial| {
+        world.complete_on(2, |it| async move {
+            it.back_up_cluster(&mut Vec::new(), is_partial).await
+        })
+    });
+    assert!(
+        matches!(complete, Err(BackupError::Restoring(_))),
+        "{complete:?}"
+    );
+    assert_eq!(partial.expect("one group works").missing.len(), 2);
+    assert!(can_serve(world, 2), "a working cluster is turned off");
+
+    assert_eq!(
+        world.complete_on(3, |it| async move { it.admin().abandon_restore().await }),
+        Ok(2)
+    );
+    assert_eq!(
+        find(world, 2, &names[1]).err(),
+        Some(PlacementError::NoSuchGroup(names[1].clone()))
+    );
+    check_restored(world, 1, &names[..1]);
+}
+
+fn can_serve(world: &mut World<'_>, at: usize) -> bool {
+    world.complete_on(at, |it| async move { it.admin().ready_all().await.is_ok() })
+}
+
+pub(super) fn a_new_cluster_serves_only_after_its_restore(world: &mut World<'_>) {
+    begin(world, 3, 2);
+    back_up(world);
+    world.operate(Operator::restore_cluster);
+    world.wait_until("the restore does not begin", 10 * SECOND, |it| {
+        it.is_calling("restore cluster")
+    });
+    let first = world
+        .operate(|_, console| console.callers(("restore cluster", 0)).next())
+        .expect("a host restores");
+    let (second, third) = ((first + 1) % 3, (first + 2) % 3);
+    world.stop_for_long(third);
+    world.wait_until("a host does not learn of the restore", 10 * SECOND, |it| {
+        it.cluster.handle(second, FIRST).is_some() && is_unfinished(it, second)
+    });
+    assert!(
+        !can_serve(world, second) || !is_unfinished(world, second),
+        "a host without its groups is ready"
+    );
+    world.wait_until("the restore waits for a minority", 30 * SECOND, |it| {
+        it.operator.procedure().is_none()
+    });
+    world.pass(SECOND);
+    assert!(world.cluster.handle(third, FIRST).is_none() && can_serve(world, second));
+}
+
+/// Restores a copy, and returns the numbers of commands and of effects with which it has continued by itself.
+fn activity_of_copy(
+    world: &mut World<'_>,
+    (file, original): (&Rc<BackupFile>, &str),
+    is_inert: bool,
+) -> (u64, usize) {
+    let (file, original, copy) = (
+        Rc::clone(file),
+        original.to_owned(),
+        format!("{COPY} {is_inert}"),
+    );
+    world.cluster.history.lock().effects.clear();
+    let name = copy.clone();
+    let restored = world.complete_on(0, |it| async move {
+        let restore = it.admin().restore(&file).group_as(&original, &name);
+        if is_inert { restore.inert() } else { restore }.run().await
+    });
+    restored.expect("all hosts run");
+    let id = find(world, 0, &copy).expect("the copy exists").id();
+    world.pass(5 * SECOND);
+    (0..3).for_each(|it| super::placement::restart(world, it));
+    world.pass(10 * SECOND);
+    let progress = world.view().progress(0, id).expect("the replica is open");
+    (progress, world.cluster.history.lock().effects.len())
+}
+
+pub(super) fn an_inert_copy_runs_no_timers_and_no_effects(world: &mut World<'_>) {
+    let id = begin(world, 3, 1)[0];
+    (0..100).for_each(|_| world.write(0, id, 0));
+    world.wait_for_calls("write");
+    let (file, name) = (
+        back_up(world),
+        world.operator.placed.known[&id].name.clone(),
+    );
+    let saved = world
+        .operator
+        .cluster_backup
+        .as_ref()
+        .map_or(0, |it| it.groups[&id].1.count);
+    world.operate(|operator, console| operator.delete_placed(console, 0, id, name.clone()));
+    world.calm();
+    let (with_timers, _) = activity_of_copy(world, (&file, &name), false);
+    assert!(with_timers > saved, "the backup has no timer");
+    world.cluster.climate.has_residents = true;
+    world.pass(60 * SECOND);
+    assert!(
+        !world.cluster.history.lock().effects.is_empty(),
+        "the backup has no effect"
+    );
+    assert_eq!(activity_of_copy(world, (&file, &name), true), (saved, 0));
+    let (again, inert) = (back_up(world), format!("{COPY} true"));
+    assert!(
+        again.summary().group(&inert).is_some_and(|it| it.is_inert),
+        "a backup forgets that a copy is inert"
+    );
+}
