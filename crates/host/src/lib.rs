@@ -1,3 +1,17 @@
+// These targets come first, so they replace the addresses in the README.
+//! [`Service`]: Service
+//! [`Context`]: Context
+//! [`Host`]: Host
+//! [`HostBuilder`]: HostBuilder
+//! [`Config`]: Config
+//! [`Replicated`]: Replicated
+//! [`CallError`]: CallError
+//! [`Placement`]: Placement
+//! [`Placed`]: Placed
+//! [`Placeable`]: Placeable
+//! [`Admin`]: Admin
+//! [`Health`]: Health
+//!
 #![doc = include_str!("../README.md")]
 
 #[macro_use]

@@ -48,7 +48,7 @@ pub(crate) struct Arguments {
     /// Let each run lose a majority of its voters, and recover the cluster.
     #[arg(long)]
     recovery: bool,
-    /// Let each run lose all its hosts, and restore a backup while clients call.
+    /// Make short runs that lose all their hosts, and restore a backup under faults while clients call.
     #[arg(long, conflicts_with_all = ["recovery", "permanent", "large", "scenario", "collisions"])]
     restore: bool,
     /// Let each run upgrade services in placed groups.

@@ -224,6 +224,7 @@ fn activity_of_copy(
 }
 
 pub(super) fn an_inert_copy_runs_no_timers_and_no_effects(world: &mut World<'_>) {
+    world.cluster.climate.has_residents = true;
     let id = begin(world, 3, 1)[0];
     (0..100).for_each(|_| world.write(0, id, 0));
     world.wait_for_calls("write");
@@ -238,14 +239,12 @@ pub(super) fn an_inert_copy_runs_no_timers_and_no_effects(world: &mut World<'_>)
         .map_or(0, |it| it.groups[&id].1.count);
     world.operate(|operator, console| operator.delete_placed(console, 0, id, name.clone()));
     world.calm();
-    let (with_timers, _) = activity_of_copy(world, (&file, &name), false);
-    assert!(with_timers > saved, "the backup has no timer");
-    world.cluster.climate.has_residents = true;
-    world.pass(60 * SECOND);
+    let (commands, effects) = activity_of_copy(world, (&file, &name), false);
     assert!(
-        !world.cluster.history.lock().effects.is_empty(),
-        "the backup has no effect"
+        effects > 0 && commands > saved + effects as u64,
+        "the backup lacks effects or timers"
     );
+    world.pass(30 * SECOND);
     assert_eq!(activity_of_copy(world, (&file, &name), true), (saved, 0));
     let (again, inert) = (back_up(world), format!("{COPY} true"));
     assert!(

@@ -16,9 +16,6 @@ use crate::service::operator::{Operator, Rollout, Task};
 pub(super) fn cause_one(world: &mut World<'_>) -> bool {
     if world.plan.has_recovery {
         return lose_majority(world);
-    } else if world.plan.has_restore {
-        back_up(world);
-        return lose_cluster(world);
     }
     let disasters = [
         (Fault::LostMajority, 9),
@@ -239,19 +236,36 @@ fn back_up(world: &mut World<'_>) {
     }
 }
 
+/// The rest of a short run whose faults meet a restore.
+pub(super) fn restore_in_storm(world: &mut World<'_>) {
+    back_up(world);
+    begin_restore(world);
+    let delay = world.dice.below(SECOND);
+    world.pass(delay);
+    storm(world, 3 * SECOND);
+    world.faults.end_all(&mut world.cluster);
+    wait_for_restore(world);
+    load(world, SECOND / 2);
+    world.heal();
+}
+
+fn wait_for_restore(world: &mut World<'_>) {
+    world.wait_until("the backups are not restored", 60 * SECOND, |it| {
+        it.operator.procedure().is_none()
+    });
+}
+
 fn lose_cluster(world: &mut World<'_>) -> bool {
     let has_whole = world.operator.cluster_backup.is_some();
     if !begin_restore(world) {
         return false;
     }
-    if has_whole && (world.plan.has_restore || world.dice.chance(500)) {
+    if has_whole && world.dice.chance(500) {
         world.pass(SECOND / 2);
         storm(world, 2 * SECOND);
         world.faults.end_all(&mut world.cluster);
     }
-    world.wait_until("the backups are not restored", 60 * SECOND, |it| {
-        it.operator.procedure().is_none()
-    });
+    wait_for_restore(world);
     survive(world);
     true
 }

@@ -21,6 +21,12 @@ pub(crate) fn run(world: &mut World<'_>) {
     world.clients.is_varied = true;
     world.clients.has_time_limits = world.plan.has_time_limits;
     begin(world);
+    if world.plan.has_restore {
+        storm(world, SECOND);
+        complete_rollout(world);
+        world.heal();
+        return disasters::restore_in_storm(world);
+    }
     storm(
         world,
         if world.operator.rollout.is_undecided() {
