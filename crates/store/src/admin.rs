@@ -35,7 +35,7 @@ fn check(database: &Database, route: &str) -> Result<(), String> {
             };
         }
         "backUp" => "cli backup",
-        "restoreGroup" => "restore",
+        "restore" | "restoreGroup" => "restore",
         "planRecovery" | "applyRecovery" | "recoverGroup" => "cli recover",
         "verifyAll" | "verifyGroup" => "cli verify",
         _ => return Err("the database does this by itself, or does not support it".to_owned()),
