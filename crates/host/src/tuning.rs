@@ -518,7 +518,8 @@ pub(crate) const BACKUP_TICKS: u64 = 60 * ELECTION_TICKS;
 /// A restore begins a further group while fewer groups and bytes than this are on their way.
 pub(crate) const RESTORED_GROUPS: usize = 64;
 pub(crate) const RESTORED_BYTES: u64 = 256 << 20;
-/// One command of the catalog reserves at most this number of names.
-pub(crate) const RESERVED_NAMES: usize = 16_384;
+/// One command of the catalog reserves about this number of bytes, which is enough for 100,000 usual names.
+pub(crate) const RESERVED_BYTES: usize = 12 << 20;
 /// When a majority has joined, the restore of a cluster waits this long for the other hosts, so that the groups spread over all.
+/// At its end, a restore waits as long for hosts that have become silent.
 pub(crate) const JOINING_TICKS: u64 = 10 * ELECTION_TICKS;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-use crate::backup::format::{BackupSummary, GroupBackup, LATER_RELEASE, MAGIC};
+use crate::backup::format::{BackupSummary, GroupBackup, MAGIC, NO_BACKUP};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::directory::sync_name;
@@ -100,8 +100,8 @@ impl BackupSummary {
     ///
     /// # Errors
     ///
-    /// [`BackupError::Protected`] if the file has the backup of another cluster or of a later release, or has groups that this partial
-    /// backup lacks. A damaged backup and other content are not protected.
+    /// [`BackupError::Protected`] if the file has the backup of another cluster or one that cannot be read, or has groups that this partial
+    /// backup lacks. Other content is not protected.
     pub fn may_replace(&self, path: impl AsRef<Path>) -> Result<(), BackupError> {
         let path = path.as_ref();
         if !path.is_file() {
@@ -119,8 +119,8 @@ impl BackupSummary {
             Ok(old) if !self.missing.is_empty() && old.groups.iter().any(is_lacking) => {
                 "groups that this partial backup lacks".to_owned()
             }
-            Err(BackupError::Damaged(fault)) if fault == LATER_RELEASE => {
-                "the backup of a later release".to_owned()
+            Err(BackupError::Damaged(fault)) if fault != NO_BACKUP => {
+                format!("a backup whose cluster is unknown, because {fault}")
             }
             Ok(_) | Err(BackupError::Damaged(_)) => return Ok(()),
             Err(error) => return Err(error),

@@ -5,6 +5,7 @@ use std::fmt;
 use std::future::pending;
 
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 
 use super::Admin;
 use super::backup_file::BackupFile;
@@ -14,6 +15,7 @@ use super::replicated::Replicated;
 use super::restore::{Job, failed};
 use super::waiting::race;
 use crate::backup::saving::BackupProgress;
+use crate::error::WriteError;
 use crate::error::backup::BackupError;
 use crate::machine::Machine;
 use crate::node::launch;
@@ -146,9 +148,10 @@ impl Admin {
                     .ok_or(BackupError::Stopped)?;
             }
         }
+        let members = Mutex::new(members.to_vec());
         race(
-            self.add_all(members),
-            self.wait_for_members(members, summary.has_placement),
+            self.add_all(&members),
+            self.wait_for_members(&members, summary.has_placement),
         )
         .await?;
         let on_all_hosts = summary.groups.len() - job.groups().len();
@@ -159,34 +162,60 @@ impl Admin {
                 ..it
             })
         };
-        job.fill(client, &BTreeSet::new(), &mut (Box::new(report) as _))
-            .await?;
+        let filled = job
+            .fill(client, &BTreeSet::new(), &mut (Box::new(report) as _))
+            .await;
+        if let Err(BackupError::Restore(reason)) = &filled {
+            return Err(BackupError::Restore(format!(
+                "{reason} (this host can also start as usual, with the groups that are complete)"
+            )));
+        }
+        filled?;
+        // An error would stop this host, which the other groups may need.
+        while let [first, ..] = &job.lost_groups(client).await?[..] {
+            tracing::warn!(
+                "the restore waits for the group {first:?}, which has lost its majority. Start its hosts, or recover it"
+            );
+        }
+        if !summary.missing.is_empty() {
+            tracing::warn!(
+                "the backup is partial, so the cluster is MISSING these groups: {}",
+                summary.missing.join(", ")
+            );
+        }
         self.store(|it| (it.restoring, it.is_restore_shared) = (None, false))
             .await
             .ok_or(BackupError::Stopped)
     }
 
     /// Returns only errors. The calls also wait for the groups on all hosts, which the user can open only after the restore.
-    async fn add_all(&self, members: &[(String, bool)]) -> Result<(), BackupError> {
+    async fn add_all(&self, members: &Mutex<Vec<(String, bool)>>) -> Result<(), BackupError> {
         let add = async |(name, is_learner): &(String, bool)| {
             let added = match is_learner {
                 true => self.add_learner(name).await,
                 false => self.add_member(name).await,
             };
+            // An operator has removed a wrong name.
+            if added == Err(WriteError::Cancelled) {
+                members.lock().retain(|it| it.0 != *name);
+                return Ok(());
+            }
             added.map_err(|error| BackupError::Restore(format!("{name} cannot be added: {error}")))
         };
-        try_join_all(members.iter().map(add)).await?;
+        let all = members.lock().clone();
+        try_join_all(all.iter().map(add)).await?;
         pending().await
     }
 
     async fn wait_for_members(
         &self,
-        members: &[(String, bool)],
+        members: &Mutex<Vec<(String, bool)>>,
         has_placement: bool,
     ) -> Result<(), BackupError> {
-        let (mut patience, voters) = (JOINING_TICKS, members.iter().filter(|it| !it.1).count());
+        let mut patience = JOINING_TICKS;
         for waited in 1_u64.. {
-            let (status, all) = (self.status(), members.to_vec());
+            let (status, all) = (self.status(), members.lock().clone());
+            let (count, voters) = (all.len(), all.iter().filter(|it| !it.1).count());
             let absent = self.0.watch(move |outlook| {
                 let is_absent = |(name, is_learner): &&(String, bool)| {
                     let mut replicas = status.replicas.values();
@@ -196,8 +225,8 @@ impl Admin {
                 (outlook.waited > 0).then(|| Vec::from_iter(all.iter().filter(is_absent).cloned()))
             });
             let absent = absent.await.map_err(failed)?;
-            let has_majority = 2 * absent.len() <= members.len()
-                && 2 * absent.iter().filter(|it| !it.1).count() <= voters;
+            let has_majority =
+                2 * absent.len() <= count && 2 * absent.iter().filter(|it| !it.1).count() <= voters;
             patience -= u64::from(has_majority);
             let names = Vec::from_iter(absent.iter().map(|it| &it.0));
             if names.is_empty() {

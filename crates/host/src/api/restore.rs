@@ -25,7 +25,10 @@ use crate::placement::{
     Change, Description, Occupant, Order, Origin, PlacementError, PlacementRequest, Policy,
     Purpose, Reservation, RestoreStep,
 };
-use crate::tuning::{RESERVED_NAMES, RESTORED_BYTES, RESTORED_GROUPS};
+use crate::status::problem::Problem;
+use crate::tuning::{
+    ELECTION_TICKS, JOINING_TICKS, RESERVED_BYTES, RESTORED_BYTES, RESTORED_GROUPS,
+};
 
 /// A restore into a running cluster, before it has begun. See [`Admin::restore`].
 #[must_use = "nothing is restored before `run`"]
@@ -142,7 +145,7 @@ impl<'a> Restore<'a> {
         self
     }
 
-    /// Gives the groups this number of replicas, in place of the saved one.
+    /// Gives the groups this number of replicas, in place of the saved one. Groups that are complete keep theirs.
     pub const fn replicas(mut self, count: usize) -> Self {
         self.job.replicas = Some(count);
         self
@@ -186,6 +189,46 @@ pub(super) fn failed(error: PlacementError) -> BackupError {
     match error == PlacementError::Stopped {
         true => BackupError::Stopped,
         false => BackupError::Restore(error.to_string()),
+    }
+}
+
+/// Lets the status of this host show the end of a restore, because a script checks the health next.
+async fn wait_for_status(client: &Client) -> Outcome<()> {
+    let admin = Admin(client.clone());
+    for _ in 0..ELECTION_TICKS {
+        if !admin
+            .status()
+            .problems
+            .iter()
+            .any(|it| matches!(it, Problem::RestoreUnfinished { .. }))
+        {
+            break;
+        }
+        client.watch(|it| (it.waited > 0).then_some(())).await?;
+    }
+    Ok(())
+}
+
+/// Refuses to fill a new cluster before most of its members have joined. The groups would count as complete on too few hosts.
+async fn check_members(client: &Client) -> Outcome<()> {
+    let wanted = Admin(client.clone()).status().wanted_members;
+    let joined = client
+        .watch(|it| {
+            Some(BTreeSet::from_iter(
+                it.view.catalog.members().values().cloned(),
+            ))
+        })
+        .await?;
+    let mut absent = &wanted - &joined;
+    match (2 * absent.len() >= wanted.len())
+        .then(|| absent.pop_first())
+        .flatten()
+    {
+        Some(name) => Err(PlacementError::Member(
+            name,
+            "has not joined, and the restore needs a majority. Start its host, or remove it",
+        )),
+        None => Ok(()),
     }
 }
 
@@ -267,6 +310,14 @@ impl<'a> Job<'a> {
         let purpose = self.prepare(client, &groups).await.map_err(refused)?;
         let skipped = self.reserve(client, purpose).await?;
         self.fill(client, &skipped, progress).await?;
+        let lost = self.lost_groups(client).await?;
+        if let Some(first) = lost.first() {
+            return Err(BackupError::Restore(format!(
+                "{} groups were complete, but have no working majority now, beginning with {first:?}. Start their hosts, or recover them. Delete those without a copy",
+                lost.len()
+            )));
+        }
+        wait_for_status(client).await.map_err(failed)?;
         let names = groups.iter().map(|it| it.name.clone());
         let (skipped, restored) = names.partition(|it| skipped.contains(it));
         let missing = self
@@ -280,6 +331,17 @@ impl<'a> Job<'a> {
             skipped,
             missing: missing.cloned().collect(),
         })
+    }
+
+    /// Returns the completed groups that stay without a majority for some time. Hosts can be lost during a restore.
+    pub(super) async fn lost_groups(&self, client: &Client) -> Result<Vec<String>, BackupError> {
+        let groups = self.groups();
+        let lost = client.watch(move |it| {
+            let lost = (it.waited % ELECTION_TICKS == 0 || it.waited > JOINING_TICKS)
+                .then(|| it.view.lost_since(&groups))?;
+            (lost.is_empty() || it.waited >= JOINING_TICKS).then_some(lost)
+        });
+        lost.await.map_err(failed)
     }
 
     /// Checks the kinds, and enables placement.
@@ -298,6 +360,9 @@ impl<'a> Job<'a> {
                 .then(|| (it.view.catalog.is_unused(), it.view.catalog.is_rebuilding()))
         });
         let (is_unused, is_rebuilding) = found.await?;
+        if is_rebuilding {
+            check_members(client).await?;
+        }
         let mut kinds = BTreeSet::new();
         for about in groups {
             if !kinds.insert(&about.kind) {
@@ -353,15 +418,20 @@ impl<'a> Job<'a> {
             let reservation = |it: &Description| {
                 Some((it.name.clone(), Reservation::new(it.origin?, time, purpose)))
             };
+            let mut bytes = 0;
+            let fits = |it: &(String, Reservation)| {
+                bytes += it.0.len() + size_of::<Reservation>();
+                bytes <= RESERVED_BYTES
+            };
             let free = Vec::from_iter(
                 with(Occupant::Nothing)
                     .filter_map(reservation)
-                    .take(RESERVED_NAMES),
+                    .take_while(fits),
             );
             let count = free.len();
             let reserve = |it| PlacementRequest::Order(Order::Decided(Change::Reserve(free)), it);
             if count == 0 || client.attempt(reserve).await.map_err(failed)?.is_some() {
-                if count < RESERVED_NAMES {
+                if bytes <= RESERVED_BYTES {
                     return Ok(with(Occupant::Skipped).map(|it| it.name.clone()).collect());
                 }
                 explain = failed;

@@ -20,7 +20,8 @@ use crate::transport::wire::{read_frame, write_frame};
 /// The name of the format, and its version.
 pub(crate) const MAGIC: &[u8; 24] = b"almadia cluster backup 1";
 
-pub(crate) const LATER_RELEASE: &str = "a later release has written it";
+pub(crate) const NO_BACKUP: &str =
+    "it is no backup of a cluster (it may be compressed, or the backup of one group)";
 
 /// The term and the index of an entry.
 pub(super) type Position = (u64, u64);
@@ -156,8 +157,8 @@ pub(super) fn scan(
     if magic != MAGIC {
         let fault = match magic.starts_with(&MAGIC[..MAGIC.len() - 1]) && magic.len() == MAGIC.len()
         {
-            true => LATER_RELEASE,
-            false => "it is no backup of a cluster (only `restore` reads the backup of one group)",
+            true => "a later release has written it",
+            false => NO_BACKUP,
         };
         return Err(BackupError::Damaged(fault.to_owned()));
     }

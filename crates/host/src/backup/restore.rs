@@ -33,6 +33,10 @@ pub(crate) fn prepare<M: Machine>(
     if directory.about.restoring == Some(archive.summary.id) {
         return Ok((directory, machine));
     }
+    if directory.about.restoring.is_some() {
+        let reason = "this directory has begun its cluster with another backup. Use that one, or give all hosts new directories";
+        return Err(BackupError::Refused(reason.to_owned()));
+    }
     let plan = start::plan_new_cluster(settings, &mut directory, network)?;
     let mut replica = start::first_replica(machine, plan.cluster, &[]);
     // A partial backup can lack the first group.

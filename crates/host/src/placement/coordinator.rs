@@ -284,7 +284,7 @@ impl Coordinator {
         self.problems = stranded.take(MAX_NAMED).collect();
         let mut lacking = view.catalog.groups().filter(|&(id, record)| {
             let stuck = view.stuck_in_move(record, own(id, record));
-            view.missing(record, stuck.as_slice()) > 0
+            view.missing(record, stuck.as_slice()) > 0 && !view.catalog.is_unfinished(record)
         });
         let names = lacking.by_ref().take(MAX_NAMED);
         let names = Vec::from_iter(names.map(|it| it.1.about.name.clone()));

@@ -89,10 +89,15 @@ impl ClusterView {
             Order::Amend(amendment) => Some(Change::Amend(amendment)),
             Order::Pause(is_paused) => Some(Change::Pause(is_paused)),
             Order::Group(name, known, order) => {
+                let is_kept = self
+                    .catalog
+                    .reserved
+                    .get(&name)
+                    .is_some_and(|it| it.is_kept);
                 let unfinished = self
                     .catalog
                     .named(&name)
-                    .filter(|_| matches!(order, GroupOrder::Delete));
+                    .filter(|_| is_kept && matches!(order, GroupOrder::Delete));
                 let (id, record) = unfinished.map_or_else(|| self.find(&name), Ok)?;
                 if known.is_some_and(|it| it != id) {
                     return Err(PlacementError::NoSuchGroup(name));

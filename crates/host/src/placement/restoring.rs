@@ -35,15 +35,19 @@ impl ClusterView {
     ) -> Result<Vec<Occupant>, PlacementError> {
         let reserved =
             |about: &Description| self.catalog.reserved.get(&about.name).map(|it| it.origin);
+        if let Some(other) = groups
+            .iter()
+            .find(|it| reserved(it).is_some() && reserved(it) != it.origin)
+        {
+            let reason = "belongs to an unfinished restore with another backup or other options. Continue that one, or give it up";
+            return Err(PlacementError::Group(other.name.clone(), reason));
+        }
         // The groups of a restore that has ended can have any later writes.
         let continues = groups.iter().any(|it| reserved(it) == it.origin);
         let occupant = |about: &Description| {
             let refuse = |reason| Err(PlacementError::Group(about.name.clone(), reason));
             match (reserved(about), self.catalog.named(&about.name)) {
-                (Some(origin), _) if Some(origin) == about.origin => Ok(Occupant::Own),
-                (Some(_), _) => refuse(
-                    "belongs to an unfinished restore with another backup or other options. Continue that one, or give it up",
-                ),
+                (Some(_), _) => Ok(Occupant::Own),
                 (None, Some((_, it)))
                     if it.depends_on_founder() && !planted!(RestoreUnfinished) =>
                 {
@@ -106,11 +110,29 @@ impl ClusterView {
         Ok(hosts)
     }
 
+    fn has_room(&self, host: u64) -> bool {
+        self.profile(host).is_some_and(|it| !it.is_nearly_full)
+    }
+
     fn is_stuck(&self, record: &Record) -> bool {
+        let is_unable = |it: &u64| {
+            !self.can_store(host_of(*it))
+                || !record.voters.contains(it) && !self.has_room(host_of(*it))
+        };
         let mut awaited = record.voters.iter().chain(record.target());
-        record.is_restored()
-            || !self.has_majority(record)
-            || awaited.any(|&it| !self.can_store(host_of(it)))
+        record.is_restored() || !self.has_majority(record) || awaited.any(is_unable)
+    }
+
+    /// Returns the groups from this backup that have lost their majority since they were complete.
+    pub(crate) fn lost_since(&self, groups: &[Description]) -> Vec<String> {
+        let own = groups.iter().filter_map(|about| {
+            self.catalog
+                .named(&about.name)
+                .filter(|it| it.1.about.origin == about.origin)
+        });
+        own.filter(|it| !self.has_majority(it.1))
+            .map(|it| it.1.about.name.clone())
+            .collect()
     }
 
     /// Returns `None` if the restore on the host `me` has to wait.
@@ -144,6 +166,14 @@ impl ClusterView {
             (Some(_), None) => Ok(self
                 .restoring_hosts(about, None)?
                 .map(|_| RestoreStep::Create)),
+            (Some(reservation), Some((_, record)))
+                if reservation.is_kept && self.is_stranded(record, None) =>
+            {
+                Err(PlacementError::Group(
+                    about.name.clone(),
+                    "has lost its majority after a recovery. Recover it, or delete it",
+                ))
+            }
             (Some(reservation), Some((id, record))) => {
                 // The epoch changes when the reservation ends.
                 let discard = || {
@@ -154,7 +184,7 @@ impl ClusterView {
         }
     }
 
-    /// Returns whether the member with this name can be chosen for a replica.
+    /// Returns whether the member with this name works, and has reported its kinds.
     pub(crate) fn has_joined(&self, name: &str) -> bool {
         let mut members = self.catalog.members().iter();
         members
@@ -163,11 +193,10 @@ impl ClusterView {
 
     pub(super) fn restore_problem(&self) -> Option<Problem> {
         let reserved = &self.catalog.reserved;
-        let absent = self
-            .catalog
-            .members()
-            .values()
-            .filter(|it| !self.has_joined(it));
+        let members = self.catalog.members().iter();
+        let absent = members
+            .filter(|it| !self.can_store(*it.0) || !self.has_room(*it.0))
+            .map(|it| it.1);
         Some(Problem::RestoreUnfinished {
             backup_unix_millis: reserved.values().next()?.unix_millis,
             count: reserved.len(),

@@ -175,8 +175,9 @@ pub(super) fn inspect(session: &Session, path: &Path) -> Result<Reply, Error> {
         let backup = BackupFile::open(path).map_err(Error::invalid)?;
         let line = |group: &GroupBackup| match group.name.as_ref().zip(group.kind.as_ref()) {
             Some((name, kind)) => format!(
-                "group {name:?} of the kind {kind:?}: {} bytes\n",
-                group.size_bytes
+                "group {name:?} of the kind {kind:?}: {} bytes{}\n",
+                group.size_bytes,
+                if group.is_inert { ", inert" } else { "" }
             ),
             None => format!(
                 "group {} on all hosts: {} bytes\n",

@@ -6,7 +6,7 @@ use almadia_host::{BackupError, BackupFile, PlacementError, Policy, Problem, Res
 
 use super::placement::{create_with_data, use_group};
 use crate::service::checks::{Record, running_replicas};
-use crate::service::cluster::{FIRST, MILLISECOND, PlacedHandle, SECOND};
+use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, PlacedHandle, SECOND};
 use crate::service::code::{COPY, Sort, Wrapped};
 use crate::service::operator::Operator;
 use crate::service::world::World;
@@ -116,6 +116,33 @@ pub(super) fn a_restore_needs_only_a_majority(world: &mut World<'_>) {
     world.stop_for_long(2);
     restore(world, 0, &file);
     check_restored(world, 1, &names);
+}
+
+pub(super) fn a_restore_avoids_a_disk_that_has_just_filled(world: &mut World<'_>) {
+    begin(world, 3, 2);
+    let (file, names) = lose_groups(world);
+    // The host can still write into its log files, but stores no snapshot.
+    world.break_database(2, FOREVER);
+    world.cluster.machines[2].fill_nearly(FOREVER);
+    restore(world, 0, &file);
+    check_restored(world, 1, &names);
+}
+
+pub(super) fn a_restore_reports_no_group_that_was_lost_meanwhile(world: &mut World<'_>) {
+    begin(world, 5, 1);
+    let (file, names) = lose_groups(world);
+    restore(world, 0, &file);
+    world.calm();
+    let hosts = Vec::from_iter(running_replicas(&world.cluster, None).iter().map(|it| it.0));
+    hosts[1..].iter().for_each(|&it| world.stop_for_long(it));
+    world.pass(3 * SECOND);
+    let again = world.complete_on(hosts[0], |it| async move {
+        it.admin().restore(&file).skip_existing().run().await
+    });
+    assert!(
+        matches!(&again, Err(BackupError::Restore(it)) if it.contains(&names[0])),
+        "{again:?}"
+    );
 }
 
 pub(super) fn giving_up_keeps_the_complete_groups(world: &mut World<'_>) {

@@ -44,6 +44,8 @@ scenarios! {
     members::an_incomplete_replacement_is_reported: Hosts(3), BOTH;
     restores::another_host_continues_a_restore: Placement, ALL;
     restores::a_restore_needs_only_a_majority: Placement, BOTH;
+    restores::a_restore_avoids_a_disk_that_has_just_filled: Placement, MEMORY;
+    restores::a_restore_reports_no_group_that_was_lost_meanwhile: Placement, MEMORY;
     restores::giving_up_keeps_the_complete_groups: Placement, MEMORY;
     restores::an_inert_copy_runs_no_timers_and_no_effects: Placement, SERVICE;
     restores::a_new_cluster_serves_only_after_its_restore: Placement, MEMORY;
