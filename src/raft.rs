@@ -435,17 +435,17 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    fn campaign_after_timeout(&mut self) -> Result<(), CampaignError> {
-        self.core
-            .continue_search()
-            .map_err(|error| Halted { error })?;
-        self.commit_backlog_as_single_voter()?;
-        self.try_campaign(self.usual_election())
-    }
-
     /// Starts an election if this node is allowed to campaign (Raft 5.2).
     fn try_campaign(&mut self, kind: ElectionKind) -> Result<(), CampaignError> {
-        let backlog = self.check_may_campaign()?;
+        let backlog = self.plan_campaign()?;
+        self.start_campaign(kind, backlog)
+    }
+
+    fn start_campaign(
+        &mut self,
+        kind: ElectionKind,
+        backlog: Option<Box<Backlog>>,
+    ) -> Result<(), CampaignError> {
         // The voters would ignore a lease that they have confirmed, even if this node has confirmed none.
         if kind == ElectionKind::Forced && self.core.config.lease_reads {
             return Err(CampaignError::ForcedWithLeases);
@@ -469,8 +469,7 @@ impl<S: Storage> Raft<S> {
     ///
     /// If this node must first apply a membership change or restore a snapshot, it campaigns afterwards.
     fn take_over(&mut self) -> Result<(), StorageError> {
-        let allowed = self.check_may_campaign();
-        match allowed {
+        match self.plan_campaign() {
             Ok(backlog) => {
                 self.core.backlog = backlog;
                 self.become_candidate(true)
@@ -489,11 +488,11 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Returns an error if this node must not start an election now. Otherwise returns its backlog, if any.
+    /// Returns an error if this node must not start an election now.
     ///
     /// For example, a node must have applied the latest committed membership change. Otherwise it does not
     /// know the current voters (Thesis 4.1).
-    fn check_may_campaign(&self) -> Result<Option<Box<Backlog>>, CampaignError> {
+    fn check_may_campaign(&self) -> Result<(), CampaignError> {
         if matches!(self.role, Role::Leader(_)) {
             return Err(CampaignError::AlreadyLeader);
         }
@@ -511,7 +510,7 @@ impl<S: Storage> Raft<S> {
         if !self.core.membership.is_voter(self.core.id()) {
             return Err(CampaignError::NotAVoter);
         }
-        self.core.find_backlog()
+        Ok(())
     }
 
     /// Becomes a follower without a leader, in `term` if this is later than the current term.

@@ -16,6 +16,7 @@ use alloc::vec::Vec;
 use super::Raft;
 use super::core::Core;
 use crate::error::{CampaignError, Halted};
+use crate::log::Search;
 use crate::membership::{ConfState, MemberChange, Membership};
 use crate::quorum::{Tally, VoteResult};
 use crate::storage::{Storage, StorageError};
@@ -33,49 +34,56 @@ pub(crate) struct Backlog {
     memberships: Vec<Membership>,
 }
 
+/// Whether a node repeats a campaign that has waited until `Storage` returns the uncommitted entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Retry {
+    /// When a fetch completes an unfinished search, if there is one.
+    AfterFetch,
+    AtNextTick,
+    /// The node has granted a vote, so the candidate gets a whole election timeout.
+    Cancelled,
+}
+
 impl<S: Storage> Core<S> {
     fn may_have_backlog(&self) -> bool {
         self.log.last_index().since(self.log.commit_index()) > 1
     }
 
-    /// Reads the entries that `Storage` can return now, and keeps the result for the next campaign.
-    pub(super) fn continue_search(&mut self) -> Result<(), StorageError> {
-        if self.may_have_backlog() && !self.log.has_unapplied_change()? {
-            self.search = Some(Box::new(self.log.search_changes(self.search.as_deref())?));
+    /// Continues the search as far as `Storage` can return the entries now. Returns `None` if the log is too
+    /// short for a backlog.
+    fn search_further(&self) -> Result<Option<Box<Search>>, StorageError> {
+        if !self.may_have_backlog() {
+            return Ok(None);
         }
-        Ok(())
+        let search = self.log.search_changes(self.search.as_deref())?;
+        Ok(Some(Box::new(search)))
     }
 
     /// Continues the search after a fetch. If a campaign has waited for it, the next tick repeats the campaign.
     pub(super) fn resume_search(&mut self) -> Result<(), StorageError> {
         let is_waiting = |core: &Self| core.search.as_ref().is_some_and(|it| !it.is_complete);
-        let has_waited = is_waiting(self);
-        self.continue_search()?;
+        let has_waited = is_waiting(self) && self.retry == Retry::AfterFetch;
+        if !self.log.has_unapplied_change()? {
+            self.search = self.search_further()?;
+        }
         if has_waited && !is_waiting(self) {
-            // A clock that waits for the write of a vote stays at zero, and must not time out (D14).
-            self.randomized_election_timeout = self.election_elapsed.max(1);
+            self.retry = Retry::AtNextTick;
         }
         Ok(())
     }
 
-    /// Returns the backlog of a node that has applied all committed changes, if there is one.
-    pub(super) fn find_backlog(&self) -> Result<Option<Box<Backlog>>, CampaignError> {
-        if !self.may_have_backlog() {
-            return Ok(None);
-        }
-        let search = self.log.search_changes(self.search.as_deref());
-        let search = search.map_err(|error| Halted { error })?;
-        if !search.is_complete {
+    /// Returns the backlog that a search has found, if there is one.
+    fn backlog_of(&self, search: Option<&Search>) -> Result<Option<Box<Backlog>>, CampaignError> {
+        if search.is_some_and(|it| !it.is_complete) {
             return Err(CampaignError::UnappliedChange);
         }
-        let mut found = search.changes;
-        found.pop();
-        if found.is_empty() {
+        let earlier = search.and_then(|it| Some(it.changes.split_last()?.1));
+        let Some(found) = earlier.filter(|it| !it.is_empty()) else {
             return Ok(None);
-        }
+        };
         let mut changes = Vec::new();
         let mut memberships = Vec::from([only_voters(&self.membership)]);
-        for (index, change) in &found {
+        for (index, change) in found {
             let results = memberships.iter().filter_map(|it| it.changed(change).ok());
             for result in results.map(|it| only_voters(&it)).collect::<Vec<_>>() {
                 if memberships.len() <= MAX_MEMBERSHIPS && !memberships.contains(&result) {
@@ -161,21 +169,30 @@ impl<S: Storage> Core<S> {
 }
 
 impl<S: Storage> Raft<S> {
-    /// Lets a single voter commit the first change of its backlog, because no other node can lead without this
-    /// change. Its embedder may need the entry to reach the new voter.
-    pub(super) fn commit_backlog_as_single_voter(&mut self) -> Result<(), CampaignError> {
-        if self
+    /// Returns an error if this node must not start an election now. Otherwise returns its backlog, if any.
+    pub(super) fn plan_campaign(&self) -> Result<Option<Box<Backlog>>, CampaignError> {
+        self.check_may_campaign()?;
+        let search = self
             .core
-            .membership
-            .has_quorum(|voter| voter == self.core.id())
-        {
-            let backlog = self.check_may_campaign()?;
-            let first = backlog.and_then(|it| it.changes.first().copied());
-            if let Some(first) = first.filter(|&it| it <= self.core.durability.log()) {
-                self.core.log.commit_to(first);
-            }
+            .search_further()
+            .map_err(|error| Halted { error })?;
+        self.core.backlog_of(search.as_deref())
+    }
+
+    /// Starts the usual election. But a single voter commits the first change of its backlog instead, because no
+    /// other node can lead without this change. Its embedder may need the entry to reach the new voter.
+    pub(super) fn campaign_after_timeout(&mut self) -> Result<(), CampaignError> {
+        self.check_may_campaign()?;
+        let core = &mut self.core;
+        core.search = core.search_further().map_err(|error| Halted { error })?;
+        let backlog = core.backlog_of(core.search.as_deref())?;
+        let is_alone = core.membership.has_quorum(|voter| voter == core.id());
+        let first = backlog.as_ref().and_then(|it| it.changes.first().copied());
+        if let Some(first) = first.filter(|&it| is_alone && it <= core.durability.log()) {
+            core.log.commit_to(first);
+            return Err(CampaignError::UnappliedChange);
         }
-        Ok(())
+        self.start_campaign(self.usual_election(), backlog)
     }
 }
 

@@ -7,6 +7,7 @@
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
+use super::backlog::Retry;
 use super::core::Core;
 use super::patience::Patience;
 use super::{Raft, Role};
@@ -213,24 +214,32 @@ impl<S: Storage> Core<S> {
     /// timeouts as the original.
     pub(crate) fn restart_election_clock(&mut self) {
         self.restart_clock();
+        self.retry = Retry::AfterFetch;
         let Config {
             election_timeout_ticks: low,
             max_election_timeout_ticks: high,
             ..
         } = self.config;
-        let draw = [
-            self.config.id.get(),
-            self.current_term.0,
-            u64::from(self.failed_rounds),
-        ]
-        .iter()
-        .fold(self.config.seed, |seed, part| {
-            Xoshiro256PlusPlus::seed_from_u64(seed ^ part).next_u64()
-        });
-        let extra = draw % u64::from(high - low);
+        let extra = self.draw(self.failed_rounds.into()) % u64::from(high - low);
         self.randomized_election_timeout = low
             .saturating_add(u32::try_from(extra).unwrap_or(0))
             .saturating_add(self.config.campaign_delay_ticks);
+    }
+
+    fn draw(&self, round: u64) -> u64 {
+        [self.config.id.get(), self.current_term.0, round]
+            .iter()
+            .fold(self.config.seed, |seed, part| {
+                Xoshiro256PlusPlus::seed_from_u64(seed ^ part).next_u64()
+            })
+    }
+
+    /// Returns the election timeout for slow disks. The extension has a random number of its own, because a narrow
+    /// range of timeouts has too few values to end a series of split votes.
+    #[cold]
+    fn extended_timeout(&self) -> u32 {
+        let extension = self.patience.extension(self.draw(u64::MAX), &self.config);
+        self.randomized_election_timeout.saturating_add(extension)
     }
 
     pub(crate) fn election_is_due(&self) -> bool {
@@ -238,9 +247,14 @@ impl<S: Storage> Core<S> {
     }
 
     pub(crate) fn ticks_until_election(&self) -> u32 {
-        self.patience
-            .extend(self.randomized_election_timeout, &self.config)
-            .saturating_sub(self.election_elapsed)
+        if self.retry == Retry::AtNextTick && self.vote_is_durable() {
+            return 0;
+        }
+        let timeout = match self.patience.has_evidence() {
+            true => self.extended_timeout(),
+            false => self.randomized_election_timeout,
+        };
+        timeout.saturating_sub(self.election_elapsed)
     }
 
     /// Returns the number of ticks until a pre-candidate asks again. This disturbs no election, and late

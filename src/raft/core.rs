@@ -8,7 +8,7 @@ use ::core::mem::take;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, Retry};
 use super::durability::{Durability, Vote};
 use super::patience::Patience;
 use super::read_index::Reads;
@@ -67,6 +67,7 @@ pub(crate) struct Core<S> {
     pub(super) backlog: Option<Box<Backlog>>,
     /// The progress of the search for a backlog, until there is a leader.
     pub(super) search: Option<Box<Search>>,
+    pub(super) retry: Retry,
     /// The commit group of each member, and the known witnesses, if the embedder has reported any.
     pub(crate) traits: Option<Box<Traits>>,
     /// Membership changes, snapshots and reads that wait until the embedder has applied entries or
@@ -137,6 +138,7 @@ impl<S: Storage> Core<S> {
             membership,
             backlog: None,
             search: None,
+            retry: Retry::AfterFetch,
             traits: None,
             unapplied: Unapplied::default(),
             current_term: hard_state.current_term,
@@ -217,6 +219,7 @@ impl<S: Storage> Core<S> {
     pub(super) fn leader_found(&mut self, leader: NodeId) {
         let term = self.current_term;
         self.search = None;
+        self.retry = Retry::AfterFetch;
         if !self.patience.has_evidence() {
             self.patience = Patience::default();
         }

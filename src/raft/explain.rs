@@ -28,7 +28,7 @@ impl<S: Storage> Raft<S> {
             Role::Candidate(candidate) => {
                 NoLeader::AsksForVotes(votes(&self.core, candidate.tally()))
             }
-            Role::Follower(_) | Role::Leader(_) => match self.check_may_campaign() {
+            Role::Follower(_) | Role::Leader(_) => match self.plan_campaign() {
                 Ok(_) => NoLeader::WaitsForTimeout {
                     ticks: self
                         .core

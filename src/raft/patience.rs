@@ -1,7 +1,7 @@
 //! Longer timeouts for groups whose disks are slower than an election timeout (Raft 5.6, Deviation D14).
 //!
 //! Owns the evidence of slow disks, and the additional time that follows from it. There are three kinds of
-//! evidence: a slow write of the own vote, an answer that arrives after the node has stopped waiting, and a
+//! evidence: repeated slow writes of the own vote, an answer that arrives after the node has stopped waiting, and a
 //! series of split votes. Silence is no evidence, so a partition does not make the timeouts grow. Leases do not
 //! depend on this file.
 
@@ -74,8 +74,8 @@ impl Patience {
     pub(super) fn wait_for_disk(&mut self, ticks: u32, config: &Config) {
         let timeout = config.election_timeout_ticks;
         self.waited_ticks = self.waited_ticks.saturating_add(ticks);
-        if self.waited_ticks > timeout / 2 {
-            // A disk can hang once, and be fast afterwards.
+        // A disk can hang once, and be fast afterwards.
+        if self.waited_ticks.min(self.previous_ticks) > timeout / 2 {
             let limit = self
                 .previous_ticks
                 .clamp(timeout, timeout.saturating_mul(MAX_OF_WRITE));
@@ -152,20 +152,15 @@ impl Patience {
         self.has_evidence() && self.waited_ticks <= self.write_ticks.saturating_mul(2)
     }
 
-    /// Returns the random election timeout, plus one to three writes if disks are slow. The random part must
-    /// grow too. Otherwise all voters would campaign before the first vote request can leave.
-    #[inline]
-    pub(super) fn extend(&self, timeout: u32, config: &Config) -> u32 {
-        if !self.has_evidence() {
-            return timeout;
+    /// Returns the additional time of an election: one to three writes. Without a random part of this size, all
+    /// voters would campaign before the first vote request can leave.
+    pub(super) fn extension(&self, draw: u64, config: &Config) -> u32 {
+        // With a single possible timeout, the embedder has chosen the order of the campaigns.
+        if config.max_election_timeout_ticks - config.election_timeout_ticks == 1 {
+            return self.write_ticks;
         }
-        let range = config.max_election_timeout_ticks - config.election_timeout_ticks;
-        let drawn = timeout
-            .saturating_sub(config.election_timeout_ticks)
-            .saturating_sub(config.campaign_delay_ticks)
-            .min(range);
-        let share = u64::from(self.write_ticks) * u64::from(drawn) / u64::from(range);
-        let extended = u64::from(timeout) + u64::from(self.write_ticks) + 2 * share;
-        u32::try_from(extended).unwrap_or(u32::MAX)
+        let write = u64::from(self.write_ticks);
+        let random = draw.checked_rem(2 * write).unwrap_or(0);
+        u32::try_from(write + random).unwrap_or(u32::MAX)
     }
 }

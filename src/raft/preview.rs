@@ -22,6 +22,7 @@ impl<S: Storage> Raft<S> {
                 membership: core.membership.clone(),
                 backlog: core.backlog.clone(),
                 search: core.search.clone(),
+                retry: core.retry,
                 traits: core.traits.clone(),
                 unapplied: core.unapplied.clone(),
                 current_term: core.current_term,

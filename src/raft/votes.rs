@@ -5,6 +5,7 @@
 
 use alloc::vec::Vec;
 
+use super::backlog::Retry;
 use super::core::Core;
 use crate::message::{Body, Message, RequestVote, VoteResponse};
 use crate::storage::{Storage, StorageError};
@@ -27,6 +28,7 @@ impl<S: Storage> Core<S> {
             if self.voted_for.replace(from).is_none() {
                 self.patience.grant_vote();
             }
+            self.retry = Retry::Cancelled;
             // Only a leader needs the result of this call. A leader has voted for itself, so it never
             // grants a vote here.
             self.restart_clock();

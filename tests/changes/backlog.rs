@@ -154,7 +154,7 @@ fn the_search_for_changes_continues_after_each_fetch() {
 }
 
 #[test]
-fn a_fetch_starts_no_campaign_during_the_write_of_a_vote() {
+fn a_granted_vote_cancels_the_campaign_that_waits_for_a_fetch() {
     let storage = OneEntry {
         disk: disk(3, &[1; 5]),
         wanted: Cell::default(),
@@ -168,6 +168,13 @@ fn a_fetch_starts_no_campaign_during_the_write_of_a_vote() {
         node.on_entries_fetched(Purpose::Scan);
     }
     node.tick().unwrap();
+    assert_eq!(node.role(), RoleKind::Follower);
+    let ready = node.ready().unwrap().unwrap();
+    node.storage_mut()
+        .disk
+        .set_hard_state(ready.hard_state.unwrap());
+    node.advance(ready).unwrap();
+    node.tick_many(9).unwrap();
     assert_eq!(node.role(), RoleKind::Follower);
     assert_eq!(node.campaign(), Ok(()));
 }

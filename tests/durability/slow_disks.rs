@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use almadia::{Body, Config, Message, Ready, RoleKind, Term};
+use almadia::{Body, Config, ElectionKind, Message, Ready, RoleKind, Term};
 
 use crate::common::nodes::*;
 
@@ -55,30 +55,118 @@ impl Machine {
     }
 }
 
-/// Returns the time of the first commit in a new group. Each message takes a tick.
-fn first_commit(disks: &[u32], run_loop: Loop, pre_vote: bool, seed: u64) -> Option<u32> {
-    let machine = |(&sync_ticks, n)| Machine {
-        node: open(
-            Config::builder(id(n)).pre_vote(pre_vote).seed(seed),
-            disk(disks.len() as u64, &[]),
-        ),
-        sync_ticks,
-        writes: VecDeque::new(),
-        inbox: Vec::new(),
-        missed_ticks: 0,
-    };
-    let mut machines: Vec<Machine> = disks.iter().zip(1..).map(machine).collect();
-    (0..100 * disks.iter().max().unwrap()).find(|&now| {
+/// A new group. Each message takes a tick.
+struct Group {
+    machines: Vec<Machine>,
+    run_loop: Loop,
+    now: u32,
+    /// For each node: its side of a partition.
+    sides: Vec<u8>,
+    /// The messages that the partition has stopped.
+    stopped: Vec<Message>,
+}
+
+impl Group {
+    fn new(disks: &[u32], run_loop: Loop, pre_vote: bool, max_timeout: u32, seed: u64) -> Self {
+        let config = |n| Config::builder(id(n)).pre_vote(pre_vote).seed(seed);
+        let machine = |(&sync_ticks, n)| Machine {
+            node: open(
+                config(n).max_election_timeout_ticks(max_timeout),
+                disk(disks.len() as u64, &[]),
+            ),
+            sync_ticks,
+            writes: VecDeque::new(),
+            inbox: Vec::new(),
+            missed_ticks: 0,
+        };
+        Self {
+            machines: disks.iter().zip(1..).map(machine).collect(),
+            run_loop,
+            now: 0,
+            sides: vec![0; disks.len()],
+            stopped: Vec::new(),
+        }
+    }
+
+    fn tick(&mut self) {
         let mut sent = Vec::new();
-        for machine in &mut machines {
+        for machine in &mut self.machines {
             machine.missed_ticks += 1;
-            machine.work(now, run_loop, &mut sent);
+            machine.work(self.now, self.run_loop, &mut sent);
         }
-        for message in sent {
-            machines[message.to.get() as usize - 1].inbox.push(message);
+        self.send(sent);
+        self.now += 1;
+    }
+
+    fn send(&mut self, messages: Vec<Message>) {
+        for message in messages {
+            let [from, to] = [message.from, message.to].map(|it| it.get() as usize - 1);
+            match self.sides[from] == self.sides[to] {
+                true => self.machines[to].inbox.push(message),
+                false => self.stopped.push(message),
+            }
         }
-        machines.iter().any(|it| it.node.commit_index() > index(0))
-    })
+    }
+
+    fn ticks_until_commit(&mut self, limit: u32) -> Option<u32> {
+        (0..limit).find(|_| {
+            self.tick();
+            self.machines
+                .iter()
+                .any(|it| it.node.commit_index() > index(0))
+        })
+    }
+}
+
+fn first_commit(disks: &[u32], run_loop: Loop, pre_vote: bool, seed: u64) -> Option<u32> {
+    Group::new(disks, run_loop, pre_vote, 20, seed)
+        .ticks_until_commit(100 * disks.iter().max().unwrap())
+}
+
+/// Returns the time from the end of a partition to the first commit. Its messages are lost, or arrive late.
+fn after_partition(
+    sides: &[u8],
+    is_lossy: bool,
+    pre_vote: bool,
+    max_timeout: u32,
+    seed: u64,
+) -> u32 {
+    let mut group = Group::new(
+        &vec![0; sides.len()],
+        Loop::Continues,
+        pre_vote,
+        max_timeout,
+        seed,
+    );
+    group.sides = sides.to_vec();
+    assert_eq!(group.ticks_until_commit(500 + seed as u32), None);
+    group.sides.fill(0);
+    let stopped = std::mem::take(&mut group.stopped);
+    if !is_lossy {
+        group.send(stopped);
+    }
+    group.ticks_until_commit(10_000).unwrap()
+}
+
+/// Returns the time to the first commit, if the disks of both voters stall once, and their candidate has failed.
+fn after_stall(ticks: u32, pre_vote: bool, max_timeout: u32, seed: u64) -> u32 {
+    let mut group = Group::new(
+        &[0, ticks, ticks],
+        Loop::Continues,
+        pre_vote,
+        max_timeout,
+        seed,
+    );
+    group.machines[0]
+        .node
+        .campaign_as(ElectionKind::Vote)
+        .unwrap();
+    group.tick();
+    group.sides[0] = 1;
+    group.tick();
+    group.machines.iter_mut().for_each(|it| it.sync_ticks = 0);
+    (0..ticks).for_each(|_| group.tick());
+    group.ticks_until_commit(10_000).unwrap()
 }
 
 #[test]
@@ -108,6 +196,47 @@ fn groups_with_slow_disks_commit() {
     assert_eq!(failures, []);
 }
 
+/// Checks the mean and the longest time of 300 seeds against those of commit 39292e2f, whose timeouts never grow.
+#[track_caller]
+fn assert_as_fast((mean, longest): (u32, u32), run: impl Fn(u64) -> u32) {
+    let times: Vec<u32> = (0..300).map(run).collect();
+    assert!(times.iter().sum::<u32>() / 300 <= mean, "{times:?}");
+    assert!(times.iter().all(|&it| it <= longest), "{times:?}");
+}
+
+#[test]
+fn a_long_partition_does_not_delay_the_next_election() {
+    for (pre_vote, max_timeout, lossy, delaying) in [
+        (true, 20, (8, 29), (21, 43)),
+        (true, 12, (8, 64), (42, 218)),
+        (false, 20, (11, 36), (5, 35)),
+        (false, 12, (26, 310), (45, 431)),
+    ] {
+        for (is_lossy, limits) in [(true, lossy), (false, delaying)] {
+            assert_as_fast(limits, |seed| {
+                after_partition(&[0, 0, 1, 1], is_lossy, pre_vote, max_timeout, seed)
+            });
+        }
+    }
+}
+
+/// The limits are those without a stall.
+#[test]
+fn neither_one_stall_nor_split_votes_delay_a_failover() {
+    for (pre_vote, max_timeout, limits) in [
+        (true, 20, (23, 64)),
+        (true, 12, (106, 428)),
+        (false, 20, (20, 56)),
+        (false, 12, (89, 360)),
+    ] {
+        for stall in [0, 8, 30] {
+            assert_as_fast(limits, |seed| {
+                after_stall(stall, pre_vote, max_timeout, seed)
+            });
+        }
+    }
+}
+
 #[test]
 fn a_voter_does_not_campaign_while_it_stores_its_vote() {
     let mut node = follower(2, 3, &[]);
@@ -119,11 +248,17 @@ fn a_voter_does_not_campaign_while_it_stores_its_vote() {
         (RoleKind::Follower, Term(1))
     );
     persist(&mut node, &ready);
+    assert!((10..20).contains(&node.ticks_until_action()));
+
+    // Only a second slow write extends the timeout.
+    node.step(message(1, 2, 2, request_vote((0, 0)))).unwrap();
+    node.tick_many(10).unwrap();
+    settle(&mut node);
     assert!((20..50).contains(&node.ticks_until_action()));
 
     // After the first commit, a failover takes the usual time.
-    tell(&mut node, 1, 1, append((0, 0), &[1], 0));
-    tell(&mut node, 1, 1, heartbeat(1));
+    tell(&mut node, 1, 2, append((0, 0), &[2], 0));
+    tell(&mut node, 1, 2, heartbeat(1));
     assert!(ticks_until_campaign(&mut node) < 20);
 }
 
@@ -141,9 +276,13 @@ fn a_voter_with_a_slow_write_ignores_candidates_for_a_limited_time() {
 #[test]
 fn a_candidate_that_cannot_win_does_not_keep_a_voter_patient() {
     let mut node = follower(2, 3, &[]);
-    node.step(message(1, 2, 1, request_vote((0, 0)))).unwrap();
-    node.tick_many(30).unwrap();
-    for term in 2..=5 {
+    for term in 1..=2 {
+        settle(&mut node);
+        node.step(message(1, 2, term, request_vote((0, 0))))
+            .unwrap();
+        node.tick_many(30).unwrap();
+    }
+    for term in 3..=6 {
         settle(&mut node);
         assert!(node.ticks_until_action() >= 20);
         tell(&mut node, 1, term, request_vote((0, 0)));
