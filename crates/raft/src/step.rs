@@ -68,7 +68,7 @@ impl<T: Storage> Raft<T> {
         if self.state != StateRole::Leader {
             self.note_answer(message);
         }
-        let (from, term) = (message.from, message.term);
+        let (from, term, index) = (message.from, message.term, message.index);
         let message = convert::message_to_native(message, self.raft_log.node.id())?;
         // The error is large, so even a success would be slow to move.
         if let Some(error) = self.call(|node| node.step(message).err().map(Box::new)) {
@@ -76,6 +76,11 @@ impl<T: Storage> Raft<T> {
         }
         if is_answer && term == self.term && self.state == StateRole::Leader {
             self.activity.note(term, from);
+            if kind == MessageType::MsgHeartbeatResponse && index != 0 {
+                self.append_after(index);
+            }
+        } else if kind == MessageType::MsgHeartbeat && self.writes.needs_entry {
+            self.ask_for_entry();
         }
         Ok(())
     }

@@ -138,14 +138,25 @@ impl<T: Storage> Raft<T> {
 
     /// Returns whether a committed membership change follows the entries that the application has reported as applied.
     pub(crate) fn has_unapplied_change(&self) -> bool {
+        self.has_change_after(0).unwrap_or(false)
+    }
+
+    /// Returns whether the application may still have to receive a committed membership change.
+    pub(super) fn withholds_change(&self) -> bool {
+        let received = self.changes.last().map_or(0, |it| it.index);
+        self.has_change_after(received).unwrap_or(true)
+    }
+
+    fn has_change_after(&self, index: u64) -> Result<bool> {
         let log = &self.raft_log;
-        let first = (log.applied.max(self.applied_change) + 1).max(log.first_index());
+        let first = (log.applied.max(self.applied_change).max(index) + 1).max(log.first_index());
         let context = GetEntriesContext::empty(false);
         let is_change = |it: &Entry| it.get_entry_type() != EntryType::EntryNormal;
-        first <= log.committed
+        Ok(first <= log.committed
             && log
-                .slice(first, log.committed + 1, None, context)
-                .is_ok_and(|it| it.iter().any(is_change))
+                .slice(first, log.committed + 1, None, context)?
+                .iter()
+                .any(is_change))
     }
 
     /// Reports the entry of the last applied change as applied, so that this node can campaign. Some applications report entries

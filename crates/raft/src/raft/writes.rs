@@ -4,19 +4,24 @@
 //! waits for its term, for its vote, and for the commit index of a membership change. This module finds out whether the program
 //! reports such a write, and otherwise reports it for the program.
 //!
-//! An early report cannot elect a second leader, because the messages still wait for the real write. But the node then does not notice
-//! a slow disk, and a loss of power can undo the commit index of an applied change.
+//! An early report of a vote cannot elect a second leader, because the messages still wait for the real write. But after an early
+//! report of a commit index, a loss of power could undo an applied change. So the leader appends an empty entry, whose `Ready` each
+//! program reports. This report includes all earlier writes. Only a node that gets no such entry in time continues without a report.
 
 use std::collections::VecDeque;
 
 use almadia::RoleKind;
 
-use super::Raft;
+use super::{Raft, StateRole};
+use crate::eraftpb::{Message, MessageType};
 use crate::output::{Number, note_applied};
 use crate::storage::Storage;
 
 /// A program may report only some of its hard states. So a node waits for at most this number of election timeouts.
 const MAX_TIMEOUTS: usize = 32;
+
+/// The least number of election timeouts for which a change waits for the empty entry.
+const TIMEOUTS_FOR_ENTRY: usize = 4;
 
 /// A `Ready` that the application has passed to `advance_append_async`.
 pub(crate) struct Write {
@@ -47,6 +52,8 @@ pub(crate) struct Writes {
     /// The [`Number::own`] of the last write that counts as durable.
     pub(crate) durable: u64,
     habit: Habit,
+    /// Whether a change waits for a report that only a further entry can cause.
+    pub(crate) needs_entry: bool,
 }
 
 impl Writes {
@@ -57,6 +64,7 @@ impl Writes {
         if self.pending.is_empty() {
             return None;
         }
+        self.needs_entry = false;
         self.pending.drain(..).filter_map(|it| it.0.snapshot).max()
     }
 }
@@ -96,21 +104,55 @@ impl<T: Storage> Raft<T> {
         oldest.map(|it| self.now.wrapping_sub(it.1))
     }
 
-    /// Reports the pending writes, if the program will probably never do so.
+    /// Causes or replaces the report of the pending writes, if the program will probably omit it.
     pub(super) fn replace_missing_report(&mut self) {
+        self.writes.needs_entry = false;
         if self.writes.pending.is_empty() || self.is_writing_data() {
             return;
         }
-        let timeouts = match self.writes.habit {
-            Habit::OnlyData => 0,
-            Habit::Unknown => 1,
-            Habit::All => MAX_TIMEOUTS,
+        let Some(waited) = self.write_ticks().map(|it| it / self.election_tick) else {
+            return;
         };
-        let limit = self.election_tick.saturating_mul(timeouts);
-        if self.write_ticks().is_some_and(|it| it >= limit) {
+        let (suspect_after, mut assume_after) = match self.writes.habit {
+            Habit::OnlyData => (0, 0),
+            Habit::Unknown => (1, 1),
+            Habit::All => (1, MAX_TIMEOUTS),
+        };
+        if waited >= suspect_after && self.withholds_change() {
+            if self.append_after(self.raft_log.persisted) {
+                return;
+            }
+            self.writes.needs_entry = true;
+            assume_after = assume_after.max(TIMEOUTS_FOR_ENTRY);
+        }
+        if waited >= assume_after {
             self.writes.habit = Habit::OnlyData;
+            self.writes.needs_entry = false;
             self.assume_durable();
         }
+    }
+
+    /// Lets a leader append an empty entry if its log ends at this index. Returns whether the log is longer now.
+    #[cold]
+    pub(crate) fn append_after(&mut self, index: u64) -> bool {
+        if self.state == StateRole::Leader
+            && self.shown.transferee.is_none()
+            && self.raft_log.last_index() == index
+        {
+            // After a refusal, the next tick or heartbeat causes another attempt.
+            drop(self.call(|node| node.propose(Vec::new(), Vec::new())));
+        }
+        self.raft_log.last_index() > index
+    }
+
+    /// Asks the leader for an empty entry, with a further answer to its heartbeat. raft 0.7 ignores the index in this answer.
+    #[cold]
+    pub(crate) fn ask_for_entry(&mut self) {
+        let mut request = Message::default();
+        request.set_msg_type(MessageType::MsgHeartbeatResponse);
+        (request.from, request.term) = (self.id, self.term);
+        (request.commit, request.index) = (self.raft_log.committed, self.raft_log.last_index());
+        self.send_to_leader(request);
     }
 
     /// Lets a candidate count its own vote, because a peer has granted a request that had to wait for this write.

@@ -32,10 +32,11 @@ struct Member {
     writes: VecDeque<Write>,
     durable_commit: u64,
     sync_ticks: usize,
+    program: Program,
 }
 
 impl Member {
-    fn work(&mut self, program: Program, now: usize, sent: &mut Vec<Message>) {
+    fn work(&mut self, now: usize, sent: &mut Vec<Message>) {
         while self.writes.front().is_some_and(|it| it.done_at <= now) {
             let write = self.writes.pop_front().unwrap();
             self.durable_commit = self.durable_commit.max(write.commit);
@@ -44,7 +45,7 @@ impl Member {
                 self.node.on_persist_ready(number);
             }
         }
-        if self.is_blocked(program) {
+        if self.is_blocked() {
             return;
         }
         for message in take(&mut self.inbox) {
@@ -59,7 +60,7 @@ impl Member {
         if let Some(hard_state) = ready.hs() {
             log.wl().set_hardstate(hard_state.clone());
         }
-        let reports = match program {
+        let reports = match self.program {
             Program::ReportsAll | Program::Blocks => true,
             Program::ReportsEntries => !ready.entries().is_empty(),
             Program::ReportsTerms => !ready.entries().is_empty() || has_term,
@@ -77,21 +78,20 @@ impl Member {
         let committed = ready.take_committed_entries();
         self.node.advance_append_async(ready);
         for entry in committed {
-            if apply_change(&mut self.node, &entry).is_some() && program == Program::ReportsAll {
+            if apply_change(&mut self.node, &entry).is_some() {
                 assert!(entry.index <= self.durable_commit);
             }
         }
         self.node.advance_apply();
     }
 
-    fn is_blocked(&self, program: Program) -> bool {
-        program == Program::Blocks && !self.writes.is_empty()
+    fn is_blocked(&self) -> bool {
+        self.program == Program::Blocks && !self.writes.is_empty()
     }
 }
 
 struct Group {
     members: Vec<Member>,
-    program: Program,
     now: usize,
     isolated: u64,
 }
@@ -114,12 +114,12 @@ impl Group {
                 writes: VecDeque::new(),
                 durable_commit: 0,
                 sync_ticks,
+                program,
             }
         };
         let members = voters.iter().zip(sync_ticks).map(start).collect();
         Self {
             members,
-            program,
             now: 0,
             isolated: 0,
         }
@@ -128,7 +128,7 @@ impl Group {
     fn round(&mut self) {
         let mut sent = Vec::new();
         for member in &mut self.members {
-            member.work(self.program, self.now, &mut sent);
+            member.work(self.now, &mut sent);
         }
         sent.retain(|it| ![it.from, it.to].contains(&self.isolated));
         for message in sent {
@@ -141,7 +141,7 @@ impl Group {
     fn tick(&mut self) {
         self.now += 1;
         for member in &mut self.members {
-            if !member.is_blocked(self.program) {
+            if !member.is_blocked() {
                 member.node.tick();
             }
         }
@@ -151,6 +151,13 @@ impl Group {
     fn leader(&mut self) -> Option<&mut Node> {
         let mut nodes = self.members.iter_mut().map(|it| &mut it.node);
         nodes.find(|it| it.raft.state == StateRole::Leader && it.raft.id != self.isolated)
+    }
+
+    fn count_with(&self, learner: u64) -> usize {
+        self.members
+            .iter()
+            .filter(|it| it.node.raft.prs().get(learner).is_some())
+            .count()
     }
 
     /// Returns whether a leader adds this learner in time.
@@ -221,4 +228,49 @@ fn missing_reports_block_no_voter_and_no_change() {
         group.isolated = 1;
         assert!(group.adds(4, 3000), "{program:?}");
     }
+}
+
+/// `Member::work` checks the commit index on the disk.
+#[test]
+fn a_change_waits_for_a_disk_whose_writes_are_not_reported() {
+    for program in [Program::ReportsEntries, Program::ReportsTerms] {
+        for size in [1, 2, 3] {
+            let mut group = Group::new(program, &vec![0; size], false, false);
+            assert!(group.adds(4, 100));
+            group.members.iter_mut().for_each(|it| it.sync_ticks = 500);
+            assert!(group.adds(5, 1100), "{program:?} {size}");
+            (0..20).for_each(|_| group.tick());
+            assert_eq!(group.count_with(5), size);
+        }
+    }
+}
+
+/// Returns two voters, of which only the leader reports all writes. Only the leader has added the learner 4.
+fn follower_without_report() -> Group {
+    let mut group = Group::new(Program::ReportsEntries, &[0, 2], false, false);
+    group.members[0].program = Program::ReportsAll;
+    group.members[0].node.campaign().unwrap();
+    assert!(group.adds(4, 100));
+    assert_eq!(group.count_with(4), 1);
+    group
+}
+
+#[test]
+fn a_follower_without_a_report_asks_for_one_entry() {
+    let mut group = follower_without_report();
+    let last = group.members[0].node.raft.raft_log.last_index();
+    (0..10).for_each(|_| group.tick());
+    assert_eq!(group.count_with(4), 2);
+    (0..100).for_each(|_| group.tick());
+    assert_eq!(group.members[0].node.raft.raft_log.last_index(), last + 1);
+}
+
+#[test]
+fn a_follower_without_a_report_and_without_a_leader_continues_after_four_timeouts() {
+    let mut group = follower_without_report();
+    group.isolated = 1;
+    (0..39).for_each(|_| group.tick());
+    assert_eq!(group.count_with(4), 1);
+    group.tick();
+    assert_eq!(group.count_with(4), 2);
 }
