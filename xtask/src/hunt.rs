@@ -210,6 +210,7 @@ fn random_runs(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>
     if passed == SEEDS.parse::<u64>()? {
         return Ok(None);
     }
+    check_passes_without(bug, passed, program, said)?;
     let profile = bug.profile.unwrap_or("all profiles");
     let what = lines.find_map(|line| line.split_once(": seed "));
     let what = what.and_then(|(_, rest)| rest.split_once(": "));
@@ -221,6 +222,27 @@ fn random_runs(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>
     Ok(Some(format!(
         "{seeds} seeds, {seconds:.1} s ({profile}): {what}"
     )))
+}
+
+/// Returns an error if this seed also fails without the bug. Its failure would then prove nothing about the bug.
+fn check_passes_without(bug: &Bug, seed: u64, program: &Path, said: &Path) -> Outcome<()> {
+    let seed = seed.to_string();
+    let mut arguments = vec!["sim", "--quick", "--seeds", "1", "--from", &seed];
+    arguments.extend(bug.profile.iter().flat_map(|it| ["--profile", it]));
+    let (text, _) = run_for("", program, &arguments, RUNS, said)?.unwrap_or_default();
+    if text
+        .lines()
+        .last()
+        .is_some_and(|it| it.starts_with("1 passed"))
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "`{}` also fails without {}:\n{text}",
+        arguments.join(" "),
+        bug.id
+    )
+    .into())
 }
 
 /// After how many states the model checker finds the bug, in which preset, and what.
