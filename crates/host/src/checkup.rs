@@ -4,13 +4,16 @@
 //! * `voters` keeps the wanted number of voters, or reports that a learner should vote.
 //! * `stopping` asks all hosts for their working replicas, and tells whether some hosts can be stopped.
 //! * `local` looks at each group that this host should run, for its readiness and its verification.
+//! * `serving` decides whether calls through this host succeed, and `lag` whether its catalog is outdated.
 //! * `joining` tells a new host which member it may have to replace.
 //!
 //! The hosts exchange [`Message`]s in `Frame::Checkup`. None of them wakes a group, and safety depends on none of them.
 
 mod cuts;
 pub(crate) mod joining;
+mod lag;
 pub(crate) mod local;
+pub(crate) mod serving;
 pub(crate) mod stopping;
 mod voters;
 
@@ -19,17 +22,16 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::Sender;
 
 pub(crate) use self::cuts::CutDetector;
-use self::local::{Inspected, Scope};
-use self::stopping::{Roll, RollCalls, Standing};
+use self::local::{Inspected, Scope, UnreadyGroup};
+use self::serving::{Look, Sample, Sampler};
+use self::stopping::{Roll, Standing, StopChecks};
 pub(crate) use self::voters::VoterKeeper;
+use crate::cluster::roll_calls::Ticket;
 use crate::error::WriteError;
 use crate::log::GroupId;
 use crate::placement::machine::encode;
 use crate::status::Verification;
 use crate::transport::{Frame, Transport};
-
-/// Identifies a roll call of a host: the number of its start, and its own number.
-type Ticket = (u32, u64);
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Message {
@@ -43,6 +45,10 @@ pub(crate) enum Message {
     Call(Ticket),
     /// One part of the answer, and the number of all parts. They can arrive in any order.
     Answer(Ticket, Vec<Standing>, usize),
+    /// The index of the catalog of the sender.
+    CatalogAt(u64),
+    /// The answer of a host whose catalog has this higher index.
+    CatalogAhead(u64),
 }
 
 /// Messages with their receivers.
@@ -52,6 +58,8 @@ pub(crate) type Outbox = Vec<(NodeId, Message)>;
 pub(crate) enum CheckupRequest {
     RollCall(Sender<Result<Roll, WriteError>>),
     Inspect(Scope, Sender<Vec<Inspected>>),
+    /// One look of a probe, and the group that has answered this probe.
+    Look(Sample, Option<GroupId>, Sender<Result<Look, UnreadyGroup>>),
     Verify(GroupId, Sender<Result<Verification, WriteError>>),
 }
 
@@ -59,7 +67,9 @@ pub(crate) enum CheckupRequest {
 pub(crate) struct Checkup {
     pub(crate) cuts: CutDetector,
     pub(crate) voters: VoterKeeper,
-    pub(crate) roll_calls: RollCalls,
+    pub(crate) stop_checks: StopChecks,
+    pub(crate) lag: lag::CatalogLag,
+    pub(crate) sampler: Sampler,
 }
 
 pub(crate) fn send(messages: Outbox, transport: &mut Transport) {

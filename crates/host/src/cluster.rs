@@ -5,6 +5,7 @@
 //! * `members` serves the calls that change the members, and sends the other commands of the engine to the first group.
 //! * `admission` passes the request of a new replica to the leaders of all groups.
 //! * `health` keeps track of the other hosts, and `hand_over` passes the leadership to them before this host stops.
+//! * `roll_calls` asks several hosts at once, for the higher parts.
 //! * `report` publishes and logs the problems of the host.
 //!
 //! The way of a new member: a call of `members` adds its name to the wanted members in the first group. The new host greets the
@@ -19,6 +20,7 @@ pub(crate) mod inquiry;
 mod members;
 
 pub(crate) mod report;
+pub(crate) mod roll_calls;
 pub(crate) mod start;
 
 pub(crate) use self::bootstrap::Bootstrap;

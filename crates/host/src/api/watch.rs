@@ -74,6 +74,7 @@ impl<M: Machine + Placeable> Watch<M> {
     /// # Errors
     ///
     /// The same errors as [`Placed::query`], or [`PlacementError::Read`] for a group that is not placed.
+    /// [`PlacementError::Stopped`] also means that this host cannot find the leader, because its catalog is outdated.
     pub async fn next(&mut self) -> Result<M::Answer, PlacementError> {
         let question = self.question.clone().map_err(PlacementError::Machine)?;
         let answer = match &self.group {

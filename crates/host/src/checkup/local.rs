@@ -19,7 +19,7 @@ use crate::status::{State, Verification};
 use crate::storage::Storage;
 use crate::tuning::MAX_NAMED;
 
-/// The error of [`ready_all`](crate::Replicated::ready_all).
+/// The error of [`ready_all`](crate::Replicated::ready_all) and of [`can_serve`](crate::Replicated::can_serve).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct NotReady {
@@ -170,7 +170,7 @@ fn obstacle_of_running(group: &RunningGroup) -> Option<Cow<'static, str>> {
 
 impl Inspector<'_> {
     /// A replica that arrives or leaves does not count, because its group works without it.
-    fn has_voter(&self, record: &Record) -> bool {
+    pub(super) fn has_voter(&self, record: &Record) -> bool {
         let replica = record.replica_on(self.storage.me());
         replica.is_some_and(|it| record.voters.contains(&it) && record.target().contains(&it))
     }
@@ -190,7 +190,7 @@ impl Inspector<'_> {
         on_all_hosts.chain(placed).collect()
     }
 
-    fn obstacle(&self, id: GroupId, groups: &Groups) -> Option<Cow<'static, str>> {
+    pub(super) fn obstacle(&self, id: GroupId, groups: &Groups) -> Option<Cow<'static, str>> {
         let Some(group) = groups.get(id) else {
             let state = self.life_cycle.end_of(id).map(|it| it.to_string());
             return Some(match state.or(self.reconciler.error_of(id).cloned()) {

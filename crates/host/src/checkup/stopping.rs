@@ -10,7 +10,8 @@ use almadia::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::Sender;
 
-use super::{Message, Outbox, Ticket};
+use super::{Message, Outbox};
+use crate::cluster::roll_calls::{RollCalls, Ticket};
 use crate::error::WriteError;
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::reply;
@@ -18,7 +19,7 @@ use crate::membership::{Cuts, Liveness, host_of};
 use crate::placement::Catalog;
 use crate::status::problem::Label;
 use crate::transport::in_parts;
-use crate::tuning::{MAX_NAMED, SURVEY_TICKS};
+use crate::tuning::MAX_NAMED;
 
 /// The result of [`can_stop`](crate::Replicated::can_stop). `Display` writes it for people.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -103,19 +104,10 @@ pub(crate) struct Roll {
     cuts: Cuts,
 }
 
-struct RollCall {
-    roll: Roll,
-    /// The number of the parts that have arrived from each host whose answer is incomplete.
-    awaited: BTreeMap<NodeId, usize>,
-    since: u64,
-    caller: Sender<Result<Roll, WriteError>>,
-}
+type Caller = Sender<Result<Roll, WriteError>>;
 
 #[derive(Default)]
-pub(crate) struct RollCalls {
-    count: u64,
-    running: BTreeMap<Ticket, RollCall>,
-}
+pub(crate) struct StopChecks(RollCalls<(), Vec<Standing>, (Roll, Caller)>);
 
 fn standing(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Standing {
     let (node, members) = (group.raft.node(), group.raft.node().membership());
@@ -169,11 +161,11 @@ pub(crate) fn answer(
     parts.into_iter().map(message).collect()
 }
 
-impl RollCalls {
+impl StopChecks {
     /// `start` is the number of this start of the host.
     pub(crate) fn begin(
         &mut self,
-        caller: Sender<Result<Roll, WriteError>>,
+        caller: Caller,
         (me, start): (u64, u32),
         (groups, catalog): (&Groups, Catalog),
         hosts: (&Liveness, bool),
@@ -186,58 +178,35 @@ impl RollCalls {
             cuts: hosts.0.cuts().clone(),
         };
         let others = members.into_iter().filter(|it| it.get() != me);
-        let asked = Vec::from_iter(others.filter(|&it| !hosts.0.is_lost(it)));
-        self.count += 1;
-        let call = RollCall {
-            roll,
-            awaited: asked.iter().map(|&it| (it, 0)).collect(),
-            since: groups.now(),
-            caller,
-        };
-        let ticket = (start, self.count);
-        self.keep_or_end(ticket, call);
-        let message = |to| (to, Message::Call(ticket));
-        asked.into_iter().map(message).collect()
+        let asked = others.filter(|&it| !hosts.0.is_lost(it));
+        self.0
+            .begin(start, asked.map(|it| (it.get(), ())), (roll, caller));
+        self.follow_up()
     }
 
-    fn keep_or_end(&mut self, ticket: Ticket, call: RollCall) {
-        match call.awaited.is_empty() {
-            true => reply(call.caller, Ok(call.roll)),
-            false => drop(self.running.insert(ticket, call)),
-        }
+    pub(crate) fn receive(&mut self, ticket: Ticket, part: Vec<Standing>, parts: usize) -> Outbox {
+        self.0.receive(ticket, part, |arrived| arrived >= parts);
+        self.follow_up()
     }
 
-    pub(crate) fn receive(
-        &mut self,
-        from: NodeId,
-        ticket: Ticket,
-        part: Vec<Standing>,
-        parts: usize,
-    ) {
-        if let Some(mut call) = self.running.remove(&ticket) {
-            if let Some(arrived) = call.awaited.remove(&from).map(|it| it + 1) {
-                call.awaited
-                    .extend((arrived < parts).then_some((from, arrived)));
-                call.roll
-                    .answers
-                    .entry(from.get())
-                    .or_default()
-                    .extend(part);
+    pub(crate) fn tick(&mut self) -> Outbox {
+        self.0.tick();
+        self.follow_up()
+    }
+
+    /// Answers the callers, and returns the questions. An incomplete answer counts as none.
+    fn follow_up(&mut self) -> Outbox {
+        while let Some(((mut roll, caller), responses)) = self.0.next_result() {
+            for it in responses.into_iter().filter(|it| it.is_complete) {
+                roll.answers
+                    .insert(it.host, it.parts.into_iter().flatten().collect());
             }
-            self.keep_or_end(ticket, call);
+            reply(caller, Ok(roll));
         }
-    }
-
-    /// Ends the roll calls that have waited too long. An incomplete answer counts as none.
-    pub(crate) fn tick(&mut self, now: u64) {
-        let is_late = |it: &RollCall| now - it.since > SURVEY_TICKS;
-        while let Some(late) = self.running.first_entry().filter(|it| is_late(it.get())) {
-            let mut call = late.remove();
-            for host in call.awaited.into_keys() {
-                call.roll.answers.remove(&host.get());
-            }
-            reply(call.caller, Ok(call.roll));
-        }
+        let questions = std::iter::from_fn(|| self.0.next_question());
+        questions
+            .filter_map(|(to, ticket, ())| Some((NodeId::new(to)?, Message::Call(ticket))))
+            .collect()
     }
 }
 

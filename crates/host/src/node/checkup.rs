@@ -5,6 +5,7 @@ use almadia::NodeId;
 use super::Engine;
 use super::event::Request;
 use crate::checkup::local::Inspector;
+use crate::checkup::serving::Prober;
 use crate::checkup::{self, CheckupRequest, Message, Outbox, joining, stopping};
 use crate::error::WriteError;
 use crate::jobs::reply;
@@ -14,7 +15,13 @@ use crate::tuning::PROBE_TICKS;
 
 impl Engine {
     pub(super) fn check_up(&mut self, request: CheckupRequest) {
-        let (groups, storage, parts) = (&mut self.groups, &self.storage, &self.placement);
+        let (groups, storage, parts) = (&mut self.groups, &self.storage, &mut self.placement);
+        let inspector = Inspector {
+            life_cycle: &self.life_cycle,
+            storage,
+            catalog: &parts.catalog,
+            reconciler: &parts.reconciler,
+        };
         match request {
             CheckupRequest::RollCall(_) if groups.first().is_none_or(|it| it.is_removed()) => {}
             CheckupRequest::RollCall(caller)
@@ -29,17 +36,24 @@ impl Engine {
                     parts.catalog.catalog(),
                 );
                 let all = (&*groups, catalog.shared());
-                let calls = self.checkup.roll_calls.begin(caller, own, all, hosts);
+                let calls = self.checkup.stop_checks.begin(caller, own, all, hosts);
                 checkup::send(calls, &mut self.transport);
             }
             CheckupRequest::Inspect(scope, caller) => {
-                let inspector = Inspector {
-                    life_cycle: &self.life_cycle,
-                    storage,
-                    catalog: &parts.catalog,
-                    reconciler: &parts.reconciler,
+                reply(caller, inspector.inspect(scope, groups))
+            }
+            CheckupRequest::Look(sample, witness, caller) => {
+                let mut prober = Prober {
+                    has_watches: groups.all_members_have(Features::WATCHES, &self.transport),
+                    parts: inspector,
+                    groups,
+                    router: &mut parts.router,
+                    hosts: &self.neighbors.hosts,
+                    lag: &self.checkup.lag,
                 };
-                reply(caller, inspector.inspect(scope, groups));
+                let sampler = &mut self.checkup.sampler;
+                sampler.witness = witness.or(sampler.witness);
+                reply(caller, prober.look(sample, sampler));
             }
             CheckupRequest::Verify(id, caller) => {
                 if let Some(key) = groups.get(id).map(|it| it.key()) {
@@ -61,11 +75,16 @@ impl Engine {
                 outbox = stopping::answer((from, ticket), groups, (hosts, is_fit));
             }
             Some(Message::Answer(ticket, replicas, parts)) => {
-                part.roll_calls.receive(from, ticket, replicas, parts)
+                outbox = part.stop_checks.receive(ticket, replicas, parts)
             }
             Some(Message::Vacancies(name, silent)) => {
                 self.groups.advice = Some((joining::explain(&name, &silent), now))
             }
+            Some(Message::CatalogAt(index)) => {
+                let own = self.placement.catalog.catalog().index();
+                outbox.extend((own > index).then_some((from, Message::CatalogAhead(own))));
+            }
+            Some(Message::CatalogAhead(index)) => part.lag.note_lead(from, index, now),
             None => {}
         }
         checkup::send(outbox, &mut self.transport);
@@ -84,7 +103,7 @@ impl Engine {
             &mut self.checkup,
         );
         let (me, now) = (self.storage.me(), groups.now());
-        part.roll_calls.tick(now);
+        checkup::send(part.stop_checks.tick(), &mut self.transport);
         if now % PROBE_TICKS != 0 {
             return;
         }
@@ -94,6 +113,8 @@ impl Engine {
         if *hosts.cuts() != earlier {
             groups.wake_leaders(|_| true);
         }
+        let (copy, peers) = (&mut self.placement.catalog, (&*hosts, &self.transport));
+        part.lag.tick(copy, groups, peers, &mut outbox);
         let hosts = (&*hosts, groups.is_host_fit(&self.storage));
         if let Some(change) = part.voters.tick(groups, hosts, &mut outbox) {
             self.members.request_once(change);

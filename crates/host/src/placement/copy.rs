@@ -55,6 +55,8 @@ pub(crate) struct CatalogCopy {
     /// Whether the replica of the catalog runs, and whether it has stopped for good.
     is_running: bool,
     is_lost: bool,
+    /// Whether this copy stays behind that of another host. The checkup finds this out.
+    pub(crate) is_outdated: bool,
     /// The highest index of the catalog on which this host has acted.
     acted: u64,
     updates: Arc<Mutex<Updates>>,
@@ -82,6 +84,7 @@ impl CatalogCopy {
             published,
             is_running: false,
             is_lost: false,
+            is_outdated: false,
             acted: acted.unwrap_or(0),
             updates: Arc::default(),
             opening: None,
@@ -114,6 +117,15 @@ impl CatalogCopy {
     /// Returns whether this host may act on its copy.
     pub(super) fn is_usable(&self) -> bool {
         self.is_running && (self.view.catalog.head.index >= self.acted || planted!(PlacedReplay))
+    }
+
+    /// Returns whether this host can find the groups that the other hosts find.
+    pub(crate) fn is_followed(&self) -> bool {
+        self.is_usable() && !self.is_lost && !self.is_outdated
+    }
+
+    pub(crate) fn has_replicas_on(&self, host: u64) -> bool {
+        self.view.catalog.loads.of(host).stored > 0
     }
 
     pub(crate) const fn catalog(&self) -> &Catalog {

@@ -189,6 +189,12 @@ impl Router {
             {
                 route.fail_writes(WriteError::DiskHasFilled);
             }
+            if route.waited(now) > CALL_WAITING_TICKS
+                && catalog.is_outdated
+                && !planted!(WatchWithOldCatalog)
+            {
+                route.end_lost_watches();
+            }
             route.is_active = !route.is_empty();
             self.touched.extend(route.may_send().then_some(id));
             self.active.extend(route.is_active.then_some(id));

@@ -1,6 +1,6 @@
 //! What only the replicas know: which of them lead, how far their learners are, and where their logs end. Asking wakes no group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use almadia::NodeId;
@@ -14,6 +14,7 @@ use super::report::PlacementReport;
 use super::request::{LocalParts, PlacedReplica};
 use super::sizes::{Measured, Sizes};
 use super::view::{Findings, Sighting};
+use crate::cluster::roll_calls::RollCalls;
 use crate::files::AnyFiles;
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob, reply};
@@ -23,13 +24,13 @@ use crate::status::State;
 use crate::status::published::GroupStatus;
 use crate::storage::{Reach, Storage};
 use crate::transport::Transport;
-use crate::tuning::SURVEY_TICKS;
 
-struct Survey {
-    awaited: BTreeSet<u64>,
-    findings: Findings,
-    since: u64,
-    caller: Sender<Findings>,
+/// A part of the answer of a host.
+pub(crate) enum Part {
+    /// Groups with their replicas that make no progress.
+    Stalled(Vec<(u64, u64)>),
+    /// The last part.
+    Sightings(Vec<Sighting>),
 }
 
 /// The answer for a host, without the sizes.
@@ -52,9 +53,10 @@ pub(crate) enum SurveyDone {
 }
 
 pub(crate) struct Surveys {
-    /// The ticket of the last survey.
-    last: Ticket,
-    running: BTreeMap<Ticket, Survey>,
+    /// The number of this start of the host.
+    start: u32,
+    /// A question names one placed group, or the catalog for all.
+    calls: RollCalls<GroupId, Part, Sender<Findings>>,
     sizes: Sizes<Answer>,
     pub(crate) jobs: Jobs<SurveyDone>,
 }
@@ -89,8 +91,8 @@ fn sighting(group: &RunningGroup, hosts: &Liveness, transport: &Transport) -> Si
 impl Surveys {
     pub(crate) fn new(start: u32) -> Self {
         Self {
-            last: (start, 0),
-            running: BTreeMap::new(),
+            start,
+            calls: RollCalls::default(),
             sizes: Sizes::new(),
             jobs: Jobs::new(),
         }
@@ -101,60 +103,53 @@ impl Surveys {
         &mut self,
         (of, is_known, caller): (GroupId, bool, Sender<Findings>),
         catalog: &CatalogCopy,
-        now: u64,
         outbox: &mut Outbox,
     ) {
-        self.last.1 += 1;
         let record = catalog.record(of).filter(|_| is_known);
-        let (of, question) = match record {
-            Some(_) => (of, Relay::Describe(self.last)),
-            None => (CATALOG, Relay::Survey(self.last)),
-        };
+        let of = record.map_or(CATALOG, |_| of);
         let is_asked = |&host: &u64| {
             catalog.view.is_running(host) && record.is_none_or(|it| it.replica_on(host).is_some())
         };
         let members = catalog.view.catalog.head.roster.names.keys().copied();
-        let awaited: BTreeSet<u64> = members.filter(is_asked).collect();
-        outbox.extend(awaited.iter().map(|&host| (host, of, question.clone())));
-        let survey = Survey {
-            awaited,
-            findings: Findings::default(),
-            since: now,
-            caller,
-        };
-        self.running.insert(self.last, survey);
+        let questions = members.filter(is_asked).map(|host| (host, of));
+        self.calls.begin(self.start, questions, caller);
+        self.follow_up(outbox);
     }
 
-    pub(crate) fn receive_stalled(&mut self, ticket: Ticket, replicas: Vec<(u64, u64)>) {
-        if let Some(survey) = self.running.get_mut(&ticket) {
-            for (group, replica) in replicas {
-                survey
-                    .findings
-                    .stalled
-                    .entry(group)
-                    .or_default()
-                    .push(replica);
-            }
+    pub(crate) fn receive(&mut self, ticket: Ticket, part: Part, outbox: &mut Outbox) {
+        let is_last = matches!(part, Part::Sightings(_));
+        self.calls.receive(ticket, part, |_| is_last);
+        self.follow_up(outbox);
+    }
+
+    /// Sends the questions, and answers the callers.
+    fn follow_up(&mut self, outbox: &mut Outbox) {
+        while let Some((host, ticket, of)) = self.calls.next_question() {
+            let question = match of {
+                CATALOG => Relay::Survey(ticket),
+                _ => Relay::Describe(ticket),
+            };
+            outbox.push_back((host, of, question));
         }
-    }
-
-    pub(crate) fn receive(&mut self, from: u64, ticket: Ticket, sightings: Vec<Sighting>) {
-        if let Some(mut survey) = self.running.remove(&ticket) {
-            survey.awaited.remove(&from);
-            survey.findings.sightings.extend(sightings);
-            match survey.awaited.is_empty() {
-                true => reply(survey.caller, survey.findings),
-                false => drop(self.running.insert(ticket, survey)),
+        while let Some((caller, responses)) = self.calls.next_result() {
+            let mut findings = Findings::default();
+            for part in responses.into_iter().flat_map(|it| it.parts) {
+                match part {
+                    Part::Sightings(sightings) => findings.sightings.extend(sightings),
+                    Part::Stalled(replicas) => {
+                        for (group, replica) in replicas {
+                            findings.stalled.entry(group).or_default().push(replica);
+                        }
+                    }
+                }
             }
+            reply(caller, findings);
         }
     }
 
     pub(crate) fn tick(&mut self, reconciler: &Reconciler, groups: &Groups, outbox: &mut Outbox) {
-        let is_late = |it: &Survey| groups.now() - it.since > SURVEY_TICKS;
-        while let Some(late) = self.running.first_entry().filter(|it| is_late(it.get())) {
-            let survey = late.remove();
-            reply(survey.caller, survey.findings);
-        }
+        self.calls.tick();
+        self.follow_up(outbox);
         let answers = self.sizes.tick(groups.now()).into_iter();
         outbox.extend(answers.map(|it| it.with(&BTreeMap::new())));
         self.measure(reconciler, groups);

@@ -23,10 +23,11 @@ use super::inventory::Disk;
 use super::protocol::{
     Failure, Outcome, Question, Reply, Request, Step, Wanted, decode_outcome, encode, failed,
 };
+use crate::cluster::roll_calls::{RollCalls, Ticket};
 use crate::group::{Compaction, Groups, LifeCycle};
 use crate::jobs::{Jobs, TypedJob, reply};
 use crate::log::{Batch, GroupId};
-use crate::membership::{CATALOG, FIRST_GROUP, Liveness};
+use crate::membership::{CATALOG, FIRST_GROUP, Liveness, Member};
 use crate::placement::{CatalogCopy, Reconciler};
 use crate::service::format::decode_own;
 use crate::status::State;
@@ -36,7 +37,7 @@ use crate::tuning::REQUEST_TICKS;
 
 /// A call of the procedure that runs on this host.
 pub(crate) enum RecoveryCall {
-    Ask(Question, Sender<Outcome>),
+    Ask(Vec<Question>, Sender<Vec<Outcome>>),
     Pause(u64, Sender<()>),
 }
 
@@ -66,7 +67,7 @@ type SharedFetch = Arc<Mutex<Option<Fetch>>>;
 
 enum Asker {
     Other(Link),
-    Own(Sender<Outcome>),
+    Own(Ticket),
 }
 
 #[derive(Default)]
@@ -75,8 +76,9 @@ pub(crate) struct Agent {
     askers: BTreeMap<u64, Asker>,
     changes: BTreeMap<u64, Changing>,
     requests: u64,
-    /// The requests that this host has sent.
-    sent: BTreeMap<Link, Sender<Outcome>>,
+    /// The requests that this host has sent, and their links.
+    calls: RollCalls<(Option<Member>, Request), Outcome, Sender<Vec<Outcome>>>,
+    sent: BTreeMap<Link, Ticket>,
     /// Each pause, with the tick at which it ends.
     pauses: Vec<(u64, Sender<()>)>,
     /// The state that each caller is fetching, by its ticket, and the tick at which it is given up.
@@ -102,26 +104,46 @@ impl Surroundings<'_> {
 
 impl Agent {
     pub(crate) fn call(&mut self, call: RecoveryCall, host: &mut Surroundings<'_>) {
-        let (question, caller) = match call {
-            RecoveryCall::Ask(question, caller) => (question, caller),
+        let (questions, caller) = match call {
+            RecoveryCall::Ask(questions, caller) => (questions, caller),
             RecoveryCall::Pause(ticks, caller) => {
                 return self.pauses.push((host.groups.now() + ticks, caller));
             }
         };
-        match NodeId::new(question.to).filter(|_| question.to != host.storage.me()) {
-            Some(to) => {
-                let link = host
-                    .transport
-                    .ask(to, question.member, &encode(&question.request));
-                self.sent.insert(link, caller);
+        let questions = questions
+            .into_iter()
+            .map(|it| (it.to, (it.member, it.request)));
+        self.calls
+            .begin(host.storage.about.starts, questions, caller);
+        while let Some((to, ticket, (member, request))) = self.calls.next_question() {
+            match NodeId::new(to).filter(|_| to != host.storage.me()) {
+                Some(to) => {
+                    let link = host.transport.ask(to, member, &encode(&request));
+                    self.sent.insert(link, ticket);
+                }
+                None => self.serve(request, Asker::Own(ticket), host),
             }
-            None => self.serve(question.request, Asker::Own(caller), host),
         }
+        self.answer_callers();
     }
 
     pub(crate) fn replied(&mut self, link: Link, result: Result<Bytes, NoReply>) {
-        if let Some(caller) = self.sent.remove(&link) {
-            reply(caller, decode_outcome(result));
+        if let Some(ticket) = self.sent.remove(&link) {
+            self.collect(ticket, decode_outcome(result));
+        }
+    }
+
+    fn collect(&mut self, ticket: Ticket, outcome: Outcome) {
+        self.calls.receive(ticket, outcome, |_| true);
+        self.answer_callers();
+    }
+
+    fn answer_callers(&mut self) {
+        while let Some((caller, responses)) = self.calls.next_result() {
+            reply(
+                caller,
+                responses.into_iter().flat_map(|it| it.parts).collect(),
+            );
         }
     }
 
@@ -204,7 +226,7 @@ impl Agent {
     fn answer(&mut self, number: u64, outcome: Outcome, transport: &mut Transport) {
         match self.askers.remove(&number) {
             Some(Asker::Other(link)) => transport.reply(link, &encode(&outcome)),
-            Some(Asker::Own(caller)) => reply(caller, outcome),
+            Some(Asker::Own(ticket)) => self.collect(ticket, outcome),
             None => {}
         }
     }

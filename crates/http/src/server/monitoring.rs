@@ -20,6 +20,7 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
+/// The host counts its own limit in ticks. This one also holds if it is stuck, or has a long election timeout.
 const READY_TIME: Duration = Duration::from_secs(2);
 /// A host updates its status 20 times in each election timeout.
 const STALE_TIME: Duration = Duration::from_secs(30);
@@ -54,10 +55,10 @@ pub(super) fn probes<M: Machine>(host: &Replicated<M>) -> Vec<Route> {
         .returns(TEXT),
         Route::new(
             (Method::GET, "/ready", Role::Probe),
-            ("ready", "Fails unless this host takes part in its cluster, and has caught up with the first group"),
+            ("ready", "Fails unless calls through this host succeed"),
             move |_, _| {
                 let host = host.clone();
-                async move { verdict(host.ready().await.is_ok()) }
+                async move { verdict(host.can_serve().await.is_ok()) }
             },
         )
         .returns(TEXT),

@@ -11,13 +11,14 @@ impl Operator {
             return;
         };
         let (choice, member) = (
-            self.dice.below(3),
+            self.dice.below(4),
             self.dice.position(console.machines().end),
         );
         console.call(at, ("check up", 0), async move {
             match choice {
                 0 => drop(host.can_stop(vec![name(member)]).await),
                 1 => drop(host.ready_all().await),
+                2 => drop(host.can_serve().await),
                 _ => {
                     let all = host
                         .verify_all()

@@ -189,6 +189,14 @@ impl Route {
         }
     }
 
+    /// Ends the watches during a search. Unlike other callers, a watcher cannot use a time limit, because it expects silence.
+    pub(super) fn end_lost_watches(&mut self) {
+        if self.leader.is_none() {
+            self.questions
+                .retain(|_, it| !matches!(it.0, Question::Watch(..)));
+        }
+    }
+
     pub(super) fn deleted(mut self) {
         self.fail_writes(WriteError::GroupDeleted);
         let questions = self.questions.into_values().chain(self.held.into_values());

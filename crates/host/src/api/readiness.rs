@@ -1,0 +1,109 @@
+//! The probe for load balancers. `checkup/serving.rs` has its rules.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+
+use super::Host;
+use super::replicated::Replicated;
+use super::timeout::within;
+use super::waiting::race;
+use crate::checkup::CheckupRequest;
+use crate::checkup::local::{NotReady, UnreadyGroup};
+use crate::checkup::serving::{Sample, Trial, unready};
+use crate::log::GroupId;
+use crate::machine::Machine;
+use crate::membership::{CATALOG, FIRST_GROUP};
+use crate::node::event::Request;
+use crate::tuning::{SAMPLE_TICKS, SERVING_TICKS};
+
+/// The calls of one probe, and their results.
+#[derive(Default)]
+struct Trials {
+    running: Vec<(GroupId, Trial)>,
+    has_catalog: bool,
+    witness: Option<GroupId>,
+}
+
+impl Trials {
+    /// Is ready whenever a call has ended.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let count = self.running.len();
+        self.running.retain_mut(|(id, trial)| {
+            let is_answered = match trial {
+                Trial::Local(it) => Pin::new(it).poll(context).map(|it| matches!(it, Ok(Ok(_)))),
+                Trial::Routed(it) => Pin::new(it)
+                    .poll(context)
+                    .map(|it| matches!(it, Ok(Some(_)))),
+            };
+            match is_answered {
+                Poll::Ready(true) if *id == CATALOG => self.has_catalog = true,
+                Poll::Ready(true) => self.witness = self.witness.or(Some(*id)),
+                Poll::Ready(false) | Poll::Pending => {}
+            }
+            is_answered.is_pending()
+        });
+        match self.running.len() < count {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    }
+}
+
+async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
+    let (mut trials, mut sample) = (Trials::default(), Sample::Witness);
+    let (mut since, mut samples) = (None, 1);
+    loop {
+        let ticked = host.published.ticked.notified();
+        let state = host.published.first.lock().state.clone();
+        if state.has_ended() {
+            return Err(unready(FIRST_GROUP, state.to_string()));
+        }
+        let request = |caller| CheckupRequest::Look(sample, trials.witness, caller);
+        let look = host.ask(|it| Request::CheckUp(Box::new(request(it)))).await;
+        let look = look.map_err(|_| unready(FIRST_GROUP, "this host has stopped"))??;
+        let obstacle = match (look.obstacle, trials.witness) {
+            (Some(obstacle), _) => obstacle,
+            (None, None) => unready(
+                FIRST_GROUP,
+                "calls through this host reach no working group",
+            ),
+            (None, Some(_)) if look.has_catalog || trials.has_catalog => return Ok(()),
+            (None, Some(_)) => unready(CATALOG, "this host has not caught up with it"),
+        };
+        let waited = look.now - *since.get_or_insert(look.now);
+        if waited >= SERVING_TICKS {
+            return Err(obstacle);
+        }
+        sample = match trials.witness {
+            _ if waited < samples * SAMPLE_TICKS => Sample::None,
+            Some(_) => Sample::Witness,
+            None => Sample::Further,
+        };
+        samples += u64::from(sample != Sample::None);
+        trials.running.extend(look.trials);
+        race(poll_fn(|it| trials.poll(it)), ticked).await;
+    }
+}
+
+impl<M: Machine> Replicated<M> {
+    /// Checks that calls through this host succeed. Use it for the probe of a load balancer.
+    ///
+    /// The call returns within two election timeouts. On a working host, it reads one group. Single failed groups do not count, and
+    /// neither does a lost majority of the first group or of the catalog. [`ready_all`](Self::ready_all) is the stricter check for restarts.
+    ///
+    /// # Errors
+    ///
+    /// The error has one of these reasons:
+    ///
+    /// * This host has not joined its cluster yet, or stops.
+    /// * It is cut off: it hears no majority of the members, and the majorities of fewer than half of the placed groups.
+    /// * It cannot follow the catalog that another host has.
+    /// * It has placed replicas, and none of them is open.
+    /// * It reaches no group. The first group counts only beside at most one other. Groups on all hosts need the disk of this host.
+    pub async fn can_serve(&self) -> Result<(), NotReady> {
+        let late = unready(FIRST_GROUP, "the time limit has passed");
+        let verdict = within(self.timeout, pin!(probe(&self.host)), late).await;
+        verdict.map_err(|it| NotReady { groups: vec![it] })
+    }
+}

@@ -1,0 +1,78 @@
+//! Whether this host follows the catalog that the others have.
+//!
+//! Its own replica cannot know this: a catalog without a majority looks like one whose leader does not reach this host. So while the
+//! replica is awake, the host sends its index to the others. Only those with a higher index answer.
+
+use std::collections::BTreeMap;
+
+use almadia::NodeId;
+
+use super::{Message, Outbox};
+use crate::group::Groups;
+use crate::membership::{CATALOG, Features, Liveness};
+use crate::placement::CatalogCopy;
+use crate::transport::Transport;
+use crate::tuning::{ELECTION_TICKS, SURVEY_TICKS};
+
+/// An index that another host has, and this one lacks.
+struct Lead {
+    index: u64,
+    since: u64,
+    /// The tick of the last answer. A lead expires, because its host can be lost.
+    renewed: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct CatalogLag {
+    leads: BTreeMap<NodeId, Lead>,
+    /// The tick since which this host has asked all others.
+    asks_since: Option<u64>,
+}
+
+impl CatalogLag {
+    pub(crate) fn note_lead(&mut self, from: NodeId, index: u64, now: u64) {
+        let lead = self.leads.entry(from).or_insert(Lead {
+            index,
+            since: now,
+            renewed: now,
+        });
+        // A recovery can take the catalog back.
+        (lead.index, lead.renewed) = (lead.index.min(index), now);
+    }
+
+    /// Returns whether the others have had time to answer, and none of them is ahead.
+    pub(super) fn is_level(&self, now: u64) -> bool {
+        self.leads.is_empty()
+            && self
+                .asks_since
+                .is_some_and(|it| now - it >= ELECTION_TICKS / 2)
+    }
+
+    /// Asks the others, and records in the copy whether it is outdated.
+    pub(crate) fn tick(
+        &mut self,
+        copy: &mut CatalogCopy,
+        groups: &Groups,
+        (hosts, transport): (&Liveness, &Transport),
+        outbox: &mut Outbox,
+    ) {
+        let (index, now) = (copy.catalog().index(), groups.now());
+        self.leads
+            .retain(|_, it| it.index > index && now - it.renewed <= SURVEY_TICKS);
+        let awake = groups.get(CATALOG).filter(|it| !it.is_at_rest());
+        self.asks_since = awake.map(|_| self.asks_since.unwrap_or(now));
+        copy.is_outdated = self
+            .leads
+            .values()
+            .any(|it| now - it.since >= ELECTION_TICKS);
+        let Some(replica) = awake else {
+            return;
+        };
+        for host in hosts.running() {
+            match transport.all_have(&[host], Features::CATALOG_INDEX) {
+                true => outbox.push((host, Message::CatalogAt(index))),
+                false => copy.is_outdated |= !replica.makes_progress(),
+            }
+        }
+    }
+}

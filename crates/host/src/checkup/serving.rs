@@ -1,0 +1,240 @@
+//! Whether calls through this host succeed.
+//!
+//! A probe *looks* at the host in each tick, and now and then calls some groups. One answer is enough, so it begins with the *witness*: the
+//! group that has answered the last probe. A probe of a working host so wakes one group, however many there are.
+
+use almadia::NodeId;
+use bytes::Bytes;
+use tokio::sync::oneshot::{self, Receiver};
+
+use super::lag::CatalogLag;
+use super::local::{Inspector, UnreadyGroup};
+use crate::error::ReadError;
+use crate::group::{Groups, RunningGroup};
+use crate::log::GroupId;
+use crate::machine::Delivery;
+use crate::membership::{CATALOG, FIRST_GROUP, Liveness, host_of};
+use crate::placement::{Question, Record, Router};
+use crate::status::State;
+use crate::tuning::MAX_SAMPLED;
+
+/// The groups that a look calls.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Sample {
+    None,
+    Witness,
+    /// The next ones of those that may work.
+    Further,
+}
+
+/// A call of a probe.
+pub(crate) enum Trial {
+    Local(Receiver<Result<Delivery, ReadError>>),
+    Routed(Receiver<Option<Result<Bytes, String>>>),
+}
+
+/// The result of a look.
+pub(crate) struct Look {
+    pub(crate) now: u64,
+    /// Why this host cannot serve, even if a group answers.
+    pub(crate) obstacle: Option<UnreadyGroup>,
+    /// Whether the catalog is known to be current without a read.
+    pub(crate) has_catalog: bool,
+    pub(crate) trials: Vec<(GroupId, Trial)>,
+}
+
+/// What a host remembers from one probe to the next.
+#[derive(Default)]
+pub(crate) struct Sampler {
+    pub(crate) witness: Option<GroupId>,
+    /// The last sampled group on all hosts, and the last placed one.
+    cursors: [u64; 2],
+}
+
+/// The parts that a look reads and calls.
+pub(crate) struct Prober<'a> {
+    pub(crate) parts: Inspector<'a>,
+    pub(crate) groups: &'a mut Groups,
+    pub(crate) router: &'a mut Router,
+    pub(crate) hosts: &'a Liveness,
+    pub(crate) lag: &'a CatalogLag,
+    /// Whether all members know [`Question::Ready`].
+    pub(crate) has_watches: bool,
+}
+
+pub(crate) fn unready(id: GroupId, reason: impl Into<String>) -> UnreadyGroup {
+    UnreadyGroup {
+        group: id.0,
+        group_name: None,
+        reason: reason.into(),
+    }
+}
+
+/// Returns the next ids after the cursor, in a circle.
+fn next_after<I: Iterator<Item = u64>>(cursor: &mut u64, ids: impl Fn() -> I) -> Vec<u64> {
+    let (later, earlier) = (
+        ids().filter(|it| it > cursor),
+        ids().take_while(|it| it <= cursor),
+    );
+    let next = Vec::from_iter(later.chain(earlier).take(MAX_SAMPLED));
+    *cursor = next.last().copied().unwrap_or(0);
+    next
+}
+
+impl Prober<'_> {
+    /// Returns an error if further looks would not help.
+    pub(crate) fn look(
+        &mut self,
+        sample: Sample,
+        sampler: &mut Sampler,
+    ) -> Result<Look, UnreadyGroup> {
+        if self.groups.is_leaving() {
+            return Err(unready(FIRST_GROUP, "this host is stopping"));
+        }
+        if sample != Sample::None && self.is_cut_off() {
+            return Err(unready(
+                FIRST_GROUP,
+                "this host is cut off from most groups",
+            ));
+        }
+        let now = self.groups.now();
+        let has_catalog = !self.parts.catalog.is_enabled()
+            || self
+                .groups
+                .get(CATALOG)
+                .is_some_and(RunningGroup::is_at_rest)
+            || self.lag.is_level(now) && !planted!(ReadyNeedsMajority)
+            || planted!(ReadyWithOldCatalog);
+        let mut ids = match (sample, sampler.witness.filter(|&it| self.may_answer(it))) {
+            (Sample::None, _) => Vec::new(),
+            (Sample::Witness, Some(witness)) => vec![witness],
+            (Sample::Witness | Sample::Further, _) => self.further(&mut sampler.cursors),
+        };
+        planted!(ReadyByFirstGroup => ids = vec![FIRST_GROUP]);
+        ids.extend((sample != Sample::None && !has_catalog).then_some(CATALOG));
+        let trials = ids
+            .into_iter()
+            .filter_map(|id| Some((id, self.call(id)?)))
+            .collect();
+        Ok(Look {
+            now,
+            obstacle: self.obstacle(),
+            has_catalog,
+            trials,
+        })
+    }
+
+    fn obstacle(&self) -> Option<UnreadyGroup> {
+        let Some(first) = self.groups.get(FIRST_GROUP) else {
+            return self.explain(FIRST_GROUP);
+        };
+        if matches!(first.status.lock().state, State::Waiting(_)) {
+            return self.explain(FIRST_GROUP);
+        }
+        let copy = self.parts.catalog;
+        copy.is_enabled().then_some(())?;
+        if !copy.is_followed() && !planted!(ReadyWithOldCatalog) {
+            return Some(unready(CATALOG, "this host cannot follow it"));
+        }
+        let is_open = |it: &RunningGroup| copy.record(it.id()).is_some() && !it.is_paused();
+        if !copy.has_replicas_on(self.parts.storage.me())
+            || self.groups.all().any(is_open)
+            || planted!(ReadyWithoutReplicas)
+        {
+            return None;
+        }
+        let (id, _) = self.placed().find(|it| self.parts.has_voter(it.1))?;
+        let mut found = self.explain(GroupId(id))?;
+        found.reason += ". No other placed replica is open on this host";
+        Some(found)
+    }
+
+    fn explain(&self, id: GroupId) -> Option<UnreadyGroup> {
+        Some(UnreadyGroup {
+            group_name: self
+                .parts
+                .catalog
+                .record(id)
+                .map(|it| it.about.name.clone()),
+            ..unready(id, self.parts.obstacle(id, self.groups)?)
+        })
+    }
+
+    /// Returns the placed groups that have their first state.
+    fn placed(&self) -> impl Iterator<Item = (u64, &Record)> {
+        self.parts
+            .catalog
+            .catalog()
+            .groups()
+            .filter(|it| it.1.seed.is_none())
+    }
+
+    fn hears_majority(&self, hosts: impl ExactSizeIterator<Item = u64>) -> bool {
+        let (count, me) = (hosts.len(), self.parts.storage.me());
+        let is_heard =
+            |&it: &u64| it == me || NodeId::new(it).is_some_and(|it| self.hosts.is_alive(it));
+        2 * hosts.filter(is_heard).count() > count
+    }
+
+    fn is_within_reach(&self, record: &Record) -> bool {
+        [&record.voters[..], record.target()]
+            .into_iter()
+            .any(|it| self.hears_majority(it.iter().copied().map(host_of)))
+    }
+
+    /// A host cannot distinguish a partition from the failure of the others. So on the smaller side, the share of the groups decides.
+    fn is_cut_off(&self) -> bool {
+        let reached = || self.placed().filter(|it| self.is_within_reach(it.1));
+        !self.hears_majority(self.groups.member_ids().into_iter().map(NodeId::get))
+            && 2 * reached().count() < self.placed().count()
+    }
+
+    /// In a cluster with many groups, the first one often has no callers. But one failed group must not turn it off.
+    fn does_first_count(&self) -> bool {
+        self.parts.life_cycle.listed().len() + self.placed().take(2).count() < 2
+    }
+
+    /// Returns whether a group may answer, and its answer would count.
+    fn may_answer(&self, id: GroupId) -> bool {
+        if let Some(record) = self.parts.catalog.record(id) {
+            return self.is_within_reach(record);
+        }
+        // A write to a group on all hosts returns only when this host has stored it.
+        self.groups.is_host_fit(self.parts.storage)
+            && self
+                .groups
+                .get(id)
+                .is_some_and(RunningGroup::makes_progress)
+            && (id != FIRST_GROUP || self.does_first_count())
+    }
+
+    fn further(&self, [on_all, placed]: &mut [u64; 2]) -> Vec<GroupId> {
+        let may_answer = |&id: &u64| self.may_answer(GroupId(id));
+        let mut listed = self.parts.life_cycle.listed().clone();
+        listed.insert(FIRST_GROUP.0);
+        let on_all = next_after(on_all, || listed.iter().copied().filter(may_answer));
+        let placed = next_after(placed, || {
+            self.placed()
+                .filter(|it| self.is_within_reach(it.1))
+                .map(|it| it.0)
+        });
+        on_all.into_iter().chain(placed).map(GroupId).collect()
+    }
+
+    fn call(&mut self, id: GroupId) -> Option<Trial> {
+        if self.parts.catalog.record(id).is_none() {
+            let (key, (reader, read)) = (self.groups.get(id)?.key(), oneshot::channel());
+            self.groups.touch_target(Some(key))?.read(true, reader);
+            return Some(Trial::Local(read));
+        }
+        let question = match self.has_watches {
+            true => Question::Ready,
+            // The leader refuses the empty question after its read, which proves as much.
+            false => Question::Confirmed(Bytes::new()),
+        };
+        let (caller, answer) = oneshot::channel();
+        self.router
+            .ask(id, question, caller, self.parts.catalog, self.groups.now());
+        Some(Trial::Routed(answer))
+    }
+}

@@ -1,0 +1,197 @@
+//! How a host asks several hosts at once: for a check, for a report, for a recovery or for a backup.
+//!
+//! A *roll call* numbers its questions, repeats them, collects the parts of the answers, and ends in time. It knows no format. Its owner
+//! sends each question in a frame or on a link, and passes the answers in.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::tuning::{ELECTION_TICKS, SURVEY_TICKS};
+
+/// Identifies a request of a host: the number of its start, and its own number.
+pub(crate) type Ticket = (u32, u64);
+
+/// What has arrived for one question.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Response<P> {
+    pub(crate) host: u64,
+    pub(crate) parts: Vec<P>,
+    pub(crate) is_complete: bool,
+}
+
+/// One sending of a question. Each has its own ticket, so that the parts of two answers do not mix.
+struct Attempt<P> {
+    call: u64,
+    position: usize,
+    parts: Vec<P>,
+}
+
+struct RollCall<Q, P, C> {
+    caller: C,
+    questions: Vec<Q>,
+    responses: Vec<Response<P>>,
+    tickets: Vec<Ticket>,
+    start: u32,
+    ticks: u64,
+}
+
+/// The roll calls with questions `Q`, whose answers have parts `P`, for callers `C`.
+pub(crate) struct RollCalls<Q, P, C> {
+    count: u64,
+    running: BTreeMap<u64, RollCall<Q, P, C>>,
+    attempts: BTreeMap<Ticket, Attempt<P>>,
+    unsent: VecDeque<(u64, Ticket, Q)>,
+    ended: VecDeque<(C, Vec<Response<P>>)>,
+}
+
+impl<Q, P, C> Default for RollCalls<Q, P, C> {
+    fn default() -> Self {
+        Self {
+            count: 0,
+            running: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            unsent: VecDeque::new(),
+            ended: VecDeque::new(),
+        }
+    }
+}
+
+impl<Q: Clone, P, C> RollCalls<Q, P, C> {
+    /// Asks each host its question. `start` is the number of this start of the own host.
+    pub(crate) fn begin(
+        &mut self,
+        start: u32,
+        questions: impl IntoIterator<Item = (u64, Q)>,
+        caller: C,
+    ) {
+        let silence = |host| Response {
+            host,
+            parts: Vec::new(),
+            is_complete: false,
+        };
+        let (responses, questions) = questions
+            .into_iter()
+            .map(|it| (silence(it.0), it.1))
+            .unzip();
+        let mut call = RollCall {
+            caller,
+            questions,
+            responses,
+            tickets: Vec::new(),
+            start,
+            ticks: 0,
+        };
+        self.count += 1;
+        let number = self.count;
+        self.ask(number, &mut call);
+        self.keep_or_end(number, call);
+    }
+
+    fn ask(&mut self, number: u64, call: &mut RollCall<Q, P, C>) {
+        let all = call.responses.iter().enumerate();
+        for (position, response) in all.filter(|it| !it.1.is_complete) {
+            self.count += 1;
+            let ticket = (call.start, self.count);
+            call.tickets.push(ticket);
+            self.attempts.insert(
+                ticket,
+                Attempt {
+                    call: number,
+                    position,
+                    parts: Vec::new(),
+                },
+            );
+            self.unsent
+                .push_back((response.host, ticket, call.questions[position].clone()));
+        }
+    }
+
+    fn keep_or_end(&mut self, number: u64, mut call: RollCall<Q, P, C>) {
+        if call.ticks <= SURVEY_TICKS && call.responses.iter().any(|it| !it.is_complete) {
+            self.running.insert(number, call);
+            return;
+        }
+        for attempt in call
+            .tickets
+            .iter()
+            .filter_map(|it| self.attempts.remove(it))
+        {
+            let response = &mut call.responses[attempt.position];
+            if response.parts.is_empty() {
+                response.parts = attempt.parts;
+            }
+        }
+        self.ended.push_back((call.caller, call.responses));
+    }
+
+    /// Adds a part of an answer. `is_all` returns whether this number of parts completes the answer.
+    pub(crate) fn receive(&mut self, ticket: Ticket, part: P, is_all: impl FnOnce(usize) -> bool) {
+        let Some(mut attempt) = self.attempts.remove(&ticket) else {
+            return;
+        };
+        attempt.parts.push(part);
+        if !is_all(attempt.parts.len()) {
+            self.attempts.insert(ticket, attempt);
+        } else if let Some(mut call) = self.running.remove(&attempt.call) {
+            let response = &mut call.responses[attempt.position];
+            (response.parts, response.is_complete) = (attempt.parts, true);
+            self.keep_or_end(attempt.call, call);
+        }
+    }
+
+    /// Repeats the open questions, and ends the roll calls that have waited too long. Only questions in frames need this. A link reports
+    /// its own failure, and stays open while the other host works.
+    pub(crate) fn tick(&mut self) {
+        for (number, mut call) in std::mem::take(&mut self.running) {
+            call.ticks += 1;
+            if call.ticks == ELECTION_TICKS {
+                self.ask(number, &mut call);
+            }
+            self.keep_or_end(number, call);
+        }
+    }
+
+    /// Returns a question that the owner has to send, with its host and its ticket.
+    pub(crate) fn next_question(&mut self) -> Option<(u64, Ticket, Q)> {
+        self.unsent.pop_front()
+    }
+
+    /// Returns the caller of a roll call that has ended, and the responses in the order of its questions.
+    pub(crate) fn next_result(&mut self) -> Option<(C, Vec<Response<P>>)> {
+        self.ended.pop_front()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repetition_asks_only_silent_hosts_and_mixes_no_parts() {
+        let mut calls = RollCalls::default();
+        calls.begin(7, [1, 2, 3].map(|it| (it, ())), ());
+        let [first, second, third] = [(); 3].map(|()| calls.next_question().unwrap().1);
+        calls.receive(first, 'a', |_| true);
+        calls.receive(second, 'b', |it| it == 2);
+        calls.receive(third, 'c', |it| it == 2);
+        calls.receive((6, third.1), 'x', |_| true);
+        (0..ELECTION_TICKS).for_each(|_| calls.tick());
+        let again = Vec::from_iter(std::iter::from_fn(|| calls.next_question()));
+        assert!(again.iter().map(|it| it.0).eq([2, 3]));
+        "de".chars()
+            .for_each(|part| calls.receive(again[0].1, part, |it| it == 2));
+        (ELECTION_TICKS..SURVEY_TICKS).for_each(|_| calls.tick());
+        assert_eq!(calls.next_result(), None);
+        calls.tick();
+        let responses = calls.next_result().unwrap().1;
+        let found = Vec::from_iter(responses.into_iter().map(|it| (it.parts, it.is_complete)));
+        assert_eq!(
+            found,
+            [
+                (vec!['a'], true),
+                (vec!['d', 'e'], true),
+                (vec!['c'], false)
+            ]
+        );
+        assert!(calls.attempts.is_empty());
+    }
+}
