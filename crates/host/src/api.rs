@@ -21,6 +21,7 @@ mod inspection;
 mod members;
 mod placed;
 mod placement;
+mod readiness;
 mod recovery;
 mod replicated;
 mod service;

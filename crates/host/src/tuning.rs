@@ -452,7 +452,7 @@ pub(crate) const GUEST_TICKS: u64 = 30 * ELECTION_TICKS;
 /// A route renews the questions that a leader holds after this number of ticks. This wakes no group.
 pub(crate) const RENEWAL_TICKS: u64 = 120 * ELECTION_TICKS;
 
-/// A survey waits for this number of ticks for the answers of all hosts.
+/// A roll call waits for this number of ticks for the answers of all hosts.
 pub(crate) const SURVEY_TICKS: u64 = 2 * ELECTION_TICKS;
 
 // The checkup
@@ -472,6 +472,13 @@ pub(crate) const VOTERS_CALM_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// A new host shows the advice of a member for this number of ticks.
 pub(crate) const ADVICE_TICKS: u64 = 3 * ELECTION_TICKS;
+
+/// A readiness probe gives up after this number of ticks. This is enough for the failover of a group.
+pub(crate) const SERVING_TICKS: u64 = 2 * ELECTION_TICKS;
+
+/// While no group has answered, a readiness probe calls further ones: after this number of ticks, and this number of each sort.
+pub(crate) const SAMPLE_TICKS: u64 = 5;
+pub(crate) const MAX_SAMPLED: usize = 8;
 
 /// A wait for all groups of a host looks at this number of groups in each tick. So does the router.
 pub(crate) const MAX_INSPECTED: usize = 1024;

@@ -14,6 +14,7 @@ mod leaders;
 mod measures;
 mod members;
 mod placement;
+mod readiness;
 mod recoveries;
 mod services;
 mod sickness;

@@ -10,6 +10,7 @@ mod endurance;
 mod errands;
 mod overlaps;
 mod random;
+mod readiness;
 
 use almadia_host::Verification;
 

@@ -107,6 +107,12 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-digest-ignored", "different digests count as equal", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-reads", "a diverged replica can be read", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-starts", "a diverged replica starts again", Scenario("a_replica_with_other_replies_stops")),
+    // Readiness agrees with what calls experience.
+    ("ready-by-first-group", "a probe reads only the first group", Runs(PLACEMENT, 0)),
+    ("ready-needs-majority", "no host is ready while the catalog lacks its majority", Scenario("hosts_stay_ready_without_the_first_group")),
+    ("ready-with-old-catalog", "a host with an outdated catalog is ready", Scenario("an_outdated_catalog_ends_readiness_and_watches")),
+    ("ready-without-replicas", "a host that opens no placed replica is ready", Scenario("a_host_that_opens_no_replica_or_stops_is_not_ready")),
+    ("watch-with-old-catalog", "a watch waits for a leader that its host cannot know", Scenario("an_outdated_catalog_ends_readiness_and_watches")),
     // An upgrade loses no value.
     ("service-renamed-field", "an old program ignores a renamed field", Test("the_simulator_finds_a_renamed_command_that_is_not_declared")),
     ("service-first-state", "a replica keeps its own first state", Runs(SERVICES, 0)),

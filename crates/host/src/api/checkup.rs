@@ -70,7 +70,7 @@ impl<M: Machine> Replicated<M> {
     /// Waits until all groups of this host are [ready](Self::ready): the first group, all [groups on all hosts](Self::groups), the
     /// catalog, and each placed group that has a voter here. The call wakes no idle group.
     ///
-    /// Use it after a restart, and with [`with_timeout`](Self::with_timeout) for a readiness route. A host is not ready while a group is
+    /// Use it after a restart, and [`can_serve`](Self::can_serve) for a load balancer. A host is not ready while a group is
     /// closed, while its disk stores nothing, or after [`hand_over`](Self::hand_over).
     ///
     /// # Errors

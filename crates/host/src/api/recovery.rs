@@ -129,15 +129,10 @@ impl Hosts for Client {
     }
 
     async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome> {
-        let ask = |question| {
-            self.host
-                .ask(|caller| Request::Recover(Box::new(RecoveryCall::Ask(question, caller))))
-        };
-        let mut outcomes = Vec::new();
-        for answer in Vec::from_iter(questions.into_iter().map(ask)) {
-            outcomes.push(answer.await.unwrap_or(Err(Failure::Silence)));
-        }
-        outcomes
+        let silence = (0..questions.len()).map(|_| Err(Failure::Silence));
+        let request = |caller| Request::Recover(Box::new(RecoveryCall::Ask(questions, caller)));
+        let outcomes = self.host.ask(request).await;
+        outcomes.unwrap_or_else(|_| silence.collect())
     }
 
     async fn pause(&mut self, ticks: u64) {

@@ -104,8 +104,8 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    /// Waits until this host takes part in the group, and has applied everything that was committed before the call. With
-    /// [`with_timeout`](Self::with_timeout), this is the check for a readiness route.
+    /// Waits until this host takes part in the group, and has applied everything that was committed before the call.
+    /// For a load balancer, use [`can_serve`](Self::can_serve).
     ///
     /// # Errors
     ///

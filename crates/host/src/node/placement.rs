@@ -11,6 +11,7 @@ use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
+use crate::placement::surveys::Part;
 use crate::placement::{
     Announcer, CatalogCopy, Coordinator, Kinds, Local, Outbox, PlacedReplica, PlacementError,
     PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, surveys,
@@ -113,7 +114,7 @@ impl Engine {
             }
             PlacementRequest::Survey(of, caller) => {
                 let is_known = groups.all_members_have(Features::WATCHES, &self.transport);
-                surveys.begin((of, is_known, caller), catalog, now, outbox)
+                surveys.begin((of, is_known, caller), catalog, outbox)
             }
             PlacementRequest::Report(about, caller) => surveys.report(about, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
@@ -158,8 +159,12 @@ impl Engine {
                 let others = (hosts, &self.transport);
                 surveys.describe((from, ticket, id), reconciler, groups, others, outbox);
             }
-            Relay::Sightings(ticket, sightings) => surveys.receive(from, ticket, sightings),
-            Relay::Stalled(ticket, replicas) => surveys.receive_stalled(ticket, replicas),
+            Relay::Sightings(ticket, sightings) => {
+                surveys.receive(ticket, Part::Sightings(sightings), outbox)
+            }
+            Relay::Stalled(ticket, replicas) => {
+                surveys.receive(ticket, Part::Stalled(replicas), outbox)
+            }
             Relay::Via(origin, to, content) if to == self.storage.me() => {
                 if let Some(relay) = decode(&content).filter(|it| !matches!(it, Relay::Via(..))) {
                     self.relayed(origin, id, relay);

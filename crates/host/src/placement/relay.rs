@@ -7,13 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::machine::encode;
 use super::view::Sighting;
+pub(crate) use crate::cluster::roll_calls::Ticket;
 use crate::log::GroupId;
 use crate::transport::Frame;
 
 pub(super) const CHECKS_PIECES: u8 = 2;
-
-/// Identifies a request of a host: the number of its start, and its own number.
-pub(crate) type Ticket = (u32, u64);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Relay {

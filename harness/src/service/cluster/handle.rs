@@ -103,6 +103,7 @@ impl Handle {
         async fn keep_voters(count: Option<usize>) -> Result<(), WriteError>;
         async fn hold_version(version: Option<u32>) -> Result<(), WriteError>;
         async fn can_stop(members: Vec<String>) -> Result<StopCheck, WriteError>;
+        async fn can_serve() -> Result<(), NotReady>;
         async fn ready_all() -> Result<(), NotReady>;
         async fn verify_all() -> Result<HostVerification, WriteError>;
     }

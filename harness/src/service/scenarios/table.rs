@@ -15,6 +15,11 @@ scenarios! {
     checkups::a_drained_voter_is_missed_and_then_replaced: Placement, BOTH;
     checkups::an_isolated_host_calls_no_group_lost: Placement, MEMORY;
     checkups::a_fault_of_the_program_is_reported_and_moves_nothing: Placement, ALL;
+    readiness::hosts_stay_ready_without_the_first_group: Placement, ALL;
+    readiness::a_host_is_ready_while_it_reaches_a_group: Placement, ALL;
+    readiness::a_host_that_opens_no_replica_or_stops_is_not_ready: Placement, ALL;
+    readiness::probes_wake_one_group: Placement, MEMORY;
+    readiness::an_outdated_catalog_ends_readiness_and_watches: Placement, ALL;
     following::watches_and_effects_follow_their_group: Placement, ALL;
     following::idle_watches_send_nothing_and_stay: Placement, IN_MEMORY;
     following::effects_of_two_groups_have_other_ids: Placement, SERVICE;

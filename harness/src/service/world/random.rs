@@ -5,11 +5,12 @@
 //! 3. The operator completes an upgrade or goes back. The faults end, and everything has to heal.
 //! 4. In some runs, machines then get up to three permanent faults, around which the cluster has to work.
 //! 5. Most runs end with a disaster: hosts or data are lost. The operator follows the manual, and everything has to heal again.
+//! 6. The readiness of each member is compared with the results of its calls.
 //!
 //! This module uses the truth about the cluster to decide what happens next. It lets a loss or a risky task begin only while the
 //! cluster can bear it, so that each run can heal.
 
-use super::{World, disasters, endurance};
+use super::{World, disasters, endurance, readiness};
 use crate::service::checks;
 use crate::service::cluster::{MILLISECOND, SECOND, Time};
 use crate::service::code::Upgrade;
@@ -52,6 +53,7 @@ pub(crate) fn run(world: &mut World<'_>) {
     {
         lose_in_turn(world);
     }
+    readiness::probe(world);
 }
 
 fn begin(world: &mut World<'_>) {
