@@ -33,7 +33,8 @@ pub(super) fn probe(world: &mut World<'_>) {
     let lasting =
         Vec::from_iter(Fault::all().filter(|&it| it.can_last() && world.faults.is_enabled(it)));
     let chance = if world.plan.is_placed() { 500 } else { 100 };
-    if lasting.is_empty() || !is_stable(world) || !world.dice.chance(chance) {
+    let can_heal = is_stable(world) && world.cluster.totals.stuck_timers == 0;
+    if lasting.is_empty() || !can_heal || !world.dice.chance(chance) {
         return;
     }
     let (fault, count) = match lasting.contains(&Fault::Outage) && world.dice.chance(400) {
