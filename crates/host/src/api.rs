@@ -26,6 +26,7 @@ mod inspection;
 mod members;
 mod placed;
 mod placement;
+mod readiness;
 mod recovery;
 mod replicated;
 mod restore;

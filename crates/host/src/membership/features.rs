@@ -35,8 +35,10 @@ impl Features {
     pub(crate) const WATCHES: Self = Self(2048);
     /// Reserved names and the origins of groups in the catalog.
     pub(crate) const RESTORES: Self = Self(4096);
+    /// The messages with which hosts compare the indexes of their catalogs.
+    pub(crate) const CATALOG_INDEX: Self = Self(32768);
     /// All features of this release.
-    pub const ALL: Self = Self(8191);
+    pub const ALL: Self = Self(8191 | 32768);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f and 39292e2f.
