@@ -1,4 +1,6 @@
 //! The procedure that writes the backup of a cluster.
+//!
+//! A cut needs a moment without splits. If a split is in the way, the backup lets new ones wait, and waits for the running ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Write;
@@ -13,8 +15,8 @@ use crate::recovery::{
     Copied, Failure, Hosts, Pausing, Positions, Question, Reply, Request, Wanted, is_last_piece,
 };
 use crate::tuning::{
-    BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_PATIENCE_TICKS, BACKUP_RETRY_TICKS, BACKUP_TICKS,
-    MAX_COPIES, MAX_CUTS,
+    BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_PATIENCE_TICKS, BACKUP_RETRY_TICKS,
+    BACKUP_SPLIT_TICKS, BACKUP_TICKS, MAX_COPIES, MAX_CUTS,
 };
 
 /// How far a backup or a restore has come.
@@ -37,8 +39,8 @@ pub(crate) struct Listing {
     pub(crate) has_placement: bool,
     /// Only a placed group has a description.
     pub(crate) groups: BTreeMap<u64, Option<Description>>,
-    /// The groups that take part in a split.
-    pub(crate) splitting: BTreeSet<u64>,
+    /// The groups that take part in a split, each with the group whose leader continues it.
+    pub(crate) splitting: BTreeMap<u64, u64>,
     pub(crate) unix_millis: u64,
 }
 
@@ -71,6 +73,7 @@ struct Saving<'a, H, W> {
     groups: usize,
     /// The size of the stream at which the saved groups next get their new entries.
     next_catch_up: u64,
+    delays_splits: bool,
 }
 
 fn title(id: u64, about: Option<&Description>) -> String {
@@ -94,64 +97,34 @@ pub(crate) async fn save(
         failures: BTreeMap::new(),
         groups: 0,
         next_catch_up: BACKUP_CATCH_UP_BYTES,
+        delays_splits: false,
     };
-    let (mut waited, mut cuts) = (0, 0);
-    loop {
-        let listing = saving.list().await?;
-        let sources = saving.survey().await?;
-        let skips = is_partial && waited >= BACKUP_PATIENCE_TICKS;
-        let mut lacking = listing.lacking(&sources);
-        if lacking.is_empty() || is_partial || !saving.saved.is_empty() {
-            saving.catch_up(&sources).await?;
-            saving.copy(&listing, &sources).await?;
-        }
-        let unreadable = listing
-            .groups
-            .iter()
-            .filter(|it| saving.is_unreadable(*it.0));
-        let unreadable = Vec::from_iter(unreadable.map(|(&id, it)| title(id, it.as_ref())));
-        if !unreadable.is_empty() && !is_partial {
-            return Err(BackupError::Unavailable(unreadable));
-        }
-        if lacking.is_empty() || skips {
-            if let Some(summary) = saving.cut(skips).await? {
-                if summary.groups.is_empty() {
-                    return Err(BackupError::Unavailable(summary.missing));
-                }
-                saving.out.write(&Item::End(summary.clone()))?;
-                return Ok(summary);
-            }
-            cuts += 1;
-            lacking.clear();
-        }
-        // Much work is worth more waiting. A large split takes its time too.
-        let is_worthwhile = !saving.saved.is_empty()
-            || listing.is_current && listing.groups.keys().all(|it| sources.contains_key(it));
-        if cuts > MAX_CUTS {
-            return Err(BackupError::Overloaded);
-        } else if !lacking.is_empty()
-            && !is_partial
-            && waited
-                >= if is_worthwhile {
-                    BACKUP_TICKS
-                } else {
-                    BACKUP_PATIENCE_TICKS
-                }
-        {
-            return Err(BackupError::Unavailable(lacking));
-        }
-        saving.hosts.pause(BACKUP_RETRY_TICKS).await;
-        waited += BACKUP_RETRY_TICKS;
+    let saved = saving.run(is_partial).await;
+    if saving.delays_splits {
+        saving.delay_splits(false).await;
     }
+    saved
 }
 
 impl Listing {
+    /// Returns whether a group takes part in a split that will end by itself.
+    fn is_splitting(&self, id: u64, sources: &Sources) -> bool {
+        let leading = self.splitting.get(&id);
+        self.is_current && leading.is_some_and(|it| sources.contains_key(it))
+    }
+
+    /// Returns whether all groups can be saved when these splits have ended.
+    fn is_available(&self, sources: &Sources) -> bool {
+        let has_leader = |id| sources.contains_key(self.splitting.get(id).unwrap_or(id));
+        self.is_current && self.groups.keys().all(has_leader)
+    }
+
     /// Returns the groups that cannot be saved now.
     fn lacking(&self, sources: &Sources) -> Vec<String> {
         let lacking = self
             .groups
             .iter()
-            .filter(|(id, _)| !sources.contains_key(id) || self.splitting.contains(id));
+            .filter(|(id, _)| !sources.contains_key(id) || self.splitting.contains_key(id));
         let list = (!self.is_current).then(|| "the list of groups".to_owned());
         list.into_iter()
             .chain(lacking.map(|(&id, about)| title(id, about.as_ref())))
@@ -160,6 +133,72 @@ impl Listing {
 }
 
 impl<H: Lister, W: Write> Saving<'_, H, W> {
+    async fn run(&mut self, is_partial: bool) -> Result<BackupSummary> {
+        let (mut waited, mut waited_for_splits, mut cuts) = (0, 0, 0);
+        loop {
+            let listing = self.list().await?;
+            let sources = self.survey().await?;
+            let (lacking, is_available) =
+                (listing.lacking(&sources), listing.is_available(&sources));
+            if is_available || is_partial || !self.saved.is_empty() {
+                self.catch_up(&sources).await?;
+                self.copy(&listing, &sources).await?;
+            }
+            let unreadable = listing.groups.iter().filter(|it| self.is_unreadable(*it.0));
+            let unreadable = Vec::from_iter(unreadable.map(|(&id, it)| title(id, it.as_ref())));
+            if !unreadable.is_empty() && !is_partial {
+                return Err(BackupError::Unavailable(unreadable));
+            }
+            let awaits_split = waited_for_splits < BACKUP_SPLIT_TICKS
+                && listing
+                    .splitting
+                    .keys()
+                    .any(|&it| listing.is_splitting(it, &sources));
+            let skips = is_partial && waited >= BACKUP_PATIENCE_TICKS && !awaits_split;
+            // A short split can have spoiled the last cut. A partial backup would leave its groups out.
+            if !self.delays_splits
+                && (awaits_split || listing.has_placement && (cuts > 0 || is_partial && waited > 0))
+            {
+                self.delay_splits(true).await;
+            }
+            // Much work is worth more waiting.
+            let patience = match self.saved.is_empty() {
+                true => BACKUP_PATIENCE_TICKS,
+                false => BACKUP_TICKS,
+            };
+            if lacking.is_empty() || skips {
+                if let Some(summary) = self.cut(skips).await? {
+                    if summary.groups.is_empty() {
+                        return Err(BackupError::Unavailable(summary.missing));
+                    }
+                    self.out.write(&Item::End(summary.clone()))?;
+                    return Ok(summary);
+                }
+                cuts += 1;
+            } else if !is_partial && waited >= patience {
+                return Err(BackupError::Unavailable(lacking));
+            }
+            if cuts > MAX_CUTS {
+                return Err(BackupError::Overloaded);
+            }
+            self.hosts.pause(BACKUP_RETRY_TICKS).await;
+            waited_for_splits += u64::from(awaits_split) * BACKUP_RETRY_TICKS;
+            waited += u64::from(!(awaits_split && is_available)) * BACKUP_RETRY_TICKS;
+        }
+    }
+
+    /// Asks the hosts to let new splits wait, or to continue with them. The cut notices a split of a host that does not follow.
+    async fn delay_splits(&mut self, waits: bool) {
+        self.delays_splits = waits;
+        let question = |&to: &u64| Question {
+            to,
+            member: None,
+            request: Request::Positions(Pausing::Splits(self.id, waits)),
+        };
+        let questions = self.positions.keys().map(question).collect();
+        self.hosts.ask(questions).await;
+    }
+
     async fn list(&mut self) -> Result<Listing> {
         let listing = self.hosts.list().await.ok_or(BackupError::Stopped)?;
         self.groups = listing.groups.len();
@@ -229,6 +268,9 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
             Pausing::No,
         )
         .await?;
+        if self.delays_splits {
+            self.delay_splits(true).await;
+        }
         Ok(sources(&self.positions, false))
     }
 
@@ -292,6 +334,8 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         for (&group, source) in sources
             .iter()
             .filter(|it| listing.groups.contains_key(it.0) && !self.saved.contains_key(it.0))
+            // Its command is about to drop a part of the state.
+            .filter(|it| !listing.splitting.contains_key(it.0))
         {
             let failures = self.failures.entry(group).or_default();
             let host = holders
@@ -423,7 +467,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         after.groups.extend(before.groups);
         after.splitting.extend(before.splitting);
         after.is_current &= before.is_current;
-        let is_barred = |id: &u64| after.splitting.contains(id) || self.is_unreadable(*id);
+        let is_barred = |id: &u64| after.splitting.contains_key(id) || self.is_unreadable(*id);
         cut.retain(|id, _| after.groups.contains_key(id) && !is_barred(id));
         let missing = after.lacking(&cut);
         let is_stuck =

@@ -67,6 +67,8 @@ pub(crate) struct CatalogCopy {
     watchers: Vec<(Watcher, u64)>,
     /// The groups whose records have changed since the engine has last taken this list.
     pub(crate) changed: Vec<GroupId>,
+    /// Whether the orders of splits wait for a backup.
+    pub(crate) delays_splits: bool,
 }
 
 impl CatalogCopy {
@@ -91,6 +93,7 @@ impl CatalogCopy {
             authors: BTreeSet::new(),
             watchers: Vec::new(),
             changed: Vec::new(),
+            delays_splits: false,
         }
     }
 
@@ -253,6 +256,9 @@ impl CatalogCopy {
 
     pub(crate) fn order(&mut self, order: Order, caller: Orderer) {
         match self.view.decide(order) {
+            Ok(Some(Change::Group(.., GroupChange::Split(..)))) if self.delays_splits => {
+                reply(caller, Ok(None))
+            }
             Ok(Some(change)) => self.add(change, None, Some(caller)),
             other => reply(caller, other.map(|_| None)),
         }

@@ -79,6 +79,8 @@ pub(crate) enum Pausing {
     /// The leaders append no further writes. The reply lists no replicas.
     Begin(u64),
     End(u64),
+    /// Whether new splits wait. The reply lists no replicas. An earlier release answers with [`Failure::OldRelease`].
+    Splits(u64, bool),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

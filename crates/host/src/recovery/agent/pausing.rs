@@ -1,4 +1,4 @@
-//! The positions of the groups for a backup, and the pause of all writes while it chooses its cut.
+//! The positions of the groups for a backup, the pause of all writes while it chooses its cut, and that of new splits before.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -9,11 +9,18 @@ use super::Surroundings;
 use crate::group::RunningGroup;
 use crate::log::GroupId;
 use crate::recovery::protocol::{Lead, Pausing, Positions, ReplicaPosition};
-use crate::tuning::MAX_WRITE_PAUSE;
+use crate::tuning::{BACKUP_SPLIT_TICKS, MAX_WRITE_PAUSE, SPLIT_DELAY_TICKS};
 
-/// The pauses by their tickets. Each has the time at which it ends by itself, and the terms of the groups that this host has led since.
+/// The pauses by their tickets.
 #[derive(Default)]
-pub(super) struct Pauses(BTreeMap<u64, (Instant, BTreeMap<GroupId, Term>)>);
+pub(super) struct Pauses {
+    /// Each has the time at which it ends by itself, and the terms of the groups that this host has led since.
+    writes: BTreeMap<u64, (Instant, BTreeMap<GroupId, Term>)>,
+    /// Each has the tick at which it ends by itself.
+    splits: BTreeMap<u64, u64>,
+    /// The last tick at which no backup has delayed the splits.
+    splits_free_at: u64,
+}
 
 fn position(group: &RunningGroup, led: Option<&BTreeMap<GroupId, Term>>) -> ReplicaPosition {
     let node = group.raft.node();
@@ -47,18 +54,25 @@ impl Pauses {
                     .collect();
                 // Backups that follow each other must not add up their pauses.
                 let until = self
-                    .0
+                    .writes
                     .values()
                     .map(|it| it.0)
                     .min()
                     .unwrap_or(groups.instant + MAX_WRITE_PAUSE);
-                self.0.insert(ticket, (until, terms));
+                self.writes.insert(ticket, (until, terms));
                 Vec::new()
             }
             Pausing::End(ticket) => {
-                let replicas = positions(self.0.get(&ticket).map(|it| &it.1));
-                self.0.remove(&ticket);
+                let replicas = positions(self.writes.get(&ticket).map(|it| &it.1));
+                self.writes.remove(&ticket);
                 replicas
+            }
+            Pausing::Splits(ticket, waits) => {
+                match waits {
+                    true => self.splits.insert(ticket, groups.now() + SPLIT_DELAY_TICKS),
+                    false => self.splits.remove(&ticket),
+                };
+                Vec::new()
             }
         };
         let name = |id: NodeId| {
@@ -87,13 +101,19 @@ impl Pauses {
 
     fn enforce(&self, host: &mut Surroundings<'_>) {
         host.compaction
-            .pause_writes(!self.0.is_empty() && !planted!(CutUnpaused));
+            .pause_writes(!self.writes.is_empty() && !planted!(CutUnpaused));
+        // Backups that overlap must not keep the groups from splitting.
+        let is_bearable = host.groups.now() - self.splits_free_at <= BACKUP_SPLIT_TICKS;
+        host.catalog.delays_splits = !self.splits.is_empty() && is_bearable;
     }
 
     pub(super) fn tick(&mut self, host: &mut Surroundings<'_>) {
-        if !self.0.is_empty() {
-            self.0.retain(|_, it| it.0 > host.groups.instant);
-            self.enforce(host);
+        let now = host.groups.now();
+        self.writes.retain(|_, it| it.0 > host.groups.instant);
+        self.splits.retain(|_, until| *until > now);
+        if self.splits.is_empty() {
+            self.splits_free_at = now;
         }
+        self.enforce(host);
     }
 }
