@@ -77,6 +77,31 @@ impl Choice<'_> {
         }
     }
 
+    /// Returns the hosts of a new group, with its leader first. Nothing repairs a group that never starts. So a majority has to be on
+    /// hosts that open its kind, even if the zones suffer.
+    pub(super) fn founders(&self, kind: &str, first: Option<u64>, candidates: &[u64]) -> Vec<u64> {
+        let view = self.view;
+        let is_doubtful = |it| view.is_avoided(it, kind);
+        let cost = |it| (is_doubtful(it), view.replicas(it));
+        let works = |&&it: &&u64| view.is_well(it) && !is_doubtful(it);
+        let working = Vec::from_iter(candidates.iter().filter(works).copied());
+        let mut hosts = Vec::from_iter(first);
+        while hosts.iter().filter(works).count() <= self.policy.replicas / 2
+            && hosts.len() < self.policy.replicas
+        {
+            let Some(next) = self.best(&hosts, &working, cost) else {
+                break;
+            };
+            hosts.push(next);
+        }
+        self.resize(&mut hosts, candidates, cost);
+        if first.is_none() {
+            self.put_leader_first(&mut hosts, None);
+            hosts.sort_by_key(|&it| (!view.is_well(it), is_doubtful(it)));
+        }
+        hosts
+    }
+
     /// Puts the best leader first. The `current` one stays unless another one is clearly better.
     pub(super) fn put_leader_first(&self, hosts: &mut [u64], current: Option<u64>) {
         let all = hosts.to_vec();

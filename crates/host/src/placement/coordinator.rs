@@ -104,11 +104,11 @@ fn new_roster(view: &ClusterView, groups: &Groups, storage: &Storage) -> Option<
 }
 
 impl Coordinator {
-    /// Returns the commands for the first group. The flag says whether all members know the versions of kinds.
+    /// Returns the commands for the first group. The flags say whether all members know the versions of kinds, and failing kinds.
     pub(crate) fn tick(
         &mut self,
         catalog: &mut CatalogCopy,
-        own: (&Reconciler, bool),
+        own: (&Reconciler, [bool; 2]),
         (hosts, starts): (&Liveness, &Starts),
         groups: &Groups,
         storage: &Storage,
@@ -184,7 +184,7 @@ impl Coordinator {
     fn register(
         &self,
         catalog: &mut CatalogCopy,
-        (reconciler, may_report): (&Reconciler, bool),
+        (reconciler, [may_report, may_warn]): (&Reconciler, [bool; 2]),
         zone: &str,
         me: u64,
     ) {
@@ -201,6 +201,7 @@ impl Coordinator {
             kinds,
             is_nearly_full,
             programs: programs.unwrap_or_default(),
+            failing: reconciler.failing_kinds().filter(|_| may_warn).collect(),
         };
         if head.roster.names.contains_key(&me) && head.profiles.get(&me) != Some(&profile) {
             catalog.propose(Author::Profile, vec![Change::Register(me, profile)]);

@@ -145,12 +145,7 @@ impl ClusterView {
             policy: &about.policy,
             salt: crc32fast::hash(about.name.as_bytes()).into(),
         };
-        let mut hosts = Vec::from_iter(first);
-        choice.resize(&mut hosts, &usable, |it| self.replicas(it));
-        if first.is_none() {
-            choice.put_leader_first(&mut hosts, None);
-        }
-        Ok(Some(hosts))
+        Ok(Some(choice.founders(&about.kind, first, &usable)))
     }
 
     fn decide_for(

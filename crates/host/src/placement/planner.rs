@@ -247,7 +247,7 @@ impl Planner {
             let delays_repair = reason == MoveReason::Repair && is_busy;
             (
                 is_new,
-                view.health.avoided.contains(&it),
+                view.is_avoided(it, &record.about.kind),
                 delays_repair,
                 view.replicas(it),
                 is_busy,

@@ -74,6 +74,14 @@ impl ClusterView {
             .is_some_and(|it| !self.has_kind(it, kind))
     }
 
+    /// Returns whether a new replica of a kind may well fail on a host.
+    pub(super) fn is_avoided(&self, host: u64, kind: &str) -> bool {
+        self.health.avoided.contains(&host)
+            || self
+                .profile(host)
+                .is_some_and(|it| it.failing.contains(kind))
+    }
+
     pub(super) fn zone(&self, host: u64) -> &str {
         self.profile(host).map_or("", |it| &it.zone)
     }

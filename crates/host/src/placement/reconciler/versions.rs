@@ -3,13 +3,15 @@
 //! The version of a kind rises in two steps. Each host first reports its program. When it sees that all hosts have this version, and its
 //! replicas have read their data, it reports that it is ready. The catalog raises the version when all hosts are ready. So all of them
 //! have run the new program at one moment, even if a report of a stopped host was outdated.
+//!
+//! A host also reports the version that it holds, because it may lack a kind. No other host then gets ready for a higher one.
 
 use std::collections::BTreeMap;
 
 use super::{Reconciler, Stage};
 use crate::group::Groups;
 use crate::log::GroupId;
-use crate::placement::catalog::Program;
+use crate::placement::catalog::{HELD, Program};
 use crate::placement::copy::CatalogCopy;
 use crate::service::KindVersion;
 use crate::status::notice::Notice;
@@ -28,6 +30,17 @@ pub(super) struct Versions {
     replicas: BTreeMap<String, Replicas>,
     kinds: BTreeMap<String, KindVersion>,
     programs: BTreeMap<String, Program>,
+}
+
+impl Versions {
+    fn hold(&mut self, version: u32) {
+        match version {
+            u32::MAX => self.programs.remove(HELD),
+            _ => self
+                .programs
+                .insert(HELD.to_owned(), Program { version, ready: 1 }),
+        };
+    }
 }
 
 impl Reconciler {
@@ -63,6 +76,11 @@ impl Reconciler {
             settings
                 .limits
                 .is_time_for(self.incarnations.len(), PLAN_TICKS, groups.now());
+        self.versions.hold(groups.held_version);
+        let held = head
+            .holds()
+            .map(|it| it.1)
+            .fold(groups.held_version, u32::min);
         for (name, own) in Vec::from_iter(self.kinds.services()) {
             let stored = head.version_of(&name);
             if own > stored && may_scan {
@@ -77,10 +95,7 @@ impl Reconciler {
                 .unwrap_or_default();
             let others = head.programs_of(&name).filter(|it| it.0 != storage.me());
             let others = Vec::from_iter(others.filter_map(|it| Some(it.1?.version)));
-            let possible = others
-                .iter()
-                .copied()
-                .fold(own.min(groups.held_version), u32::min);
+            let possible = others.iter().copied().fold(own.min(held), u32::min);
             let kind = KindVersion {
                 // Earlier releases have no versions of kinds, and a recovery can lose them.
                 allowed: if stored > 1 {
@@ -97,7 +112,9 @@ impl Reconciler {
                 self.due.extend(of_kind.map(|it| *it.0));
             }
             let has_read = replicas.have_read || planted!(ServiceUnreadLog);
-            let ready = if has_read && possible > stored {
+            // A member that has not reported yet may hold the version.
+            let have_reported = head.programs_of(&name).all(|it| it.1.is_some());
+            let ready = if has_read && have_reported && possible > stored {
                 possible
             } else {
                 1
@@ -142,8 +159,13 @@ impl Reconciler {
                     Some(Vec::from_iter(hosts.map(|it| catalog.view.name(it.0))))
                         .filter(|it| !it.is_empty())
                 };
-                let members = (own.version > current)
-                    .then(|| lagging(|it| it.version).or_else(|| lagging(|it| it.ready)))??;
+                let holders = head.holds().filter(|it| it.1 <= current);
+                let holders = Vec::from_iter(holders.map(|it| catalog.view.name(it.0)));
+                let members = (own.version > current).then(|| {
+                    lagging(|it| it.version)
+                        .or(Some(holders).filter(|it| !it.is_empty()))
+                        .or_else(|| lagging(|it| it.ready))
+                })??;
                 let of_kind = Some(name.clone());
                 Some(Notice::VersionWaits { of_kind, members })
             })
