@@ -3,6 +3,7 @@
 //! One thread at a time runs the engine and all connections, so a message does not pass through another thread. `workers` runs the jobs,
 //! `network` serves the connections, and `tls` encrypts them.
 
+pub(crate) mod build;
 mod driver;
 pub(crate) mod mailbox;
 mod network;

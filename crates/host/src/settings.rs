@@ -140,8 +140,8 @@ pub struct Settings {
     pub(crate) key_limits: (Duration, u64),
     /// No version of a service rises above this one.
     pub(crate) held_version: u32,
-    /// A number that differs between builds of the program, even with the same version.
-    pub(crate) build: u64,
+    /// Returns a number that differs between builds of the program, even with the same version. It can block.
+    pub(crate) build: fn() -> u64,
     /// The clock for the stamps of services.
     pub clock: WallClock,
     /// The features that the host announces and uses.
@@ -186,7 +186,7 @@ impl Settings {
             max_clock_offset: Duration::from_secs(1),
             key_limits: (Self::KEY_TIME, 64 << 20),
             held_version: u32::MAX,
-            build: 0,
+            build: || 0,
             clock: WallClock(Arc::new(|_| 0)),
             features: Features::ALL,
             limits: Limits::default(),

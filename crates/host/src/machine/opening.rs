@@ -86,7 +86,7 @@ pub(crate) struct Opening {
     pub(crate) is_disk_full: bool,
     pub(crate) divergence: Option<Divergence>,
     /// See [`Settings::build`](crate::settings::Settings::build).
-    pub(crate) build: u64,
+    pub(crate) build: fn() -> u64,
 }
 
 impl Opening {
@@ -103,7 +103,8 @@ impl Opening {
             log: self.log.clone(),
             snapshots: Arc::clone(&self.snapshots),
             losses: Arc::clone(&rules.losses),
-            program: rules.program ^ self.build,
+            program: rules.program,
+            build: self.build,
         }
     }
 
