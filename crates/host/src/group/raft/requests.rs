@@ -315,8 +315,13 @@ impl<F: Files> Group<F> {
             }
             return;
         }
+        // A new replica would get the results with its first snapshot, from a leader whose results no majority may have confirmed.
+        let is_blank = self.node.last_log().index.0 == 0;
         let mut commands = Vec::new();
         self.writes.send(|_, command| {
+            if is_blank && is_write(command) {
+                return false;
+            }
             let has_room = *room > 0;
             *room = room.saturating_sub(command.len() as u64);
             commands.extend(has_room.then(|| command.clone()));
