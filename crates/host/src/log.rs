@@ -246,6 +246,22 @@ impl<F> Shared<F> {
         known.map(|(&id, _)| id).collect()
     }
 
+    /// Drops the indexes that have neither data nor a reader, such as those of removed groups.
+    fn drop_unused(&self) {
+        let is_unused =
+            |it: &Arc<RwLock<GroupIndex>>| Arc::strong_count(it) == 1 && it.read().is_empty();
+        let groups = self.groups.read();
+        let unused = Vec::from_iter(groups.iter().filter(|it| is_unused(it.1)).map(|it| *it.0));
+        drop(groups);
+        for id in unused {
+            // No reader can appear while this lock is held.
+            let mut groups = self.groups.write();
+            if groups.get(&id).is_some_and(is_unused) {
+                groups.remove(&id);
+            }
+        }
+    }
+
     /// Updates the index in memory with the changes of a batch, which is durable at `place`. Returns `None` if the bytes are not
     /// a valid batch.
     fn apply(&self, batch: &[u8], place: Place) -> Option<()> {

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use litemap::LiteMap;
 
-pub(crate) use self::id_map::{Id, IdMap};
+pub(crate) use self::id_map::{Id, IdMap, IdSet};
 
 /// Up to this number of elements, a collection has no unused room.
 const FEW: usize = 4;

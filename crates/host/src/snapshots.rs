@@ -7,6 +7,7 @@
 //! name only when it is complete and durable.
 
 mod aside;
+mod reserve;
 mod traffic;
 
 use std::collections::BTreeSet;
@@ -113,6 +114,7 @@ impl<F: Files> Snapshots<F> {
             snapshots: self.clone(),
             name: Some(name),
             size_bytes: 0,
+            has_reserve: false,
         })
     }
 
@@ -317,6 +319,7 @@ pub(crate) struct Partial<F: Files> {
     /// `None` when the file has its final name.
     name: Option<String>,
     size_bytes: u64,
+    has_reserve: bool,
 }
 
 impl<F: Files> Partial<F> {
@@ -332,15 +335,13 @@ impl<F: Files> Partial<F> {
         self.file.read_at(buffer, offset)
     }
 
-    /// Appends bytes to the file. If the disk is full, removes the spare file to make room. After an error, drop the file.
+    /// Appends bytes to the file. If the disk is full, uses the space that is kept for it. After an error, drop the file.
     pub(crate) fn append(&mut self, piece: &[u8]) -> io::Result<()> {
-        let write = || self.file.write_at(piece, self.size_bytes);
-        match write() {
-            Err(error) if is_disk_full(&error) && self.snapshots.files.remove(SPARE).is_ok() => {
-                write()
+        while let Err(error) = self.file.write_at(piece, self.size_bytes) {
+            if !is_disk_full(&error) || !self.make_room() {
+                return Err(error);
             }
-            written => written,
-        }?;
+        }
         let needs_sync = piece.len() as u64 >= self.bytes_until_sync();
         self.size_bytes += piece.len() as u64;
         match needs_sync {

@@ -9,6 +9,9 @@
 //! All changes of one round of the engine form one batch. The log is compacted above its limit, and users' writes wait from one
 //! and a half times the limit on. The rest, up to twice the limit, is for votes, for the last accepted command, and for the
 //! entries that cleaning copies. With large states, the limit can grow, and compaction begins at three quarters of it.
+//!
+//! The batches are written in their order. So users' writes must never use up the reserve of a full disk: the deletion of a group would
+//! wait behind them forever. Only few of them wait for a disk that can fill soon, and a full disk takes them only while much is left.
 
 mod fetches;
 pub(crate) mod group;
@@ -125,6 +128,8 @@ pub(crate) struct Storage {
     /// The size of all batches of earlier rounds.
     appended_bytes: u64,
     state: LogState,
+    /// The space for further files, if the disk can fill soon.
+    scarce_bytes: Option<u64>,
     /// A higher limit because of large snapshots, and whether cleaning begins before the limit.
     grown_bytes: u64,
     cleans_early: bool,
@@ -179,6 +184,7 @@ impl Storage {
             log: log.group(FIRST_GROUP),
             snapshots: Arc::new(snapshots.clone()),
             state: LogState::of(&log),
+            scarce_bytes: None,
             writer: Arc::new(Writer::new(log, snapshots)),
             // The last run may have had a higher limit.
             grown_bytes: u64::from(settings.may_log_grow) * (size_bytes / 10 * 9),
@@ -333,9 +339,33 @@ impl Storage {
         match self.is_catalog(id) {
             // Its group counts what it has used of this.
             true if self.is_disk_full() => self.catalog_reserve_bytes(),
+            // Such a log cannot shrink before a deletion, and the disk limits its growth.
+            true if self.lacks_space() => self.catalog_reserve_bytes(),
             true => self.room_with(2 * self.catalog_reserve_bytes()),
-            false => self.room(),
+            false => self.room().min(self.backlog_room()),
         }
+    }
+
+    /// Returns the number of further bytes of users' writes that may wait for the disk. The last message can exceed it.
+    pub(crate) fn backlog_room(&self) -> u64 {
+        match self.scarce_bytes {
+            Some(_) => (self.state.reserve_bytes / 4).saturating_sub(self.waiting_bytes()),
+            None => u64::MAX,
+        }
+    }
+
+    /// Returns whether writes of a group would take the part of a used reserve that votes, cleaning and the catalog need.
+    pub(crate) fn exhausts_reserve(&self, id: GroupId, bytes: u64) -> bool {
+        let needed = || self.waiting_bytes() + bytes + self.state.reserve_bytes / 8 * 3;
+        self.is_disk_full() && needed() > self.state.left_bytes && !self.is_catalog(id)
+    }
+
+    pub(crate) const fn scarce_bytes(&self) -> Option<u64> {
+        self.scarce_bytes
+    }
+
+    fn waiting_bytes(&self) -> u64 {
+        self.unwritten_bytes + self.batch.size_bytes() as u64 + self.accepted_bytes
     }
 
     /// Without placement, a group of the user can have the id of the catalog.
@@ -347,11 +377,10 @@ impl Storage {
         if !self.is_limited {
             return u64::MAX;
         }
-        let waiting = self.unwritten_bytes + self.batch.size_bytes() as u64 + self.accepted_bytes;
         let limit = (self.max_bytes() / 2).saturating_mul(3);
         let free = (limit.saturating_add(extra_bytes)).saturating_sub(self.state.size_bytes);
         // Entries can take up to twice their size, because each new file begins with the values of all groups.
-        (free / 2).saturating_sub(waiting)
+        (free / 2).saturating_sub(self.waiting_bytes())
     }
 
     /// Returns whether writes would not have to wait soon, even if the log had `bytes` more.
@@ -427,6 +456,11 @@ impl Storage {
         }
     }
 
+    /// Measures the free space again soon, which each cleaning does.
+    pub(crate) const fn review_space(&mut self) {
+        self.is_untidy |= self.scarce_bytes.is_some();
+    }
+
     pub(crate) fn has_file(&self, id: FileId) -> bool {
         self.log.has_file(id)
     }
@@ -480,14 +514,20 @@ impl Storage {
                 failure,
                 kept,
                 rest,
+                scarce_bytes,
             } => {
+                self.scarce_bytes = scarce_bytes;
                 self.is_cleaning = rest.is_some();
                 self.jobs.extend(rest.map(LogJob::Copy));
                 self.cleaned(failure, !kept.is_empty());
                 Consequence::Cleaned(blocking, kept)
             }
-            LogOutcome::Checked { files, probe } => {
-                self.is_checking = false;
+            LogOutcome::Checked {
+                files,
+                probe,
+                scarce_bytes,
+            } => {
+                (self.is_checking, self.scarce_bytes) = (false, scarce_bytes);
                 // The log notices a full disk from its reserve.
                 self.probe_failure = probe.err().filter(|it| !it.is_disk_full());
                 if self.probe_failure.is_some() {

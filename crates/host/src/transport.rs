@@ -562,6 +562,11 @@ impl Transport {
         self.receiving.groups()
     }
 
+    /// Sets the space for snapshots, if the disk has little.
+    pub(crate) const fn set_scarce_bytes(&mut self, bytes: Option<u64>) {
+        self.receiving.scarce_bytes = bytes;
+    }
+
     pub(crate) fn transfers(&self) -> impl Iterator<Item = SnapshotTransfer> {
         self.sending.describe().chain(self.receiving.describe())
     }

@@ -165,6 +165,7 @@ impl Compaction {
             self.check_snapshots(groups, storage);
             self.release_snapshots(groups, transport);
         }
+        transport.set_scarce_bytes(storage.scarce_bytes());
         self.room.tick(groups);
         self.tick_saves(groups.now(), storage);
         self.tick_large(groups, storage, transport);

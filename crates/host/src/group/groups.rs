@@ -5,7 +5,7 @@
 //! * `messages` passes frames to a group, and collects its output. `applying` exchanges tasks and results with its state machine.
 //! * `timetable` knows which groups need ticks, and `ticks` passes these on. `sleep` wakes groups after failures, and `turns` limits
 //!   how many wake at once.
-//! * `fetching` reads entries from the disk for the Raft nodes.
+//! * `fetching` reads entries from the disk for the Raft nodes. `repeats` limits those for sick followers.
 //! * `consistency` stamps the time, fires timers, and compares the replicas.
 //! * `status` publishes the status of a group. `warming` prepares the cache of the processor.
 
@@ -13,6 +13,7 @@ mod applying;
 mod consistency;
 mod fetching;
 mod messages;
+mod repeats;
 mod sleep;
 mod status;
 mod ticks;
@@ -30,6 +31,7 @@ use almadia::{AppendEntries, Entries, EntriesRequest, LogId, NodeId, StorageErro
 use self::applying::Collected;
 use self::consistency::held_version;
 use self::fetching::Fetching;
+use self::repeats::Repeats;
 use self::timetable::Timetable;
 use super::raft::Group;
 use super::running::{Activity, Line, RunningGroup};
@@ -80,6 +82,7 @@ pub(crate) struct Groups {
     busy: (GroupId, u64),
     collected: Collected,
     fetching: Fetching,
+    repeats: Repeats,
     wanted: Wanted,
     /// How often `wanted` has changed.
     member_changes: u64,
@@ -120,6 +123,7 @@ impl Groups {
             further_leaders: None,
             collected: Collected::default(),
             fetching: Fetching::default(),
+            repeats: Repeats::default(),
             wanted: Wanted::default(),
             member_changes: 0,
             is_leaving: false,

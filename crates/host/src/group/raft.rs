@@ -50,8 +50,8 @@ pub struct Group<F: Files = Directory> {
     /// Whether the Raft node gets fewer ticks while the group is idle.
     rests: bool,
     /// Whether the disk of the leader is full. Such a leader accepts no new commands, and replicates only entries that are
-    /// already in its log. This node stores these entries even if its own disk is full too. For this, it uses its reserved disk
-    /// space.
+    /// already in its log. This node stores these entries even if its own disk is full too. For this, it uses a part of its
+    /// reserved disk space.
     is_leader_full: bool,
     /// Whether this replica cannot work, for example because its state machine fails.
     is_unfit: bool,
@@ -577,9 +577,13 @@ pub(crate) fn write_bytes(message: &Message) -> u64 {
     let Body::AppendEntries(append) = &message.body else {
         return 0;
     };
-    let bytes = |entry: &Entry| match &entry.payload {
+    append.entries.iter().map(write_size).sum()
+}
+
+/// Returns the size of the user's write in an entry in bytes, or 0 for another entry.
+pub(super) fn write_size(entry: &Entry) -> u64 {
+    match &entry.payload {
         Payload::Data(data) if is_write(data) => data.len() as u64,
         Payload::Data(_) | Payload::Change(_) => 0,
-    };
-    append.entries.iter().map(bytes).sum()
+    }
 }

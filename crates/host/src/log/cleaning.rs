@@ -90,6 +90,7 @@ impl<F: Files> Log<F> {
             Some(draft) => self.keep(draft)?,
             None => self.tidy_kept()?,
         }
+        self.shared.drop_unused();
         let blocking = self.remove_oldest(max_bytes, cleaning)?;
         if cleaning.copies_damaged && !cleaning.is_interrupted() && self.size_bytes() <= max_bytes {
             cleaning.draft = self.draft_again(&cleaning.damaged);

@@ -68,6 +68,11 @@ impl<F: Files> GroupLog<F> {
         Some(Self { id, shared, index })
     }
 
+    /// Returns the number of groups for which the log keeps an index in memory.
+    pub(crate) fn indexed_groups(&self) -> usize {
+        self.shared.groups.read().len()
+    }
+
     /// Returns whether the log still uses a file.
     pub(crate) fn has_file(&self, id: FileId) -> bool {
         self.shared.segments.read().contains_key(&id.0)

@@ -11,6 +11,9 @@ use crate::files::{File, Files};
 /// The name of the reserve file.
 const RESERVE: &str = "reserve";
 
+/// A log on a full disk takes free space until it has this number of bytes left, or a quarter of the reserve.
+const REFILL_BYTES: u64 = 1 << 20;
+
 impl<F: Files> Log<F> {
     /// Returns whether the log considers the disk full. This is the case while there is no reserve file. Either the log has
     /// used this file, or there was too little space to create it.
@@ -40,6 +43,26 @@ impl<F: Files> Log<F> {
         } else {
             // An incomplete reserve may have taken the last space. If the file was never created, removing it fails.
             drop(self.files.remove(RESERVE));
+        }
+    }
+
+    /// Returns the number of bytes that the log can write without further disk space, and without a reserve file.
+    pub(crate) fn left_bytes(&self) -> u64 {
+        let open = self.open.as_ref();
+        open.map_or(0, |it| it.allocated.saturating_sub(it.end))
+    }
+
+    /// Extends a reserve that is nearly used up. Otherwise snapshots would get all the space that cleaning has freed with its help.
+    pub(crate) fn refill(&mut self) {
+        let wanted = REFILL_BYTES.min(self.reserve_bytes() / 4);
+        let lacking = wanted.saturating_sub(self.left_bytes());
+        let is_due = lacking > 0 && self.is_disk_full();
+        if let Some(open) = self.open.as_mut().filter(|_| is_due) {
+            let (zeros, start) = (vec![0; lacking as usize], open.allocated.max(open.end));
+            if open.file.write_at(&zeros, start).is_ok() {
+                open.allocated = start + lacking;
+                self.sizes.insert(open.header.number, open.allocated);
+            }
         }
     }
 

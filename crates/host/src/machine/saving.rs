@@ -15,6 +15,7 @@ use super::streaming::{Pace, ToFile};
 use super::{Flaw, Inspection};
 use crate::files::AnyFiles;
 use crate::log::GroupId;
+use crate::membership::CATALOG;
 use crate::snapshots::{PIECE_BYTES, Partial, Snapshots, WithChecksum, Writing};
 
 const FIRST_PIECE_BYTES: u64 = 16 << 10;
@@ -93,7 +94,7 @@ impl Saving {
         let is_over = || check_running().is_err() || (pace.now)() - start >= pace.tick;
         let (mut file, writing) = match self.file.take() {
             Some(file) => file,
-            None => (snapshots.begin()?, snapshots.writing()),
+            None => (snapshots.begin_with(group == CATALOG)?, snapshots.writing()),
         };
         let (end, mut piece) = (file.size_bytes() + file.bytes_until_sync(), Vec::new());
         let mut has_ended = false;

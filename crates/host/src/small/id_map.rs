@@ -31,6 +31,22 @@ fn place(id: impl Id) -> (u64, u64) {
     (id.number() / 64, 1 << (id.number() % 64))
 }
 
+/// A set that needs a few bits for each of many consecutive ids.
+#[derive(Default)]
+pub(crate) struct IdSet(FxHashMap<u64, u64>);
+
+impl IdSet {
+    pub(crate) fn insert(&mut self, id: impl Id) {
+        let (page, bit) = place(id);
+        *self.0.entry(page).or_default() |= bit;
+    }
+
+    pub(crate) fn contains(&self, id: impl Id) -> bool {
+        let (page, bit) = place(id);
+        self.0.get(&page).is_some_and(|it| it & bit != 0)
+    }
+}
+
 impl<K, V> Page<K, V> {
     const EMPTY: Self = Self {
         bits: 0,

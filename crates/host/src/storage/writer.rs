@@ -6,9 +6,12 @@ use std::collections::VecDeque;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use super::host::read_acted;
 use crate::files::AnyFiles;
 use crate::log::{Batch, Cleaning, Log, LogError, Need};
+use crate::membership::CATALOG;
 use crate::snapshots::Snapshots;
+use crate::tuning::TIGHT_BYTES;
 
 /// A write takes the next waiting batch only while it is smaller than this, in bytes.
 const MAX_WRITE_BYTES: u64 = 16 << 20;
@@ -46,10 +49,12 @@ pub(crate) enum LogOutcome {
         kept: Vec<Need>,
         /// The cleaning, if it continues after a copy.
         rest: Option<Box<Cleaning<AnyFiles>>>,
+        scarce_bytes: Option<u64>,
     },
     Checked {
         files: Result<(), LogError>,
         probe: Result<(), LogError>,
+        scarce_bytes: Option<u64>,
     },
 }
 
@@ -58,6 +63,8 @@ pub(crate) struct LogState {
     pub(crate) size_bytes: u64,
     pub(crate) max_bytes: u64,
     pub(crate) reserve_bytes: u64,
+    /// See [`Log::left_bytes`].
+    pub(crate) left_bytes: u64,
     pub(crate) is_disk_full: bool,
 }
 
@@ -67,6 +74,7 @@ impl LogState {
             size_bytes: log.size_bytes(),
             max_bytes: log.least_max_bytes(),
             reserve_bytes: log.reserve_bytes(),
+            left_bytes: log.left_bytes(),
             is_disk_full: log.is_disk_full(),
         }
     }
@@ -117,7 +125,11 @@ impl Writer {
                 let probe = log.probe();
                 log.review_reuse();
                 let files = log.check_files();
-                Some(LogOutcome::Checked { files, probe })
+                Some(LogOutcome::Checked {
+                    files,
+                    probe,
+                    scarce_bytes: self.review_space(log),
+                })
             }),
             LogJob::Close => self.with_log(|log| {
                 while let Some(LogOutcome::Written(_)) = self.write(log) {}
@@ -173,6 +185,16 @@ impl Writer {
         Some(LogOutcome::WriteFailed(error))
     }
 
+    /// Returns the free space, if the disk can fill soon. The catalog then needs space for a snapshot, or it could miss the deletions.
+    fn review_space(&self, log: &Log<AnyFiles>) -> Option<u64> {
+        let (free, _) = self.snapshots.space_bytes()?;
+        (free.saturating_sub(TIGHT_BYTES) / 2 < log.max_bytes()).then_some(())?;
+        if !log.is_disk_full() && read_acted(&log.group(CATALOG)).is_some() {
+            self.snapshots.reserve(log.reserve_bytes() / 4);
+        }
+        Some(free + self.snapshots.spare_bytes())
+    }
+
     fn clean(&self, log: &mut Log<AnyFiles>, mut cleaning: Box<Cleaning<AnyFiles>>) -> LogOutcome {
         log.grown_bytes = cleaning.grown_bytes;
         log.plan_reuse();
@@ -192,7 +214,9 @@ impl Writer {
         if !self.snapshots.is_writing() {
             log.reserve();
         }
+        log.refill();
         LogOutcome::Cleaned {
+            scarce_bytes: self.review_space(log),
             blocking,
             failure,
             kept: log.kept_needs(),

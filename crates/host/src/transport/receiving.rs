@@ -3,7 +3,7 @@
 //! Jobs write the arriving bytes into a file. The Raft node gets the `InstallSnapshot` message only when this file is complete,
 //! checked and durable. The file of an interrupted transfer stays for a while, so that the next attempt can continue it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame, snapshot_id};
 use super::{Done, Job, job};
-use crate::files::AnyFiles;
+use crate::files::{AnyFiles, is_disk_full};
 use crate::log::GroupId;
-use crate::membership::Features;
+use crate::membership::{CATALOG, Features};
 use crate::snapshots::{Partial, Snapshots, damaged};
 use crate::status::SnapshotTransfer;
 use crate::tuning::{CONFIRM_INTERVAL, KEEP_PARTIAL_TIME, TRANSFER_PROGRESS_TIMEOUT};
@@ -73,7 +73,8 @@ impl Download {
         content: &[u8],
         checksum: Option<u32>,
     ) -> io::Result<Option<Self>> {
-        let mut file = self.file.take().map_or_else(|| snapshots.begin(), Ok)?;
+        let begin = || snapshots.begin_with(self.name.group == CATALOG);
+        let mut file = self.file.take().map_or_else(begin, Ok)?;
         file.append(content)?;
         self.hasher.update(content);
         self.received += content.len() as u64;
@@ -115,6 +116,9 @@ pub(super) struct Receiving {
     transfers: BTreeMap<Link, Transfer>,
     /// The interrupted transfers, and the time until which they are kept.
     interrupted: BTreeMap<GroupId, (Download, Duration)>,
+    /// The groups whose last transfers have filled the disk. Their next ones begin only if they fit into `scarce_bytes`.
+    too_large: BTreeSet<GroupId>,
+    pub(super) scarce_bytes: Option<u64>,
     pub(super) jobs: Vec<Job>,
     pub(super) outcomes: Vec<Outcome>,
 }
@@ -131,6 +135,8 @@ impl Receiving {
             max_transfers,
             transfers: BTreeMap::new(),
             interrupted: BTreeMap::new(),
+            too_large: BTreeSet::new(),
+            scarce_bytes: None,
             jobs: Vec::new(),
             outcomes: Vec::new(),
         }
@@ -187,6 +193,11 @@ impl Receiving {
             };
             if !accepts(&announcement) {
                 return connections.close(link);
+            }
+            let lacks_space = self.scarce_bytes.is_some_and(|it| it < name.size);
+            if self.too_large.remove(&name.group) && lacks_space {
+                let result = Err(io::ErrorKind::StorageFull.into());
+                return self.was_written(Appended { link, result }, connections);
             }
             self.begin(link, name, connections);
         }
@@ -276,6 +287,10 @@ impl Receiving {
         connections.close(link);
         let from = transfer.from;
         if let Some((group, message)) = self.transfers.remove(&link).and_then(|it| it.message) {
+            // The catalog can have a reserve.
+            if result.as_ref().is_err_and(is_disk_full) && group != CATALOG {
+                self.too_large.insert(group);
+            }
             self.outcomes.push((group, from, result.map(|()| message)));
         }
     }
@@ -317,6 +332,7 @@ impl Receiving {
                 connections.send(link, Bytes::from_static(&[0]));
             }
         }
+        self.too_large.retain(|&it| is_open(it));
         let kept = self.interrupted.iter();
         let old = kept.filter(|&(&group, it)| now > it.1 || !is_open(group));
         for group in old.map(|(&group, _)| group).collect::<Vec<_>>() {

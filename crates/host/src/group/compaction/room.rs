@@ -48,6 +48,7 @@ impl Room {
     pub(super) fn tick(&mut self, groups: &mut Groups) {
         self.waits
             .take_if(|it| groups.now() - it.1 > ELECTION_TICKS / 2);
+        self.probes.retain(|&id| groups.contains(id));
         self.queued.retain(|&id| {
             groups.get_mut(id).is_some_and(|group| {
                 group.is_queued &= group.is_leader() && group.raft.has_writes();
@@ -83,8 +84,9 @@ impl Compaction {
         }
         let needed =
             || storage.used_bytes() + self.charged_bytes(id) + groups.len() as u64 * GROUP_BYTES;
-        let may_probe =
-            self.room.probes.contains(&id) && needed() < storage.max_bytes().saturating_mul(15) / 8;
+        let may_probe = self.room.probes.contains(&id)
+            && storage.backlog_room() > 0
+            && needed() < storage.max_bytes().saturating_mul(15) / 8;
         self.paced_room_of(id, groups, storage)
             .max(may_probe.into())
     }
@@ -112,6 +114,8 @@ impl Compaction {
                 .touch(id)
                 .into_iter()
                 .for_each(RunningGroup::note_refusal);
+        } else if storage.exhausts_reserve(id, bytes) {
+            return false;
         } else {
             storage.accept(bytes);
             groups

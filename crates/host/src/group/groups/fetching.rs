@@ -22,18 +22,26 @@ pub(super) struct Fetching {
 }
 
 impl Fetching {
-    /// Takes the requests of a group whose output was just collected.
+    /// Takes the requests of a group whose output was just collected. The Raft node later repeats those that are skipped.
     pub(super) fn collect(
         &mut self,
         group: &RunningGroup,
+        skips: impl Fn(&EntriesRequest) -> bool,
         storage: &mut Storage,
         jobs: &mut Jobs<GroupDone>,
     ) {
+        let mut skipped = Vec::new();
         let add = |request| {
+            if skips(&request) {
+                return skipped.push(request);
+            }
             let log = storage.log(group.id());
             self.waiting.push((group.key(), log, request));
         };
         group.raft.node().storage().take_fetches(group.applied, add);
+        skipped
+            .into_iter()
+            .for_each(|it| group.raft.fetch_failed(it));
         self.start(storage, jobs);
     }
 

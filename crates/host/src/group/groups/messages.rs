@@ -10,6 +10,7 @@ use super::{Groups, current};
 use crate::group::running::{Activity, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, Liveness, ReplicaKey};
+use crate::settings::Settings;
 use crate::storage::{Storage, Written};
 use crate::transport::{Frame, SendError, Sign, Transferred, Transport, in_parts};
 
@@ -46,6 +47,20 @@ fn send(
         }
     }
     snapshots
+}
+
+/// Sends commands to their leaders.
+fn forward(
+    id: GroupId,
+    all: Vec<(NodeId, Vec<Bytes>)>,
+    settings: &Settings,
+    transport: &mut Transport,
+) {
+    for (leader, commands) in all {
+        for part in in_parts(commands, settings.max_message_bytes(), Bytes::len) {
+            transport.send(leader, Frame::Commands(id, part));
+        }
+    }
 }
 
 impl Groups {
@@ -96,7 +111,8 @@ impl Groups {
     }
 
     /// A replica that cannot store a snapshot makes no progress, like one without room for entries.
-    pub(crate) fn snapshot_refused(&mut self, id: GroupId) {
+    pub(crate) fn snapshot_refused(&mut self, id: GroupId, storage: &mut Storage) {
+        storage.review_space();
         if let Some(group) = self.touch(id) {
             group.note_refusal();
         }
@@ -148,7 +164,7 @@ impl Groups {
             .filter(|_| id == CATALOG && group.is_leader());
         room = room.min(reserved.unwrap_or(room));
         let before = storage.batch.size_bytes();
-        let work = match group.raft.work_within(&mut storage.batch, &mut room) {
+        let mut work = match group.raft.work_within(&mut storage.batch, &mut room) {
             Ok(work) => work,
             Err(error) => return self.check(id, Err(error)),
         };
@@ -163,18 +179,16 @@ impl Groups {
         let has_new_role = mem::replace(&mut group.collected_as, role) != role;
         group.answer_reads(&work.reads);
         self.collected.hand_out(group, work.tasks, &mut self.jobs);
-        self.fetching.collect(group, storage, &mut self.jobs);
+        (work.messages).retain_mut(|it| self.repeats.admit(group, it, hosts));
+        let skips = |it: &_| self.repeats.skips(group, it, hosts);
+        self.fetching.collect(group, skips, storage, &mut self.jobs);
         if let Some(number) = work.written {
             storage.report(Written::Ready(group.key(), number));
         }
         self.timetable
             .review(group, hosts, self.settings.limits.turns);
         let snapshots = send((id, group), work.messages, transport);
-        for (leader, commands) in work.forwarded {
-            for part in in_parts(commands, self.settings.max_message_bytes(), Bytes::len) {
-                transport.send(leader, Frame::Commands(id, part));
-            }
-        }
+        forward(id, work.forwarded, &self.settings, transport);
         if group.is_done() {
             self.rest_at_once(id, hosts);
         }

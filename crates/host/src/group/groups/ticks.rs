@@ -128,6 +128,7 @@ impl Groups {
         transport: &Transport,
     ) -> Vec<GroupId> {
         self.now += 1;
+        self.repeats.tick(self.now);
         self.timetable.opened /= 2;
         self.timetable.served /= 2;
         let own = self.first().filter(|it| it.is_member());

@@ -3,7 +3,7 @@
 //! An attempt asks the first group for the first voters, unless the log has them, and then restores the state in a job.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,6 +25,7 @@ use crate::machine::{
 };
 use crate::membership::{FIRST_GROUP, Members, Plan, ReplicaKey};
 use crate::settings::Divergence;
+use crate::small::IdSet;
 use crate::status::State;
 use crate::status::published::GroupStatus;
 use crate::storage::{Random, Storage, Written, has_state, read_first_voters, write_first_voters};
@@ -75,9 +76,9 @@ pub(super) struct Attempts {
     has_begun: bool,
     /// The number of refused openings whose state machines jobs are dropping, and the callers of `close` that wait for this.
     refusing: BTreeMap<GroupId, (usize, Vec<Waiter>)>,
-    /// The number of the start of this process, and the groups that were open in it.
+    /// The number of the start of this process, and the groups that were open in it. A recovery can bring a deleted one back.
     start: u32,
-    used: BTreeSet<GroupId>,
+    used: IdSet,
     /// The members with which the last group was opened. Most groups have the same ones.
     first_members: Arc<Members>,
     group_file: Arc<GroupFile>,
@@ -94,7 +95,7 @@ impl Attempts {
             has_begun: false,
             refusing: BTreeMap::new(),
             start: storage.about.starts,
-            used: BTreeSet::new(),
+            used: IdSet::default(),
             first_members: Arc::default(),
             group_file: Arc::new(GroupFile::new(storage.snapshots.files().clone())),
         }
@@ -394,7 +395,7 @@ impl LifeCycle {
             voters: Bytes::new(),
         };
         self.attempts.all.insert(id, attempt);
-        if !self.attempts.used.contains(&id) || planted!(NumbersReused) {
+        if !self.attempts.used.contains(id) || planted!(NumbersReused) {
             return self.find_voters(id, self.attempts.start, groups, storage);
         }
         // The new run counts its writes and reads from zero. Without a new start, they would get the results of the old ones.

@@ -110,7 +110,7 @@ impl<F: Files> Group<F> {
         }
     }
 
-    pub(super) fn can_lead(&self, replica: NodeId) -> bool {
+    pub(crate) fn can_lead(&self, replica: NodeId) -> bool {
         !self.unfit_until.contains_key(&replica)
     }
 

@@ -1,0 +1,45 @@
+//! The files that only keep disk space for later snapshots. Does not decide which snapshot may use the reserve.
+
+use std::io;
+
+use super::{Partial, SPARE, Snapshots};
+use crate::log::{File, Files};
+
+/// Unlike the spare file, this one is removed only for a snapshot that helps to free the disk.
+const RESERVE: &str = "catalog-reserve";
+
+impl<F: Files> Snapshots<F> {
+    fn size_of(&self, name: &str) -> u64 {
+        let file = self.files.open(name);
+        file.and_then(|it| it.size_bytes()).unwrap_or(0)
+    }
+
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.size_of(SPARE)
+    }
+
+    /// Creates the reserve, if it is missing and the disk has the space.
+    pub(crate) fn reserve(&self, bytes: u64) {
+        let create = || self.files.create(RESERVE)?.allocate(bytes);
+        if self.size_of(RESERVE) < bytes && create().is_err() {
+            // An incomplete file may have taken the last space.
+            drop(self.files.remove(RESERVE));
+        }
+    }
+
+    /// Like [`begin`](Self::begin), for a snapshot that may be allowed to use the reserve.
+    pub(crate) fn begin_with(&self, has_reserve: bool) -> io::Result<Partial<F>> {
+        let mut partial = self.begin()?;
+        partial.has_reserve = has_reserve;
+        Ok(partial)
+    }
+}
+
+impl<F: Files> Partial<F> {
+    /// Removes a file that keeps space for this snapshot. Returns false if there is none.
+    pub(super) fn make_room(&mut self) -> bool {
+        let files = &self.snapshots.files;
+        files.remove(SPARE).is_ok()
+            || std::mem::take(&mut self.has_reserve) && files.remove(RESERVE).is_ok()
+    }
+}
