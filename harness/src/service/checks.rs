@@ -99,7 +99,10 @@ pub(crate) enum Record {
     OtherGroup(String),
     Closed(usize, u64),
     Deleted(Result<(), WriteError>),
-    Changed(Result<(), WriteError>),
+    /// The flag says whether a recovery may have taken back the removal in this change.
+    Changed(Result<(), WriteError>, bool),
+    /// A host has started, and its last process has had no kinds.
+    RanWithoutKinds(usize),
     AddedGhost(Result<(), WriteError>),
     /// The removal of a member has returned.
     Drained(usize),
@@ -194,7 +197,8 @@ impl Checks {
             Record::OtherGroup(name) => panic!("the name {name} leads to another group"),
             Record::Closed(at, group) => hosts::check_closed(view, at, group),
             Record::Deleted(result) => calls::check_deletion(result),
-            Record::Changed(result) => calls::check_change(view, result),
+            Record::Changed(result, is_undone) => calls::check_change(view, result, is_undone),
+            Record::RanWithoutKinds(at) => replicas.note_silent_removals(view, at),
             Record::AddedGhost(result) => {
                 assert_ne!(result, Ok(()), "a host that never ran was added");
                 totals.cancelled += u64::from(result == Err(WriteError::Cancelled));

@@ -38,6 +38,8 @@ pub(crate) struct Facts {
     pub(crate) restores: u64,
     /// For services: the way to compare their data, and whether their programs have different versions.
     pub(crate) comparison: Option<(IsSame, bool)>,
+    /// The results that the old program of an upgrade has encoded.
+    pub(crate) old_results: BTreeSet<Bytes>,
     /// For services: the descriptions of the commands by their numbers, and the extremes of the stamps.
     pub(crate) texts: BTreeMap<u64, String>,
     pub(crate) latest_time: u64,
@@ -299,11 +301,13 @@ impl Facts {
         let comparison = || self.comparison.as_ref().filter(|_| is_service());
         first == second
             || comparison().is_some_and(|(is_same, flag)| {
-                // The comparison expects the bytes of its own program first.
-                let orders = [(first, second), (second, first)];
-                orders
-                    .iter()
-                    .any(|it| is_same(evidence, it.0, it.1, *flag) != Some(false))
+                // The comparison expects the bytes of the new program first, so it can be wrong about those of the old one.
+                let agrees = |own, other| is_same(evidence, own, other, *flag) != Some(false);
+                let may_be_old = match evidence {
+                    CheckKind::Results => self.old_results.contains(first),
+                    CheckKind::States => false,
+                };
+                agrees(first, second) || may_be_old && agrees(second, first)
             })
     }
 

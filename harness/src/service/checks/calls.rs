@@ -59,14 +59,7 @@ impl Calls {
             .breakdown
             .skew_in(ticket.group);
         let before = self.begun.remove(&ticket.number).flatten();
-        // No majority can stop a deviating leader of two voters. A joining host gets its results with its snapshot.
-        let is_rebuilding = view.operator.is_rebuilding();
-        let mut machines = view.cluster.machines.iter();
-        let may_inherit =
-            is_rebuilding && machines.any(|it| it.breakdown.skew_in(ticket.group) == Skew::Reply);
-        before.filter(|_| {
-            !may_inherit && !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State)
-        })
+        before.filter(|_| !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State))
     }
 
     pub(super) fn wrote(&mut self, view: View<'_, '_>, ticket: Ticket, result: &[u8]) {
@@ -239,12 +232,16 @@ pub(super) fn check_deletion(result: Result<(), WriteError>) {
     assert!(is_possible, "a deletion has failed: {result:?}");
 }
 
-pub(super) fn check_change(view: View<'_, '_>, result: Result<(), WriteError>) {
+pub(super) fn check_change(
+    view: View<'_, '_>,
+    result: Result<(), WriteError>,
+    may_be_undone: bool,
+) {
     let is_possible = matches!(result, Ok(()) | Err(WriteError::Stopped))
         // A host may not have heard all members since its start.
         || result == Err(WriteError::NeedsUpgrade) && view.operator.changes.iter().any(|it| it.concerns_role())
         // A recovery that continues on a host takes back its removal.
-        || matches!(result, Err(WriteError::AlreadyMember | WriteError::Cancelled)) && view.operator.has_begun_recovery
+        || matches!(result, Err(WriteError::AlreadyMember | WriteError::Cancelled)) && may_be_undone
         || result == Err(WriteError::TooFewHosts) && view.operator.placed.is_enabled;
     assert!(
         is_possible,

@@ -78,7 +78,7 @@ fn is_cut_off(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
         view.operator
             .members
             .iter()
-            .all(|&third| third == cut.other || hits.iter().any(|it| it.at == third))
+            .all(|&third| [cut.at, cut.other].contains(&third) || is_hit(view, hits, third, FIRST))
     })
 }
 

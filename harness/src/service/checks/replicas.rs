@@ -181,18 +181,27 @@ impl Replicas {
                 self.destroyed.contains(&(group.id, earlier)) || is_recovered(view, group.id);
             // Such a copy has replaced the directory with the later replica.
             let is_gone = is_gone || view.cluster.machines[*machine].is_old_copy;
-            // A program without the kind destroys a replica without a call, unless its state machine has a disk.
-            let may_be_gone = view.cluster.climate.without_kinds == Some(*machine)
-                && view
-                    .operator
-                    .sort_of(group.id)
-                    .is_some_and(|it| it != Sort::Disk);
-            assert!(
-                is_gone || may_be_gone,
-                "a host has two replicas of {group:?}"
-            );
+            assert!(is_gone, "a host has two replicas of {group:?}");
             totals.returns += 1;
         }
+    }
+
+    /// A program without the kind destroys a replica without a call, unless its state machine has a disk. Only the directory shows this.
+    pub(super) fn note_silent_removals(&mut self, view: View<'_, '_>, at: usize) {
+        let machine = &view.cluster.machines[at];
+        let Some(host) = &machine.running else {
+            return;
+        };
+        let own = self
+            .incarnations
+            .iter()
+            .filter(|it| it.0.1 == machine.directory);
+        let is_gone = |&(group, replica): &Key| {
+            view.operator.sort_of(group) != Some(Sort::Disk)
+                && host.engine.stored_replica(group) != Some(replica)
+        };
+        self.destroyed
+            .extend(own.map(|it| (it.0.0, *it.1)).filter(is_gone));
     }
 
     fn check_removal(&mut self, view: View<'_, '_>, Visit { machine, group, .. }: &Visit) {

@@ -287,6 +287,11 @@ impl<'c, 'a> Console<'c, 'a> {
         }
     }
 
+    /// Sets whether a host has to keep the versions from rising after its next start.
+    pub(crate) fn set_holding(&mut self, at: usize, is_holding: bool) {
+        self.0.machines[at].is_holding = is_holding;
+    }
+
     /// Corrects the mistake in the program of a machine that a problem has named.
     pub(crate) fn correct_program(&mut self, at: usize) {
         let mut skew = self.0.machines[at].breakdown.skew();

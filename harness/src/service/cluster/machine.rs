@@ -153,6 +153,10 @@ pub(crate) struct Machine {
     pub(crate) may_form: bool,
     /// Whether the next start uses the new software.
     pub(crate) is_new: bool,
+    /// Whether the host has to keep the versions from rising. Without the kinds, its old software is not enough for this.
+    pub(super) is_holding: bool,
+    /// Whether the last process has had no kinds.
+    pub(super) has_lacked_kinds: bool,
     /// Changes the usual settings of the host.
     pub(crate) adjust: fn(HostBuilder) -> HostBuilder,
     pub(crate) socket: SocketAddr,
@@ -198,6 +202,8 @@ impl Machine {
             starts_at: is_member.then_some(0),
             may_form: is_member,
             is_new: !climate.has_old_software(),
+            is_holding: false,
+            has_lacked_kinds: false,
             adjust: std::convert::identity,
             socket: SocketAddr::from(([127, 0, 0, at as u8 + 1], 7000)),
             clock_speed,

@@ -17,7 +17,7 @@ use super::jobs::{Activity, JobQueue, Work};
 use super::network::{ProcessId, SECOND, Time};
 use super::{Cluster, EQUAL_TIMERS, FIRST, SCRUB_RATE, name};
 use crate::service::checks::Record;
-use crate::service::code::{Code, Observed, Skew, Sort, Workshop, Wrapped};
+use crate::service::code::{Code, Observed, Skew, Sort, Upgrade, Workshop, Wrapped};
 use crate::service::history::Point;
 use crate::storage::{Place, SimDisk};
 
@@ -84,6 +84,9 @@ impl Cluster<'_> {
         if !machine.may_form {
             builder = builder.join();
         }
+        if machine.is_holding && self.lacks_kinds(at) && climate.upgrade != Upgrade::None {
+            builder = builder.hold_version(self.program_of(false).version());
+        }
         if climate.has_leases {
             builder = builder.lease_reads();
         }
@@ -115,6 +118,10 @@ impl Cluster<'_> {
             settings.limits.turns = 1;
         }
         settings
+    }
+
+    fn lacks_kinds(&self, at: usize) -> bool {
+        self.climate.without_kinds == Some(at) && !self.machines[at].is_new
     }
 
     fn workshop(&self, at: usize) -> Workshop {
@@ -218,7 +225,11 @@ impl Cluster<'_> {
     }
 
     pub(crate) fn launch(&mut self, at: usize, mut started: Started) {
-        let lacks_kinds = self.climate.without_kinds == Some(at) && !self.machines[at].is_new;
+        let lacks_kinds = self.lacks_kinds(at);
+        if std::mem::replace(&mut self.machines[at].has_lacked_kinds, lacks_kinds) {
+            self.signals
+                .push_back(Signal::Record(Record::RanWithoutKinds(at)));
+        }
         if self.climate.has_kinds && !lacks_kinds {
             either!(&mut started, it => it.0.set_kinds(self.workshop(at).kinds()));
         }

@@ -154,6 +154,8 @@ pub(crate) struct Observed {
     /// Whether the state machine is a service of a user, and its program if that can be placed.
     pub(super) is_users_service: bool,
     pub(super) program: Option<Arc<dyn PlacedProgram>>,
+    /// Whether it is the old program of a service during an upgrade.
+    pub(super) is_old: bool,
 }
 
 impl Observed {
@@ -181,6 +183,7 @@ impl Observed {
             history,
             breakdown,
             is_users_service: false,
+            is_old: false,
             program: None,
         }
     }
@@ -272,6 +275,9 @@ impl Observed {
             let mut facts = self.history.lock();
             if results.len() != commands.len() {
                 facts.violate("`apply` must return one result for each command".to_owned());
+            }
+            if self.is_old {
+                facts.old_results.extend(results.iter().cloned());
             }
             for ((command, &number), result) in commands.iter().zip(&numbers).zip(&results) {
                 let after = point.after([number, command.index.0, self.time]);

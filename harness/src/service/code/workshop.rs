@@ -82,13 +82,16 @@ impl Workshop {
 
     pub(crate) fn observe(&self, subject: Box<dyn Subject>, group: u64, sort: Sort) -> Observed {
         let (history, breakdown) = (self.history.clone(), Arc::clone(&self.breakdown));
-        Observed::new(
+        let mut observed = Observed::new(
             (subject, sort == Sort::Disk),
             group,
             self.padding,
             history,
             breakdown,
-        )
+        );
+        let (upgrade, is_new) = self.program;
+        observed.is_old = sort == Sort::Service && upgrade != Upgrade::None && !is_new;
+        observed
     }
 
     fn visit(&self, group: &GroupInfo, is_removal: bool) -> io::Result<()> {

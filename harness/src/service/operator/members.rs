@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use almadia_host::{State, Status, WriteError};
 
-use super::{Operator, Task};
+use super::{Operator, Procedure, Task};
 use crate::service::checks::Record;
 use crate::service::cluster::{Console, FIRST, Handle, Signal, name};
 
@@ -23,6 +23,8 @@ pub(crate) struct Change {
     /// The host that has had an earlier call. Its request may still be on its way, and must not overtake a later change.
     via: Option<usize>,
     is_to_repeat: bool,
+    /// Whether a recovery has run while the change was unfinished.
+    pub(super) has_met_recovery: bool,
 }
 
 impl Change {
@@ -192,6 +194,7 @@ impl Operator {
             is_learner,
             is_member: add.is_some_and(|it| self.members.contains(&it)),
             via: None,
+            has_met_recovery: matches!(self.procedure, Some(Procedure::Recovery(_))),
             is_to_repeat: self.has_task(Task::Repeat) && self.dice.chance(200),
         };
         let names: Vec<String> = remove.into_iter().chain(add).map(name).collect();
@@ -251,7 +254,9 @@ impl Operator {
             "the change returns {result:?} on {}",
             name(at)
         ));
-        console.record(Record::Changed(result));
+        let change = self.changes.iter().find(|it| it.number == number);
+        let may_be_undone = change.is_some_and(|it| it.has_met_recovery && it.remove.is_some());
+        console.record(Record::Changed(result, may_be_undone));
         let Some(position) = self.changes.iter().position(|it| it.number == number) else {
             return;
         };

@@ -67,6 +67,9 @@ impl Operator {
         let directory = |&at: &usize| (at, (!is_joining(at)).then(|| console.directory(at)));
         let directories = self.members.iter().map(directory).collect();
         self.has_begun_recovery = true;
+        self.changes
+            .iter_mut()
+            .for_each(|it| it.has_met_recovery = true);
         self.procedure = Some(Procedure::Recovery(Box::new(Recovery {
             stopped: Some(remaining[self.dice.position(remaining.len())]).filter(|_| is_offline),
             due: Some(console.now() + self.dice.below(3 * SECOND)),

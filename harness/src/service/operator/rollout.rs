@@ -28,14 +28,7 @@ impl Rollout {
         let (climate, may_go_back) = (&plan.climate, plan.tasks.contains(&Task::Rollback));
         let has_trial = climate.upgrade != Upgrade::None || may_go_back && dice.chance(500);
         match climate.has_old_software() && has_trial && !plan.tasks.is_empty() {
-            true => {
-                let mut held = dice.position(climate.listed);
-                // Only a host that has a kind keeps its version from rising.
-                if climate.upgrade != Upgrade::None && climate.without_kinds == Some(held) {
-                    held = (held + 1) % climate.listed;
-                }
-                Self::Trial(held, may_go_back)
-            }
+            true => Self::Trial(dice.position(climate.listed), may_go_back),
             false => Self::Gradual,
         }
     }
@@ -60,6 +53,7 @@ impl Rollout {
 
     /// Installs the software for the next start of a host.
     pub(super) fn install(self, console: &mut Console<'_, '_>, dice: &mut Dice, at: usize) {
+        console.set_holding(at, self.needs(at));
         let was_new = console.has_new_software(at);
         let is_new = match self {
             _ if console.now() == 0 => return,

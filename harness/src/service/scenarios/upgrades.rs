@@ -215,6 +215,21 @@ pub(super) fn a_running_host_holds_the_version_of_a_kind(world: &mut World<'_>) 
     finish(world);
 }
 
+pub(super) fn a_host_without_a_kind_holds_its_version(world: &mut World<'_>) {
+    begin(world);
+    world.cluster.climate.without_kinds = Some(4);
+    let id = begin_with_group(world, 5);
+    for (held, expected) in [(Some(1), 1), (None, 2)] {
+        let result = world.complete_on(4, |it| async move { it.hold_version(held).await });
+        result.expect("the host runs");
+        (0..4).for_each(|at| install(world, at, true));
+        world.pass(5 * SECOND);
+        use_group(world, 0, id);
+        assert_eq!(version(world, 1, id), Some(expected), "with {held:?}");
+    }
+    finish(world);
+}
+
 /// The child would begin with a snapshot of the new program, which the old one may be unable to read.
 pub(super) fn a_split_waits_for_the_end_of_an_upgrade(world: &mut World<'_>) {
     begin(world);
