@@ -53,6 +53,9 @@ pub(crate) const LOG_CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
 pub(crate) const INLINE_WRITE_BYTES: usize = 32 << 10;
 pub(crate) const INLINE_WRITE_TIME: Duration = Duration::from_millis(1);
 
+/// A disk can fill soon if it has less free space than this number of bytes, beside twice the limit of the log.
+pub(crate) const TIGHT_BYTES: u64 = 1 << 30;
+
 // The check of the stored files
 
 /// At a high rate, one job reads more than usual, but at most this number of bytes. `shutdown` waits for it.
@@ -333,6 +336,10 @@ pub(crate) const LOADING_TICKS: u64 = 30 * ELECTION_TICKS;
 /// A follower counts as stalled while the refusals of its entries follow each other within this number of ticks.
 pub(crate) const REFUSAL_TICKS: u64 = 3 * ELECTION_TICKS;
 
+/// The longest pause before a sick follower gets the same entries again, in ticks. The second one applies if it certainly drops them.
+pub(crate) const REPEAT_TICKS: u64 = REFUSAL_TICKS - ELECTION_TICKS;
+pub(crate) const FUTILE_REPEAT_TICKS: u64 = 30 * ELECTION_TICKS;
+
 /// The next removal of a replica begins after this number of ticks, even if the last one has not ended.
 pub(crate) const REMOVAL_TICKS: u64 = ELECTION_TICKS;
 
@@ -514,6 +521,12 @@ pub(crate) const MAX_COPIES: usize = 20;
 /// A backup waits for unavailable groups for the first number of ticks. Once it has copied data, it waits for the second one.
 pub(crate) const BACKUP_PATIENCE_TICKS: u64 = 5 * ELECTION_TICKS;
 pub(crate) const BACKUP_TICKS: u64 = 60 * ELECTION_TICKS;
+
+/// A backup waits for running splits for this number of ticks. New splits wait for backups at most as long.
+pub(crate) const BACKUP_SPLIT_TICKS: u64 = 600 * ELECTION_TICKS;
+
+/// New splits stop waiting for a backup that has not renewed its request for this number of ticks.
+pub(crate) const SPLIT_DELAY_TICKS: u64 = 10 * ELECTION_TICKS;
 
 /// A restore begins a further group while fewer groups and bytes than this are on their way.
 pub(crate) const RESTORED_GROUPS: usize = 64;

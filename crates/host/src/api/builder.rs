@@ -1,6 +1,5 @@
 //! The settings of a host, and the calls that start it.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::net::{TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
@@ -22,16 +21,6 @@ use crate::settings::{Divergence, Settings, WallClock};
 /// The shortest and the longest election timeout that a host accepts.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
-
-/// Returns a number that changes with the file of the running program.
-fn build() -> u64 {
-    let file = std::env::current_exe().and_then(std::fs::metadata);
-    let identity = file.and_then(|it| Ok((it.len(), it.modified()?)));
-    identity.map_or_else(
-        |_| rand::random(),
-        |it| BuildHasherDefault::<DefaultHasher>::default().hash_one(it),
-    )
-}
 
 /// The settings of a host that is not running yet.
 #[derive(Debug)]
@@ -423,7 +412,7 @@ impl HostBuilder {
     pub(super) fn prepare(&self) -> Result<(Settings, AnyFiles, Blocking, Lock), OpenError> {
         let (mut settings, environment) = (self.settings()?, self.environment()?);
         settings.may_poll &= std::thread::available_parallelism().is_ok_and(|it| it.get() > 1);
-        settings.build = build();
+        settings.build = runtime::build::identity();
         let path = &settings.directory;
         let failed = |error| OpenError::Directory {
             path: path.clone(),

@@ -35,8 +35,9 @@ pub(crate) struct History {
     pub(super) log: GroupLog<AnyFiles>,
     pub(super) snapshots: Arc<Snapshots<AnyFiles>>,
     pub(super) losses: Arc<Losses>,
-    /// Identifies the program.
+    /// Both together identify the program.
     pub(super) program: u64,
+    pub(super) build: fn() -> u64,
 }
 
 impl History {
@@ -128,8 +129,8 @@ impl History {
     }
 
     /// Returns the id in the name of a provisional snapshot. No entry has such a term, so the file never replaces another snapshot.
-    pub(super) const fn provisional_id(&self, index: LogIndex) -> LogId {
-        LogId::new(self.program | 1 << 63, index.0)
+    pub(super) fn provisional_id(&self, index: LogIndex) -> LogId {
+        LogId::new((self.program ^ (self.build)()) | 1 << 63, index.0)
     }
 
     pub(super) fn preface(position: &Snapshot, record: Record) -> Vec<u8> {

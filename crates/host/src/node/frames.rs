@@ -51,7 +51,7 @@ impl Engine {
                     groups.reachable(host);
                 }
                 Report::SnapshotSent(outcome) => groups.snapshot_sent(outcome),
-                Report::SnapshotRefused(id) => groups.snapshot_refused(id),
+                Report::SnapshotRefused(id) => groups.snapshot_refused(id, storage),
                 Report::Fenced => write_fence(storage.report(Written::Nothing), transport.fence()),
                 Report::Asked(link, request) => {
                     self.with_agent(|agent, host| agent.asked(link, &request, host))

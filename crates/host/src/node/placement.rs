@@ -13,7 +13,8 @@ use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
 use crate::placement::{
     Announcer, CatalogCopy, Coordinator, Kinds, Local, Outbox, PlacedReplica, PlacementError,
-    PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, surveys,
+    PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, read_mark,
+    surveys,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
@@ -64,6 +65,18 @@ impl Engine {
     /// Returns the running replica of a placed group, or those of all groups.
     pub fn placed_replicas(&self, of: Option<u64>) -> impl Iterator<Item = PlacedReplica> {
         surveys::placed_replicas(of, &self.placement.reconciler, &self.groups, &self.storage)
+    }
+
+    /// Returns the placed replica of a group whose data the directory contains, even if it does not run.
+    #[must_use]
+    pub fn stored_replica(&self, group: u64) -> Option<u64> {
+        read_mark(&self.storage.log(GroupId(group))).map(|it| it.replica)
+    }
+
+    /// Returns the number of groups for which the log uses memory.
+    #[must_use]
+    pub fn indexed_groups(&self) -> usize {
+        self.storage.log(CATALOG).indexed_groups()
     }
 
     /// Describes the replica of the catalog, which has no handle.
@@ -236,7 +249,8 @@ impl Engine {
             parts.reconciler.review_versions(catalog, groups, storage);
             let own = (
                 &parts.reconciler,
-                groups.all_members_have(Features::VERSIONS, &self.transport),
+                [Features::VERSIONS, Features::FAILING_KINDS]
+                    .map(|it| groups.all_members_have(it, &self.transport)),
             );
             for change in parts.coordinator.tick(
                 catalog,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 pub(crate) use self::amendment::{Amendment, Orphan};
 use super::record::{Description, Record, Seed, hosts_of};
@@ -37,15 +37,39 @@ impl Roster {
     }
 }
 
+/// The key among the programs of a host for the version that it holds. Earlier releases take it for a kind that no host has.
+pub(super) const HELD: &str = "\0held";
+
 /// What a host reports about itself.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 pub(crate) struct Profile {
     pub(crate) zone: String,
     pub(crate) kinds: BTreeSet<String>,
     pub(super) is_nearly_full: bool,
-    /// The kinds that are services with a version above 1. Without any, the profile has the format of earlier releases.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    /// The kinds that are services with a version above 1, and [`HELD`].
+    #[serde(default)]
     pub(super) programs: BTreeMap<String, Program>,
+    /// The kinds of which a new replica would probably not open.
+    #[serde(default)]
+    pub(super) failing: BTreeSet<String>,
+}
+
+/// Leaves out the empty fields at the end, because earlier releases refuse those that they do not know.
+impl Serialize for Profile {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let Self {
+            zone,
+            kinds,
+            is_nearly_full,
+            programs,
+            failing,
+        } = self;
+        match (programs.is_empty(), failing.is_empty()) {
+            (true, true) => (zone, kinds, is_nearly_full).serialize(out),
+            (false, true) => (zone, kinds, is_nearly_full, programs).serialize(out),
+            (_, false) => (zone, kinds, is_nearly_full, programs, failing).serialize(out),
+        }
+    }
 }
 
 /// The program that a host runs for a kind.
@@ -97,6 +121,12 @@ impl Head {
                 Some(profile) => Some((host, Some(profile.program(kind)?))),
                 None => Some((host, None)),
             })
+    }
+
+    /// Returns the members that hold a version, with this version.
+    pub(super) fn holds(&self) -> impl Iterator<Item = (u64, u32)> {
+        let profiles = self.profiles.iter();
+        profiles.filter_map(|(&host, it)| Some((host, it.programs.get(HELD)?.version)))
     }
 
     /// Returns whether the catalog already has data that earlier releases cannot read.
@@ -214,15 +244,15 @@ impl Catalog {
         &self.head.roster.names
     }
 
-    /// Returns the description of each group, and the groups that take part in a split.
-    pub(crate) fn listing(&self) -> (BTreeMap<u64, Option<Description>>, BTreeSet<u64>) {
+    /// Returns the description of each group, and the groups that take part in a split, each with the group whose leader continues it.
+    pub(crate) fn listing(&self) -> (BTreeMap<u64, Option<Description>>, BTreeMap<u64, u64>) {
         let is_child = |it: &Seed| matches!(it, Seed::Split(..) | Seed::LostSplit);
         let is_splitting =
             |it: &Record| it.child.is_some() || it.seed.as_deref().is_some_and(is_child);
         let splitting = self
             .groups()
             .filter(|it| is_splitting(it.1))
-            .map(|it| it.0)
+            .map(|(id, it)| (id, it.parent().unwrap_or(id)))
             .collect();
         (
             self.groups()

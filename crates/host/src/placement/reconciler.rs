@@ -126,6 +126,8 @@ struct Failure {
 pub(crate) struct Reconciler {
     pub(crate) kinds: Kinds,
     versions: Versions,
+    /// Whether the replicas of each kind open on this host, as far as it has tried.
+    opens: BTreeMap<String, bool>,
     incarnations: IdMap<GroupId, Box<Incarnation>>,
     failures: BTreeMap<GroupId, Failure>,
     /// The replicas that have just begun to work after a failure: the tick of that failure, and the tick from which it is forgotten.
@@ -244,6 +246,21 @@ impl Reconciler {
             self.failures.insert(id, failure);
             self.waiting.insert(id);
         }
+    }
+
+    /// Records whether a replica has opened. Beside replicas that work, one with data can fail because of this data.
+    fn note_opening(&mut self, id: GroupId, has_opened: bool, local: &Local<'_>) {
+        let is_blank = || {
+            let record = local.catalog.record(id);
+            !local.storage.has_entries(id) && record.is_some_and(|it| it.seed.is_none())
+        };
+        let kind = self.incarnations[&id].mark.kind.clone();
+        let opens = self.opens.entry(kind).or_default();
+        *opens = has_opened || *opens && !is_blank();
+    }
+
+    pub(super) fn failing_kinds(&self) -> impl Iterator<Item = String> {
+        self.opens.iter().filter(|it| !it.1).map(|it| it.0.clone())
     }
 
     fn may_retry(&self, id: GroupId, now: u64) -> bool {

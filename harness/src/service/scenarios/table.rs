@@ -24,6 +24,10 @@ scenarios! {
     groups::wrong_calls_change_nothing: Hosts(2), BOTH;
     groups::a_panic_stops_only_its_replica: Hosts(3), BOTH;
     groups::a_panic_at_a_position_is_reported: Hosts(1), DISK;
+    growth::a_backup_waits_for_a_slow_split: Placement, ALL;
+    growth::new_splits_wait_for_a_backup: Placement, ALL;
+    growth::new_groups_get_no_majority_on_hosts_that_cannot_open_them: Placement, ALL;
+    growth::a_new_replica_computes_the_replies_for_its_callers: Services(Upgrade::None), SERVICE;
     leaders::broken_leaders_hand_over: Hosts(3), BOTH;
     leaders::an_idle_leader_with_a_hanging_disk_hands_over: Hosts(3), BOTH;
     leaders::leaving_hosts_are_not_chosen: Hosts(5), BOTH;
@@ -57,6 +61,10 @@ scenarios! {
     snapshots::the_replicas_of_a_large_state_take_turns: Hosts(3), MEMORY;
     snapshots::writers_are_slowed_during_a_long_snapshot: Hosts(1), MEMORY;
     snapshots::a_large_snapshot_delays_no_shutdown: Hosts(1), BOTH;
+    space::deletions_free_disks_that_have_filled_under_load: Placement, ALL;
+    space::a_full_host_learns_of_a_deletion_that_it_has_missed: Placement, ALL;
+    space::a_full_host_does_not_get_the_same_data_again_and_again: Placement, ALL;
+    space::deleted_groups_keep_no_memory: Placement, ALL;
     starts::wrong_settings_form_no_cluster: Hosts(3), BOTH;
     starts::a_single_host_grows: Hosts(1), BOTH;
     starts::hosts_with_a_state_found_a_cluster: Hosts(3), BOTH;
@@ -179,6 +187,7 @@ scenarios! {
     upgrades::a_version_waits_until_all_logs_are_read: Upgrade, SERVICE;
     upgrades::a_held_version_lets_all_hosts_go_back: Upgrade, SERVICE;
     upgrades::a_running_host_holds_the_version_of_a_kind: Upgrade, SERVICE;
+    upgrades::a_host_without_a_kind_holds_its_version: Upgrade, SERVICE;
     upgrades::a_version_belongs_to_the_kind: Upgrade, SERVICE;
     upgrades::a_split_waits_for_the_end_of_an_upgrade: Upgrade, SERVICE;
     upgrades::a_restore_waits_for_the_end_of_an_upgrade: Upgrade, SERVICE;

@@ -20,6 +20,7 @@ use crate::placement::GroupInfo;
 use crate::placement::catalog::GroupChange;
 use crate::placement::error::PlacementError;
 use crate::placement::record::{Record, Seed};
+use crate::tuning::HANGING_TICKS;
 
 pub(super) struct Attempt {
     result: Receiver<Result<Opened, OpenError>>,
@@ -164,7 +165,12 @@ impl Reconciler {
             return;
         };
         let error = match attempt.result.try_recv() {
-            Err(TryRecvError::Empty) => return,
+            Err(TryRecvError::Empty) => {
+                if local.life_cycle.stalled_ticks(id, local.groups.now()) > HANGING_TICKS {
+                    self.note_opening(id, false, local);
+                }
+                return;
+            }
             opened => opened.unwrap_or(Err(OpenError::Stopped)).err(),
         };
         let (parent, restorer) = (attempt.parent, attempt.restorer.take());
@@ -177,7 +183,10 @@ impl Reconciler {
             Some(OpenError::State(ReplicaError::OtherDirectory(_)))
         );
         *has_leftovers = is_other && !local.storage.has_entries(id);
-        if let Some(error) = error.filter(|_| !*has_leftovers) {
+        if error.is_none() {
+            self.note_opening(id, true, local);
+        } else if let Some(error) = error.filter(|_| !*has_leftovers) {
+            self.note_opening(id, false, local);
             restorer.into_iter().for_each(|it| reply(it, cause(&error)));
             self.fail(id, Some(cause(&error)), local.groups.now());
         }
